@@ -1,4 +1,4 @@
-//! What every handler may use.
+//! The state that all HTTP handlers share.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,19 +24,19 @@ pub(crate) struct App {
     pub(crate) authority: Authority,
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
-    /// What is to be remembered and changes nothing.
-    pub(crate) notebook: Arc<AuditBuffer>,
-    /// Where each line of an audit is.
+    /// Buffers audit records of events that change nothing, such as refusals and logins.
+    pub(crate) audit_buffer: Arc<AuditBuffer>,
+    /// Maps each audit line to its ledger revision.
     pub(crate) index: Arc<Index>,
-    /// The member of a raft ledger that this process is. Weak, because the ledger must be able to end.
+    /// This process's Raft member, if the ledger uses Raft. Weak, so that it does not keep the ledger open.
     pub(crate) member: Option<Weak<Core>>,
-    /// Set when the end begins; held requests are answered at once then.
+    /// Cancelled when shutdown begins. Long polls then return at once.
     pub(crate) stopping: CancellationToken,
-    /// Decides whom identity providers vouch for.
+    /// Verifies tokens from identity providers.
     pub(crate) verifier: Verifier,
-    /// Gets what providers publish.
+    /// Fetches the providers' discovery documents and keys.
     pub(crate) fetch: Arc<HttpFetch>,
-    /// Slows down who fails to prove who he is.
+    /// Slows down addresses that fail to authenticate.
     pub(crate) throttle: Throttle,
     pub(crate) heartbeats: Arc<Heartbeats>,
     /// Wakes the task that repairs assignments and starts moves.
@@ -46,7 +46,7 @@ pub(crate) struct App {
 
 impl App {
     pub(crate) fn new(authority: Authority, config: Config) -> Self {
-        // A configuration that got here was checked.
+        // `Config::check` has already validated these values.
         let roots = config.oidc_roots().unwrap_or_default();
         let fetch = Arc::new(HttpFetch::trusting(config.oidc_addresses(), roots));
         let algorithms = config.oidc_algorithms().unwrap_or_default();
@@ -57,7 +57,7 @@ impl App {
             authority,
             config: Arc::new(config),
             stats: Arc::default(),
-            notebook: Arc::default(),
+            audit_buffer: Arc::default(),
             index: Arc::default(),
             member: None,
             heartbeats: Arc::default(),
@@ -115,12 +115,12 @@ impl App {
         health
     }
 
-    /// Lets go of everything else.
+    /// Drops everything but the authority.
     pub(crate) fn into_authority(self) -> Authority {
         self.authority
     }
 
-    /// Whether to send callers here.
+    /// Whether load balancers should send requests here.
     pub(crate) fn is_ready(&self) -> bool {
         self.authority.is_healthy() && !self.is_draining()
     }
@@ -129,7 +129,7 @@ impl App {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// Marks this control plane as going away, while it still serves.
+    /// Marks this control plane as not ready. It keeps serving requests.
     pub(crate) fn drain(&self) {
         self.draining.store(true, Ordering::Relaxed);
     }

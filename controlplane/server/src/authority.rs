@@ -1,10 +1,11 @@
-//! The catalogue, and the one way to change it here.
+//! Holds the catalogue and makes every change to it.
 //!
-//! A thread writes: it takes the commands that wait, decides them one after the other, appends what they come to with
-//! one flush, and only then shows the new state and answers: nobody sees a change that a power cut could undo. Other
-//! processes may write the same ledger. What they wrote is applied when the ledger moves, and when an append loses a
-//! race, what the winner wrote is applied and the commands are decided again. A second thread asks the ledger for what
-//! may take long, so that reading waits for no flush.
+//! The writer thread takes the queued commands, decides them in order and appends their events with one flush. Only
+//! then does it publish the new state and reply, so no reader sees a change that a power cut could undo.
+//!
+//! Other processes may write the same ledger, and the writer applies their records as they arrive. If an append loses a
+//! race, the writer applies the winner's records and decides the commands again. A second thread runs slow ledger
+//! queries, so that reads do not wait for a flush.
 
 use std::sync::{Arc, Weak};
 
@@ -34,25 +35,25 @@ use reader::Ask;
 pub(crate) use record::{check_next, mark_restored};
 use writer::{Job, Writer};
 
-/// Why a command had no effect that its caller may rely on.
+/// Why a command failed or was not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteFailed {
     /// The catalogue refused it. Nothing changed.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Too many commands wait, or others write so much that this one lost every race. Nothing changed.
+    /// The queue is full, or the command lost every race with other writers. Nothing changed.
     #[error("too many writes at once; try again")]
     Busy,
     /// The disk is full. Nothing changed.
     #[error("the control plane's disk is full")]
     Full,
-    /// Those who keep the ledger cannot be reached, or cannot agree. Nothing changed.
+    /// The ledger's servers are unreachable or have no quorum. Nothing changed.
     #[error("the control plane's ledger cannot be reached; nothing was changed")]
     Unreachable,
-    /// The ledger failed while it was written, or before. It may be there later, or after a restart.
+    /// The ledger failed before or during the write. The change may still appear later, or after a restart.
     #[error("the change could not be confirmed and may still be made")]
     Unconfirmed,
-    /// The process is ending. It was not tried.
+    /// The process is shutting down and did not try the command.
     #[error("the control plane is shutting down")]
     Stopping,
 }
@@ -63,34 +64,34 @@ pub enum StartFailed {
     /// The ledger cannot be read.
     #[error("the ledger cannot be read: {0}")]
     Ledger(#[from] ReadFailed),
-    /// A record is no entry that this build understands.
+    /// This build cannot decode a record.
     #[error("ledger record {revision}: {why}")]
     Entry {
-        /// Which record.
+        /// The record's revision.
         revision: Revision,
-        /// What is wrong with it.
+        /// The decoding error.
         why: EntryRefused,
     },
-    /// A record does not follow the one before.
-    #[error("ledger record {expected} says it is {found}")]
+    /// A record is out of order.
+    #[error("ledger record {expected} has the wrong revision, {found}")]
     Order {
-        /// Its place.
+        /// The record's position in the ledger.
         expected: Revision,
-        /// What it says.
+        /// The revision stored in the record.
         found: Revision,
     },
-    /// A record that is said to be there is not.
+    /// The ledger lacks a record below its newest revision.
     #[error("ledger record {revision} is missing")]
     Missing {
-        /// Its place.
+        /// The missing revision.
         revision: Revision,
     },
     /// A thread could not be started.
-    #[error("no thread for the ledger: {0}")]
+    #[error("cannot start a ledger thread: {0}")]
     Thread(String),
 }
 
-/// Reads the catalogue and changes it. Clones are the same authority; when the last is gone, its threads end.
+/// Reads and changes the catalogue. Clones share one state, and the threads end when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Authority {
     commands: mpsc::Sender<Job>,
@@ -98,9 +99,9 @@ pub struct Authority {
     seen: watch::Receiver<Arc<Catalogue>>,
     vault: Arc<RwLock<Vault>>,
     history: Arc<Mutex<History>>,
-    /// What keeps this process from writing or following, beside what the ledger says itself.
+    /// The error that stops this process from writing or following, in addition to the ledger's own status.
     trouble: watch::Receiver<Option<String>>,
-    /// Weak, because the ledger is closed by the writer when every clone is gone.
+    /// Weak, because the writer closes the ledger when the last clone is dropped.
     ledger: Weak<Box<dyn Ledger>>,
 }
 
@@ -108,7 +109,7 @@ impl Authority {
     /// Reads the state from the ledger and starts the threads. Blocking.
     ///
     /// # Errors
-    /// [`StartFailed`] when the ledger holds something that cannot be read.
+    /// [`StartFailed`] when a record cannot be read.
     pub fn start(ledger: Box<dyn Ledger>) -> Result<Self, StartFailed> {
         let (catalogue, vault, history) = record::replay(&*ledger)?;
         let ledger = Arc::new(ledger);
@@ -140,19 +141,19 @@ impl Authority {
         })
     }
 
-    /// The catalogue as it is known here. Everything in it is durable; what others wrote a moment ago may be missing.
+    /// Returns this instance's catalogue. All of it is durable, but it may lack other instances' latest writes.
     #[must_use]
     pub fn catalogue(&self) -> Arc<Catalogue> {
         Arc::clone(&self.seen.borrow())
     }
 
-    /// The catalogue with everything that was acknowledged to anybody, at any process, before this call.
+    /// Returns a catalogue that includes every write that any instance acknowledged before this call.
     ///
     /// # Errors
-    /// [`ConfirmFailed`] when that cannot be known now.
+    /// [`ConfirmFailed`] when the newest revision cannot be confirmed.
     pub async fn confirmed(&self) -> Result<Arc<Catalogue>, ConfirmFailed> {
         let (answer, answered) = oneshot::channel();
-        let busy = |_| ConfirmFailed("too many ask at once".into());
+        let busy = |_| ConfirmFailed("too many concurrent requests".into());
         self.asks.try_send(Ask::Confirm(answer)).map_err(busy)?;
         let late = |_| ConfirmFailed(format!("no answer within {} s", CONFIRM_TIME.as_secs()));
         let stopping = || ConfirmFailed("the control plane is shutting down".into());
@@ -191,13 +192,13 @@ impl Authority {
         answered.await.ok()?
     }
 
-    /// Tells of every change.
+    /// Subscribes to changes of the catalogue.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.seen.clone()
     }
 
-    /// How the ledger stands, and this process with it.
+    /// Returns the ledger's status, including failures of this process's threads.
     #[must_use]
     pub fn standing(&self) -> LedgerStatus {
         let Some(ledger) = self.ledger.upgrade() else {
@@ -205,7 +206,7 @@ impl Authority {
         };
         let mut standing = ledger.standing();
         let broken = (self.commands.is_closed() || self.asks.is_closed())
-            .then(|| "a thread of the ledger broke; restart this process".to_owned());
+            .then(|| "a ledger thread has crashed; restart this process".to_owned());
         let trouble = broken.or_else(|| self.trouble.borrow().clone());
         if let Some(trouble) = trouble {
             standing.ready = false;
@@ -214,13 +215,13 @@ impl Authority {
         standing
     }
 
-    /// Whether the ledger takes writes.
+    /// Whether the ledger accepts writes.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.standing().ready
     }
 
-    /// What else the ledger counts.
+    /// Returns the ledger's own metrics.
     pub(crate) fn measures(&self) -> Vec<Measure> {
         self.ledger
             .upgrade()
@@ -228,8 +229,8 @@ impl Authority {
             .unwrap_or_default()
     }
 
-    /// Entries after a revision as the ledger holds them, oldest first, from the very first on: at least one unless
-    /// there are none, and of about `bytes_max` at most. Private keys are not among them.
+    /// Reads the entries after a revision, oldest first, without private keys. Returns up to about `bytes_max` bytes,
+    /// and at least one entry if there is any. It can read back to the first revision.
     ///
     /// # Errors
     /// [`ReadFailed`] when the ledger, or an entry, cannot be read.
@@ -247,7 +248,7 @@ impl Authority {
         records.iter().map(read).collect()
     }
 
-    /// The records themselves, private keys included.
+    /// Reads raw records, private keys included.
     pub(crate) async fn records_after(
         &self,
         after: Revision,
@@ -264,9 +265,9 @@ impl Authority {
         answered.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Carries a command out. When it returns, what changed is durable and visible; `None` when nothing had to change.
+    /// Executes a command and returns once the change is durable and visible. Returns `None` if nothing had to change.
     ///
-    /// While a request is answered, the change is written down as its caller's; see `request`.
+    /// Inside an HTTP request, the change is attributed to the request's caller; see `request`.
     pub async fn submit(&self, command: Command) -> Result<Option<Event>, WriteFailed> {
         self.submit_with(command, Vec::new(), None).await
     }
@@ -280,7 +281,7 @@ impl Authority {
         self.submit_with(command, Vec::new(), Some(observed)).await
     }
 
-    /// As [`Authority::submit`], for a command that brings a private key with it.
+    /// As [`Authority::submit`], for a command that stores a private key.
     pub async fn submit_with_key(
         &self,
         command: Command,
@@ -313,14 +314,14 @@ impl Authority {
         answered.await.unwrap_or(Err(WriteFailed::Unconfirmed))
     }
 
-    /// Lets go of the authority and waits until its writer has ended, which it does when every clone is gone.
+    /// Drops this handle and waits for the writer to exit, which happens once every clone is dropped.
     pub(crate) async fn ended(self) {
         let mut trouble = self.trouble.clone();
         drop(self);
         while trouble.changed().await.is_ok() {}
     }
 
-    /// The key that signs new tokens of a tenant; `None` for a tenant that is unknown or not initialised.
+    /// Returns the key that signs a tenant's new tokens, or `None` if the tenant is unknown or not initialised.
     pub(crate) fn signing_key(&self, tenant: &TenantId) -> Option<Arc<SigningKey>> {
         let vault = self.vault.read();
         vault.current(&self.seen.borrow(), tenant)

@@ -2,7 +2,7 @@
 
 use felix_model::TimeMs;
 
-/// Now, in milliseconds since 1970.
+/// Returns the time in milliseconds since 1970.
 pub(crate) fn now() -> TimeMs {
     TimeMs(felix_process::unix_ms())
 }

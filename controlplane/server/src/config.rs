@@ -17,101 +17,103 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::ledger::Address;
 use crate::limits::{SESSION_SECONDS, SIGN_IN_SECONDS, TOKEN_SECONDS};
 
-/// Everything an operator can decide about a control plane. Later wins: defaults, the file, the environment, flags.
+/// The settings of a control plane. Flags override the environment, which overrides the file and the defaults.
 ///
-/// In the environment a key is `FELIX_CONTROLPLANE_` and its name in capitals; the names the field knows are accepted
-/// too (`FELIX_BOOTSTRAP_*`, `FELIX_REGION_ID`, `FELIX_EXCHANGE_TOKEN_TTL_SECONDS`, `FELIX_SHUTDOWN_PREDRAIN_MS`).
+/// A key's environment variable is `FELIX_CONTROLPLANE_` plus its name in capitals. The published names also work
+/// (`FELIX_BOOTSTRAP_*`, `FELIX_REGION_ID`, `FELIX_EXCHANGE_TOKEN_TTL_SECONDS`, `FELIX_SHUTDOWN_PREDRAIN_MS`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where the ledger and the private keys live. Only this process's user may read it.
+    /// The directory for the ledger and the private keys. Only this process's user may read it.
     pub data_dir: PathBuf,
-    /// Where the catalogue is kept: `raft`, `postgres`, `disk`, or `memory`, which forgets. Unset, it is `postgres` when there
-    /// is a `postgres_url`, and `raft` otherwise.
+    /// The catalogue's storage: `raft`, `postgres`, `disk`, or `memory`, which is lost on exit. The default is
+    /// `postgres` if `postgres_url` is set, and `raft` otherwise.
     pub storage_backend: Option<StorageBackend>,
-    /// The database of a ledger in PostgreSQL, as `postgres://user:password@host:5432/database`; several hosts are
-    /// divided by commas.
+    /// The URL of the PostgreSQL database, as `postgres://user:password@host:5432/database`. Separate several hosts
+    /// with commas.
     pub postgres_url: Secret,
-    /// A file that holds it instead.
+    /// A file that holds `postgres_url`.
     pub postgres_url_file: Option<PathBuf>,
-    /// This member's number in a raft ledger, from 1. One that is alone need not change it.
+    /// This member's number in the Raft cluster, starting at 1. A single member can keep the default.
     pub raft_node_id: u64,
-    /// The members of a raft ledger and where their peer listeners are reached, this one among them, as
-    /// `1=host:8444,2=host:8444`. Empty for one that is alone.
+    /// All Raft members, including this one, with their peer addresses, as `1=host:8444,2=host:8444`. Leave it empty
+    /// for a single member.
     pub raft_peers: String,
-    /// Where members of a raft ledger listen for each other. Only with `raft_peers`.
+    /// The address on which this member listens for other Raft members. Used only with `raft_peers`.
     pub raft_bind_addr: SocketAddr,
-    /// What members of a raft ledger present to each other, at least 32 characters, the same for all.
+    /// The secret with which Raft members authenticate each other. It has at least 32 characters and is the same on all
+    /// members.
     pub raft_peer_token: Secret,
-    /// A file that holds it instead.
+    /// A file that holds `raft_peer_token`.
     pub raft_peer_token_file: Option<PathBuf>,
-    /// This member's certificate (PEM), which bears the DNS name `felix-raft-` and its number. With the next two, members
-    /// show certificates to each other; with a token as well, both are needed.
+    /// This member's certificate (PEM), with the DNS name `felix-raft-` plus its number. With `raft_tls_key` and
+    /// `raft_tls_ca`, it turns on mutual TLS between members. If a peer token is also set, members need both.
     pub raft_tls_cert: Option<PathBuf>,
-    /// Its key (PEM).
+    /// The private key of `raft_tls_cert` (PEM).
     pub raft_tls_key: Option<PathBuf>,
-    /// The roots that sign members' certificates (PEM).
+    /// The CA certificates that sign the members' certificates (PEM).
     pub raft_tls_ca: Option<PathBuf>,
-    /// `new` forms a cluster out of the members in `raft_peers`, once, when all of them are empty and say the same;
-    /// `existing` waits to be taken in.
+    /// `new` forms a cluster from `raft_peers`, once, when all members are empty and have the same settings. `existing`
+    /// waits to be added to a cluster.
     pub raft_initial_cluster_state: RaftState,
-    /// The cluster this control plane belongs to. A data directory of another one is refused.
+    /// The cluster that this control plane belongs to. It refuses another cluster's data directory.
     pub cluster_id: ClusterId,
-    /// Where the API listens.
+    /// The address of the API.
     pub bind: SocketAddr,
-    /// Where `/ready`, `/live` and `/metrics` listen, without authentication. Keep it private.
+    /// The address that serves `/ready`, `/live` and `/metrics`, without authentication. Keep it private.
     pub metrics_bind: SocketAddr,
-    /// Lets the API listen on an address that other machines reach although it is not encrypted. Turn it on only behind
-    /// something that encrypts: tokens cross this wire.
+    /// Allows an unencrypted API on a non-loopback address. Requests carry tokens, so use it only behind a proxy that
+    /// encrypts.
     pub allow_plain_http: bool,
-    /// The certificate chain of the API (PEM, leaf first); it serves HTTPS then. Read again when it changes.
+    /// The API's certificate chain (PEM, leaf first). It turns on HTTPS, and is reloaded when the file changes.
     pub tls_cert: Option<PathBuf>,
-    /// The key of that certificate (PEM).
+    /// The private key of `tls_cert` (PEM).
     pub tls_key: Option<PathBuf>,
     /// The region that is reported to clients.
     pub region_id: String,
-    /// Serves the bootstrap listener, which makes tenants.
+    /// Turns on the bootstrap listener, which creates tenants.
     pub bootstrap_enabled: bool,
-    /// Where the bootstrap listener listens.
+    /// The address of the bootstrap listener.
     pub bootstrap_bind_addr: SocketAddr,
-    /// What callers of the bootstrap listener must present.
+    /// The secret that callers of the bootstrap listener must present.
     pub bootstrap_token: Secret,
-    /// A file that holds it instead.
+    /// A file that holds `bootstrap_token`.
     pub bootstrap_token_file: Option<PathBuf>,
-    /// What they may present as well while it is being changed.
+    /// The previous bootstrap token, which is also accepted during a rotation.
     pub bootstrap_token_previous: Secret,
     /// Lets the bootstrap listener hand out tokens without an identity provider. For development.
     pub bootstrap_dev_tokens: bool,
-    /// The certificate chain of the bootstrap listener (PEM, leaf first). With its key and client authority, or none.
+    /// The bootstrap listener's certificate chain (PEM, leaf first). Set all three `bootstrap_tls_` keys or none.
     pub bootstrap_tls_cert: Option<PathBuf>,
-    /// The key of that certificate (PEM).
+    /// The private key of `bootstrap_tls_cert` (PEM).
     pub bootstrap_tls_key: Option<PathBuf>,
-    /// Whose certificates callers of the bootstrap listener must present, besides the token (PEM).
+    /// The CA (PEM) for the client certificates that bootstrap callers must present in addition to the token.
     pub bootstrap_tls_client_ca: Option<PathBuf>,
-    /// Life of a token in seconds.
+    /// The lifetime of a token, in seconds.
     #[serde(deserialize_with = "seconds")]
     pub exchange_token_ttl_seconds: u64,
-    /// Life of a session in seconds: how long its refresh tokens go on.
+    /// The lifetime of a session and its refresh tokens, in seconds.
     #[serde(deserialize_with = "seconds")]
     pub refresh_token_ttl_seconds: u64,
-    /// How long a sign-in through an identity provider goes on by refreshing, in seconds; then the person signs in again,
-    /// and his groups are what the provider says then. Lower it when leaving a group must count sooner.
+    /// How long a sign-in through an identity provider can be refreshed, in seconds. The user then signs in again,
+    /// which updates their groups. Lower it if leaving a group must take effect sooner.
     #[serde(deserialize_with = "seconds")]
     pub sign_in_max_age_seconds: u64,
-    /// Signature algorithms accepted from identity providers, with commas between. Widen it when a provider signs with
-    /// something else.
+    /// The signature algorithms accepted from identity providers, separated by commas. Extend it if your provider uses
+    /// another one.
     pub oidc_allowed_algorithms: String,
-    /// Lets identity providers have `http` URLs. Whoever is on the way can then be anybody: for tests.
+    /// Allows `http` URLs for identity providers. For tests only: anyone on the network path could impersonate any
+    /// user.
     pub oidc_allow_insecure_http: bool,
-    /// Lets identity providers have addresses inside the own network. Turn it on when yours is in there.
+    /// Allows identity providers at private network addresses. Turn it on if yours has one.
     pub oidc_allow_private_idp: bool,
-    /// PEM file with authorities of identity providers, beside the machine's own. Set it when your provider's certificate
-    /// comes from an authority of your own.
+    /// Extra CA certificates (PEM) for identity providers, in addition to the system's. Set it if a private CA signed
+    /// your provider's certificate.
     pub oidc_ca: Option<PathBuf>,
-    /// Lets who may act for others do so with tokens that name no actor, as gateways up to 0.3.0 need.
+    /// Allows delegation of tokens that name no actor. Gateways up to 0.3.0 need it.
     pub delegate_unbound_tokens: bool,
-    /// How long to go on serving, marked not ready, before connections are closed at a shutdown, in ms. Raise it when
-    /// balancers notice late.
+    /// How long to keep serving at shutdown while reporting not ready, in ms. Raise it if load balancers are slow to
+    /// notice.
     #[serde(deserialize_with = "millis")]
     pub shutdown_predrain_ms: u64,
     /// How many moves may copy a shard at once. Raise it to drain faster, lower it if moves slow clients down.
@@ -122,21 +124,21 @@ pub struct Config {
     /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
     /// Rooms follow their template.
     pub durable_fsync_mode: SyncMode,
-    /// How logs are written: `text`, `json`, or `auto`, which is text on a terminal.
+    /// The log format: `text`, `json`, or `auto`, which is text on a terminal.
     pub log_format: LogFormat,
 }
 
-/// Kinds of ledgers that keep the catalogue.
+/// The kinds of ledger that can store the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum StorageBackend {
-    /// On the disks of one, three or five processes, which agree.
+    /// Replicated with Raft on the disks of one, three or five processes.
     Raft,
-    /// On the disk of this machine, by one process.
+    /// On the local disk of one process.
     Disk,
-    /// In a PostgreSQL database, by any number of processes.
+    /// In a PostgreSQL database that any number of processes share.
     Postgres,
-    /// Nowhere: everything is forgotten when the process ends.
+    /// In memory. Everything is lost when the process ends.
     Memory,
 }
 
@@ -151,24 +153,24 @@ impl fmt::Display for StorageBackend {
     }
 }
 
-/// What a member of a raft ledger does when its directory is empty.
+/// How a Raft member with an empty directory starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftState {
     /// Forms a cluster with the others.
     New,
-    /// Waits to be taken in.
+    /// Waits to be added to a cluster.
     #[default]
     Existing,
 }
 
-/// A text that is never shown.
+/// A string that is redacted in debug output and when serialised.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
 impl Secret {
-    /// Whether there is none.
+    /// Whether the secret is unset.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -191,7 +193,10 @@ impl Serialize for Secret {
     }
 }
 
-#[expect(clippy::expect_used, reason = "a literal that the tests read too")]
+#[expect(
+    clippy::expect_used,
+    reason = "the literal is a valid name, and tests use it"
+)]
 fn default_cluster() -> ClusterId {
     ClusterId::new("felix").expect("a valid name")
 }
@@ -249,7 +254,7 @@ const fn loopback(port: u16) -> SocketAddr {
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), port)
 }
 
-/// Why a configuration is not used. The process does not start.
+/// Why a configuration is refused. The process does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigRefused {
     /// The file cannot be read.
@@ -257,10 +262,10 @@ pub enum ConfigRefused {
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What happened.
+        /// The I/O error.
         detail: String,
     },
-    /// A line of the file is not understood.
+    /// A line of the file is invalid.
     #[error("{}: {detail}", file.display())]
     Line {
         /// The file.
@@ -268,15 +273,15 @@ pub enum ConfigRefused {
         /// The line and what is wrong with it.
         detail: String,
     },
-    /// A value from the environment or the flags is not understood.
+    /// A value from the environment or the flags is invalid.
     #[error("{0}")]
     Value(String),
-    /// Values do not go together.
+    /// Values conflict or are out of range.
     #[error("{0}")]
     Contradiction(String),
 }
 
-/// Variables with our prefix that are meant for others, namely for who connects to a control plane.
+/// Variables with our prefix that configure clients of a control plane, and are ignored here.
 const FOREIGN: &[&str] = &[
     "url",
     "ca",
@@ -286,7 +291,7 @@ const FOREIGN: &[&str] = &[
     "config",
 ];
 
-/// Variables without our prefix that the field knows, and that mean our keys.
+/// Keys that can also be set through their published variable, which has only the prefix `FELIX_`.
 const KNOWN: &[&str] = &[
     "bootstrap_enabled",
     "bootstrap_bind_addr",
@@ -324,7 +329,8 @@ impl Config {
         Self::load_with(file, Figment::from(Serialized::globals(flags)))
     }
 
-    /// The variables that a control plane reads. An unknown one with its own prefix stops the start.
+    /// Lists the variables that a control plane reads. It refuses to start with an unknown variable that has its
+    /// prefix.
     pub fn variables() -> Vec<String> {
         let short = KNOWN
             .iter()
@@ -360,7 +366,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The configuration as it is in effect, in the form of a file, without secrets.
+    /// Formats the effective configuration as a TOML file, without secrets.
     #[must_use]
     pub fn to_toml(&self) -> String {
         felix_process::to_toml(self)
@@ -393,14 +399,14 @@ impl Config {
     /// The algorithms accepted from identity providers.
     ///
     /// # Errors
-    /// [`ConfigRefused::Contradiction`] when the list names one that is never accepted, or none.
+    /// [`ConfigRefused::Contradiction`] when the list is empty or names an unsupported algorithm.
     pub fn oidc_algorithms(&self) -> Result<Algorithms, ConfigRefused> {
         self.oidc_allowed_algorithms.parse().map_err(|error| {
             ConfigRefused::Contradiction(format!("oidc_allowed_algorithms: {error}"))
         })
     }
 
-    /// The authorities of identity providers, beside the machine's own.
+    /// Reads the extra CA certificates for identity providers.
     ///
     /// # Errors
     /// [`ConfigRefused::Contradiction`] when the file cannot be read or holds no certificate.
@@ -412,8 +418,7 @@ impl Config {
             .map_err(|error| ConfigRefused::Contradiction(format!("oidc_ca {error}")))
     }
 
-    /// Which addresses identity providers may have. An API that only this machine reaches may use a provider of this
-    /// machine.
+    /// Returns the addresses allowed for identity providers. An API on loopback may use a provider on loopback.
     #[must_use]
     pub const fn oidc_addresses(&self) -> AddressRules {
         AddressRules {
@@ -423,7 +428,7 @@ impl Config {
         }
     }
 
-    /// Checks that the values go together.
+    /// Checks that the values are consistent.
     pub fn check(&self) -> Result<(), ConfigRefused> {
         let contradiction = |text: &str| Err(ConfigRefused::Contradiction(text.to_owned()));
         if self.tls_cert.is_some() != self.tls_key.is_some() {

@@ -1,4 +1,4 @@
-//! The recent past, for those who follow: the catalogue's own feed and the four published ones.
+//! Keeps recent changes for the catalogue feed and the four published feeds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) enum Feed {
     Caches,
 }
 
-/// What happened lately, bounded in entries and bytes.
+/// The most recent changes, bounded in entries and bytes.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     newest: Revision,
@@ -40,7 +40,7 @@ struct Rows {
 }
 
 impl History {
-    /// The past of a catalogue that was read from a snapshot: nothing is known of it but its length.
+    /// Starts an empty history for a catalogue that was loaded from a snapshot.
     pub(crate) fn after(catalogue: &Catalogue) -> Self {
         let sequences = catalogue.sequences();
         let counts = [
@@ -60,7 +60,7 @@ impl History {
         }
     }
 
-    /// Remembers an entry, what it means for the published feeds, and the bytes it takes.
+    /// Adds an entry with its rows for the published feeds and its size in bytes.
     pub(crate) fn remember(&mut self, entry: Arc<Entry>, changes: Vec<Change>, bytes: usize) {
         for change in changes {
             let [tenants, namespaces, streams, caches] = &mut self.rows;
@@ -90,7 +90,7 @@ impl History {
         }
     }
 
-    /// The entries after a revision, as many as fit an answer.
+    /// Returns the entries after a revision, as many as fit in one response.
     pub(crate) fn entries_after(&self, since: Revision) -> CatalogueChanges {
         let revision = self.newest;
         let oldest = self.entries.front().map(|(entry, _)| entry.revision);
@@ -123,10 +123,10 @@ impl History {
         }
     }
 
-    /// Rows of a published feed from a number on, and the number after the last of them.
+    /// Returns a published feed's rows from number `since` on, and the number after the last row.
     ///
-    /// When the number asked for is not kept any more the first row has a higher one, and when none is kept the next
-    /// number is higher: both tell the reader to take a snapshot.
+    /// If row `since` was dropped, the first row has a higher number. If no rows are left, the next number is higher.
+    /// Both tell the reader to fetch a snapshot.
     pub(crate) fn rows_from(&self, feed: Feed, since: u64) -> (Vec<Value>, u64) {
         let [tenants, namespaces, streams, caches] = &self.rows;
         let rows = match feed {
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_gets_what_came_after_his_revision() {
+    fn a_follower_gets_the_entries_after_its_revision() {
         let history = tenants(5).1;
         let found = history.entries_after(Revision(3));
         let revisions: Vec<u64> = found.entries.iter().map(|entry| entry.revision.0).collect();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_from_before_what_is_kept_or_from_the_future_takes_a_snapshot() {
+    fn a_follower_too_far_behind_or_ahead_must_resync() {
         let (catalogue, history) = tenants(HISTORY_ENTRIES + 2);
         assert!(history.entries_after(Revision(1)).resync);
         assert!(!history.entries_after(Revision(2)).resync);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_bounded_and_the_next_one_goes_on_from_it() {
+    fn a_response_is_bounded_and_the_next_one_continues_it() {
         let history = tenants(CHANGES_PER_ANSWER + 5).1;
         let first = history.entries_after(Revision(0));
         assert_eq!(first.entries.len(), CHANGES_PER_ANSWER);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn all_three_signs_of_a_needed_snapshot_are_given() {
+    fn a_reader_can_tell_when_it_needs_a_snapshot() {
         let (catalogue, history) = tenants(FEED_ROWS + 3);
         let (rows, _) = history.rows_from(Feed::Tenants, 1);
         assert_eq!(rows[0]["seq"], 3, "the first row is later than asked for");

@@ -1,4 +1,4 @@
-//! What a control plane does by itself, again and again.
+//! Runs the periodic background tasks: writing the audit and expiring sessions.
 
 use felix_meta::Command;
 use felix_model::TenantId;
@@ -8,30 +8,29 @@ use crate::app::App;
 use crate::clock::now;
 use crate::limits::{AUDIT_NEW_PAUSE, EXPIRY_PAUSE};
 
-/// Writes down what was noted for the audit: what is new almost at once, the rest when its round is over, and what there
-/// is at the end.
+/// Writes buffered audit notes: new ones almost at once, repeats at the end of each round, and the rest at shutdown.
 pub(crate) async fn write_audit(app: App) {
-    let mut round_ends = Instant::now() + app.notebook.pause();
+    let mut round_ends = Instant::now() + app.audit_buffer.pause();
     loop {
         tokio::select! {
             () = app.stopping.cancelled() => break,
             () = sleep_until(round_ends) => {
-                app.notebook.write(&app.authority).await;
-                round_ends = Instant::now() + app.notebook.pause();
+                app.audit_buffer.write(&app.authority).await;
+                round_ends = Instant::now() + app.audit_buffer.pause();
             }
-            () = app.notebook.news() => {
-                // What comes together is written together.
+            () = app.audit_buffer.news() => {
+                // Wait briefly, so that a burst of notes goes into one write.
                 tokio::select! {
                     () = app.stopping.cancelled() => break,
-                    () = sleep(AUDIT_NEW_PAUSE) => app.notebook.write_new(&app.authority).await,
+                    () = sleep(AUDIT_NEW_PAUSE) => app.audit_buffer.write_new(&app.authority).await,
                 }
             }
         }
     }
-    app.notebook.write(&app.authority).await;
+    app.audit_buffer.write(&app.authority).await;
 }
 
-/// Forgets sessions that cannot be refreshed any more, so that they take no room.
+/// Periodically deletes expired sessions.
 pub(crate) async fn expire_sessions(app: App) {
     loop {
         tokio::select! {
@@ -59,7 +58,7 @@ async fn expire_once(app: &App) {
         let command = Command::ExpireSessions { tenant_id, now_ms };
         if let Err(error) = app.authority.submit(command).await {
             // The next round finds them again.
-            tracing::debug!(%error, "expired sessions were not forgotten");
+            tracing::debug!(%error, "cannot delete expired sessions");
         }
     }
 }
@@ -76,23 +75,26 @@ mod tests {
     use crate::ledger::MemoryLedger;
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_in_the_ledger_a_moment_after_it() {
+    async fn a_new_refusal_reaches_the_ledger_promptly() {
         let authority = Authority::start(Box::new(MemoryLedger::new())).unwrap();
         let app = App::new(authority, Config::default());
         let writing = tokio::spawn(write_audit(app.clone()));
         for refusals in 1..=2 {
             let reason = ["unauthorized", "forbidden"][refusals - 1];
-            app.notebook.note(Note {
+            app.audit_buffer.note(Note {
                 tenant: None,
                 what: "refused",
                 reason,
             });
-            // Waiting busily keeps the clock where it is, so that it is only this moment that passes.
+            // Busy-waiting stops the paused clock from advancing, so only `AUDIT_NEW_PAUSE` passes.
             tokio::task::yield_now().await;
             tokio::time::advance(AUDIT_NEW_PAUSE).await;
             let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
             while app.authority.catalogue().cluster_chain().seq < refusals as u64 {
-                assert!(std::time::Instant::now() < deadline, "it is not written");
+                assert!(
+                    std::time::Instant::now() < deadline,
+                    "the refusal was not written"
+                );
                 tokio::task::yield_now().await;
             }
         }
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sessions_that_ran_out_are_forgotten_and_others_stay() {
+    async fn only_expired_sessions_are_deleted() {
         let authority = Authority::start(Box::new(MemoryLedger::new())).unwrap();
         let app = App::new(authority, Config::default());
         let tenant: TenantId = "t".parse().unwrap();

@@ -1,4 +1,4 @@
-//! What `felix-host` asks of the control plane that runs in its process.
+//! The calls that `felix-host` makes to its embedded control plane.
 
 use felix_auth::TENANT_ADMIN_ROLE;
 use felix_meta::http::{DevTokenSpec, InitializeSpec, TokenAnswer};

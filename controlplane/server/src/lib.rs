@@ -1,14 +1,13 @@
-//! The control plane: the one writer of the catalogue, and its HTTP surface.
+//! The control plane, which alone writes the catalogue and serves it over HTTP.
 //!
-//! Above is axum ([`ControlPlane`] serves the API, the bootstrap listener and the probes), below is a ledger of events
-//! ([`ledger`]), and between them the [`Authority`], which decides commands one after the other and shows nothing that
-//! is not durable.
+//! It has three layers. [`ControlPlane`] serves the API, the bootstrap listener and the probes with axum. [`Authority`]
+//! decides commands one at a time and publishes only durable state. The [`ledger`] stores the events.
 //!
-//! What never lives here: rules of the catalogue (they are `felix-meta`'s), what a token means (`felix-auth`'s), and
-//! any data of a stream: publishes never pass this process.
+//! The catalogue's rules are in `felix-meta`, and the meaning of tokens is in `felix-auth`. Stream data never passes
+//! through this process.
 //!
-//! Begin with [`ControlPlane::start`], then `authority.rs` for the life of a change, then `http/routes.rs` for who
-//! answers what.
+//! Begin with [`ControlPlane::start`]. Then read `authority.rs` for how a change is made, and `http/routes.rs` for the
+//! list of handlers.
 
 mod app;
 mod audit;

@@ -13,18 +13,18 @@ use tokio_util::sync::CancellationToken;
 use crate::app::App;
 use crate::config::Config;
 
-/// Why a certificate is not used.
+/// Why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsRefused {
-    /// A file is missing, unreadable, or holds something else.
+    /// A file is missing, unreadable or invalid.
     #[error("{}: {detail}", file.display())]
     File {
         /// The file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The error.
         detail: String,
     },
-    /// Certificate, key and authority do not go together.
+    /// The certificate, key and CA do not match.
     #[error("the certificate cannot be used: {0}")]
     Unusable(String),
 }

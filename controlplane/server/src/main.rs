@@ -16,19 +16,19 @@ struct Flags {
     #[arg(long, env = "FELIX_CONTROLPLANE_CONFIG", global = true)]
     #[serde(skip)]
     config: Option<PathBuf>,
-    /// Print the configuration in effect, without secrets, and end.
+    /// Print the effective configuration, without secrets, and exit.
     #[arg(long)]
     #[serde(skip)]
     print_config: bool,
-    /// Where the ledger and the private keys live.
+    /// Directory for the ledger and the private keys.
     #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<PathBuf>,
-    /// Where the API listens.
+    /// Address of the API.
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     bind: Option<String>,
-    /// Where /ready, /live and /metrics listen.
+    /// Address that serves /ready, /live and /metrics.
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     metrics_bind: Option<String>,
@@ -37,27 +37,27 @@ struct Flags {
     task: Option<Task>,
 }
 
-/// What to do instead of serving.
+/// A task to run instead of serving.
 #[derive(Debug, Subcommand)]
 enum Task {
     /// Write all metadata, private keys included, into a new file that only this user can read.
     ///
-    /// A ledger on the disk must not be in use; `felixctl backup` copies one that is. A database may be in use.
+    /// A ledger on disk must not be in use; copy a running one with `felixctl backup`. A database may be in use.
     Backup {
         /// The new file.
         file: PathBuf,
     },
-    /// Fill the configured ledger, which must be empty, from the file of a backup.
+    /// Restore a backup file into the configured ledger, which must be empty.
     Restore {
-        /// The file.
+        /// The backup file.
         file: PathBuf,
     },
-    /// Fill the ledger of one kind, which must be empty, from that of another. No control plane may be running.
+    /// Copy all metadata from one storage backend to another, which must be empty. Stop all control planes first.
     Migrate {
-        /// Where the metadata is.
+        /// The backend to copy from.
         #[arg(long)]
         from: StorageBackend,
-        /// Where it is to be.
+        /// The backend to copy to.
         #[arg(long)]
         to: StorageBackend,
     },

@@ -1,4 +1,4 @@
-//! Keeps assignments in step with the brokers: repairs them, starts moves, and acts when a wait is over.
+//! Keeps assignments in step with the brokers: repairs them, starts moves, and runs timed actions.
 //!
 //! Every instance runs this. The commands are decided on the newest state, so two instances cannot disagree.
 
@@ -38,7 +38,7 @@ pub(crate) async fn run(app: App) {
     app.stopping.run_until_cancelled(work).await;
 }
 
-/// The catalogue and the room on each disk when the assignments were last checked.
+/// The catalogue's position and each disk's free space at the last check.
 type Checked = (Position, BTreeMap<BrokerId, u64>);
 
 async fn step(
@@ -73,7 +73,8 @@ async fn step(
     Ok(())
 }
 
-/// Counts how long things have been as they are. A restart begins anew, which only delays what follows.
+/// Times how long brokers and the cluster have been in their current state. A restart resets the timers, which only
+/// delays their actions.
 #[derive(Debug, Default)]
 struct Timers {
     restore_after: Duration,
@@ -91,7 +92,7 @@ impl Timers {
         }
     }
 
-    /// The commands that are due after some more time.
+    /// Advances the timers and returns the commands that are due.
     fn advance(&mut self, cluster: &Cluster, elapsed: Duration) -> Vec<ClusterCommand> {
         // A longer time means that this process stalled, and brokers had no chance to reach it.
         let elapsed = elapsed.min(2 * REPAIR_PAUSE);

@@ -1,4 +1,4 @@
-//! What the configuration says about a raft ledger.
+//! Parses and checks the Raft settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use crate::config::{Config, ConfigRefused, RaftState, StorageBackend};
 use crate::ledger::raft::peers::{PeerSecurity, PeerToken, TOKEN_CHARS_MIN, TlsFiles};
 use crate::ledger::raft::{Draw, Layout, MemberOptions, PeerOptions, Timing};
 
-/// Most members. More make every append wait for more, and survive no more than five do.
+/// The most members. More would only slow down every append.
 const MEMBERS_MAX: usize = 7;
 
 fn contradiction<T>(text: impl Into<String>) -> Result<T, ConfigRefused> {
     Err(ConfigRefused::Contradiction(text.into()))
 }
 
-/// Checks that the values go together.
+/// Checks that the Raft settings are consistent.
 pub(crate) fn check(config: &Config) -> Result<(), ConfigRefused> {
     if config.backend() != StorageBackend::Raft {
         return match config.raft_peers.is_empty() {
@@ -34,20 +34,20 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigRefused> {
     }
     if !peers.contains_key(&config.raft_node_id) {
         return contradiction(format!(
-            "raft_peers has no member {}, which raft_node_id says this is",
+            "raft_peers has no member {}; it must include this member's raft_node_id",
             config.raft_node_id
         ));
     }
     if security.token.is_none() && security.tls.is_none() {
         return contradiction(
-            "raft_peers needs raft_peer_token_file (or raft_peer_token), or raft_tls_cert, raft_tls_key and raft_tls_ca: \
-             whoever reaches the peer listener could write the ledger",
+            "raft_peers needs raft_peer_token_file (or raft_peer_token), or raft_tls_cert, raft_tls_key and \
+             raft_tls_ca: otherwise any host that reaches the peer listener could write to the ledger",
         );
     }
     Ok(())
 }
 
-/// The members and their addresses.
+/// Parses `raft_peers` into addresses by member number.
 fn peers(text: &str) -> Result<BTreeMap<u64, String>, ConfigRefused> {
     let mut peers = BTreeMap::new();
     for part in text
@@ -62,16 +62,20 @@ fn peers(text: &str) -> Result<BTreeMap<u64, String>, ConfigRefused> {
             is_good.then(|| (member, address.trim().to_owned()))
         });
         let Some((member, address)) = parsed else {
-            return contradiction(format!("raft_peers: `{part}` is not like `1=host:8444`"));
+            return contradiction(format!(
+                "raft_peers: `{part}` must have the form `1=host:8444`"
+            ));
         };
         if peers.values().any(|known| *known == address) || peers.insert(member, address).is_some()
         {
-            return contradiction(format!("raft_peers: `{part}` is there twice"));
+            return contradiction(format!(
+                "raft_peers: `{part}` repeats a number or an address"
+            ));
         }
     }
     if peers.len() > MEMBERS_MAX {
         return contradiction(format!(
-            "raft_peers: {} members, at most {MEMBERS_MAX}",
+            "raft_peers lists {} members, but the limit is {MEMBERS_MAX}",
             peers.len()
         ));
     }
@@ -102,12 +106,16 @@ fn security(config: &Config) -> Result<PeerSecurity, ConfigRefused> {
             key: key.clone(),
             ca: ca.clone(),
         }),
-        _ => return contradiction("raft_tls_cert, raft_tls_key and raft_tls_ca go together"),
+        _ => {
+            return contradiction(
+                "raft_tls_cert, raft_tls_key and raft_tls_ca must be set together",
+            );
+        }
     };
     Ok(PeerSecurity { token, tls })
 }
 
-/// The member that a configuration means, and how it meets the others.
+/// Builds the member's options, and its peer options if it has peers.
 pub(crate) fn member(
     config: &Config,
 ) -> Result<(MemberOptions, Option<PeerOptions>), ConfigRefused> {
@@ -130,12 +138,12 @@ pub(crate) fn member(
     Ok((options, met.transpose()?))
 }
 
-/// Numbers from the operating system.
+/// Returns a source of random numbers from the operating system.
 fn draw() -> Draw {
     Arc::new(|| {
         let mut bytes = [0; 8];
         if getrandom::fill(&mut bytes).is_err() {
-            tracing::error!("the operating system has no random numbers");
+            tracing::error!("cannot get random numbers from the operating system");
             std::process::abort();
         }
         u64::from_le_bytes(bytes)
@@ -158,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_and_nothing_more_means_a_raft_member_that_is_alone() {
+    fn the_default_configuration_is_a_single_raft_member() {
         let config = Config::default();
         config.check().unwrap();
         assert_eq!(config.backend(), StorageBackend::Raft);
@@ -168,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_a_raft_ledger_that_do_not_go_together_are_refused_with_words() {
+    fn inconsistent_raft_settings_are_refused_with_a_reason() {
         let cases = [
             (
                 with("1=a:1,2=b:1", ""),
@@ -179,11 +187,17 @@ mod tests {
                 "has 5 characters; it needs at least 32",
             ),
             (with("2=b:1", TOKEN), "raft_peers has no member 1"),
-            (with("1=a:1,1=b:1", TOKEN), "`1=b:1` is there twice"),
-            (with("1=a:1,2=a:1", TOKEN), "`2=a:1` is there twice"),
-            (with("a:1", TOKEN), "`a:1` is not like `1=host:8444`"),
-            (with("1=a", TOKEN), "`1=a` is not like"),
-            (with("0=a:1", TOKEN), "`0=a:1` is not like"),
+            (
+                with("1=a:1,1=b:1", TOKEN),
+                "`1=b:1` repeats a number or an address",
+            ),
+            (
+                with("1=a:1,2=a:1", TOKEN),
+                "`2=a:1` repeats a number or an address",
+            ),
+            (with("a:1", TOKEN), "`a:1` must have the form `1=host:8444`"),
+            (with("1=a", TOKEN), "`1=a` must have the form"),
+            (with("0=a:1", TOKEN), "`0=a:1` must have the form"),
             (
                 Config {
                     raft_initial_cluster_state: RaftState::New,
@@ -196,7 +210,7 @@ mod tests {
                     raft_tls_cert: Some("a".into()),
                     ..with("1=a:1", TOKEN)
                 },
-                "go together",
+                "must be set together",
             ),
         ];
         for (config, expected) in cases {

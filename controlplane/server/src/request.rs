@@ -1,7 +1,7 @@
-//! The request that is being answered: its id, where it came from, and who its caller turned out to be.
+//! Tracks the current request: its id, its source address and its authenticated caller.
 //!
-//! It belongs to the task that answers, so that no handler can forget to say on whose behalf it changes something:
-//! [`crate::Authority::submit`] looks here, and so does every refusal for its `request_id`.
+//! The state is task-local, so that no handler can forget to attribute a change to its caller.
+//! [`crate::Authority::submit`] reads it, and so does every refusal for its `request_id`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use felix_meta::By;
 use felix_model::TenantId;
 use parking_lot::Mutex;
 
-/// The header in which a caller may bring an id of his own, and in which every answer has it.
+/// The request id header. A caller may set it, and every response has it.
 pub(crate) const HEADER: &str = "x-request-id";
 
-/// The header of W3C trace contexts; the id of the trace is the second part.
+/// The W3C trace context header. Its second field is the trace id.
 const TRACEPARENT: &str = "traceparent";
 
-/// Characters of an id that a caller brings. It is written into the ledger and the log.
+/// The longest id that a caller may supply. It is written to the ledger and the log.
 const ID_CHARS_MAX: usize = 64;
 
 tokio::task_local! {
@@ -34,7 +34,7 @@ pub(crate) struct Current {
     who: Mutex<Option<Who>>,
 }
 
-/// Who a request turned out to come from.
+/// A request's authenticated caller.
 #[derive(Clone, Debug)]
 struct Who {
     principal: String,
@@ -44,32 +44,31 @@ struct Who {
 }
 
 impl Current {
-    /// Reads what a request brings. An id that could not stand in a log is replaced.
+    /// Reads a request's id and address. An id that is unsafe to log is replaced.
     pub(crate) fn of(request: &Request) -> Arc<Self> {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
         Arc::new(Self {
-            id: brought(request.headers()).unwrap_or_else(fresh),
+            id: supplied_id(request.headers()).unwrap_or_else(fresh),
             from: peer.map(|ConnectInfo(peer)| peer.ip().to_canonical()),
             who: Mutex::new(None),
         })
     }
 
-    /// Its id.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
-    /// The address it came from, as it is written down; empty for a call from inside the process.
+    /// Returns the source address as text, or an empty string for an in-process call.
     pub(crate) fn from(&self) -> String {
         self.from.map(|ip| ip.to_string()).unwrap_or_default()
     }
 
-    /// The address it came from; [`None`] for a call from inside the process.
+    /// Returns the source address, or [`None`] for an in-process call.
     pub(crate) const fn ip(&self) -> Option<IpAddr> {
         self.from
     }
 
-    /// The principal, once he is known.
+    /// Returns the caller's principal, once it is authenticated.
     pub(crate) fn principal(&self) -> Option<String> {
         self.who().map(|who| who.principal)
     }
@@ -91,29 +90,29 @@ impl Current {
     }
 }
 
-/// Answers a request as its own.
+/// Runs `answer` with `current` as the task's request.
 pub(crate) async fn scope<F: Future>(current: Arc<Current>, answer: F) -> F::Output {
     CURRENT.scope(current, answer).await
 }
 
-/// The request that this task answers; `None` when it answers none.
+/// Returns this task's request, if it has one.
 pub(crate) fn current() -> Option<Arc<Current>> {
     CURRENT.try_with(Arc::clone).ok()
 }
 
-/// The id of the request that this task answers.
+/// Returns the id of this task's request.
 pub(crate) fn id() -> Option<String> {
     current().map(|current| current.id.clone())
 }
 
-/// Whose change it is that this task makes; `None` for the control plane's own.
+/// Returns the author of this task's changes, or `None` for the control plane itself.
 pub(crate) fn by() -> Option<By> {
     current()?.by()
 }
 
-/// Says whose token the request brought.
+/// Records the principal of a verified Felix token as the caller.
 pub(crate) fn identify(principal: &Principal) {
-    know(Who {
+    set_caller(Who {
         principal: principal.subject.to_string(),
         tenant: principal.tenant.to_string(),
         session: principal.session.as_deref().map(str::to_owned),
@@ -121,10 +120,9 @@ pub(crate) fn identify(principal: &Principal) {
     });
 }
 
-/// Says who the caller is when he brought no token of ours: a person with a provider's token, a service account, or
-/// who knows the bootstrap token.
+/// Records a caller that has no Felix token: a provider's user, a service account or the bootstrap token's holder.
 pub(crate) fn identify_as(principal: &str, tenant: &TenantId, session: Option<&str>) {
-    know(Who {
+    set_caller(Who {
         principal: principal.to_owned(),
         tenant: tenant.to_string(),
         session: session.map(str::to_owned),
@@ -132,14 +130,14 @@ pub(crate) fn identify_as(principal: &str, tenant: &TenantId, session: Option<&s
     });
 }
 
-fn know(who: Who) {
+fn set_caller(who: Who) {
     if let Some(current) = current() {
         *current.who.lock() = Some(who);
     }
 }
 
-/// The id that a caller brings: of the request, or of the trace it belongs to.
-fn brought(headers: &HeaderMap) -> Option<String> {
+/// Returns the request id that the caller supplied, or else its trace id.
+fn supplied_id(headers: &HeaderMap) -> Option<String> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let trace = || {
         let id = text(TRACEPARENT)?.split('-').nth(1)?;
@@ -157,12 +155,12 @@ fn brought(headers: &HeaderMap) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// An id that nobody had before.
+/// Generates a random request id.
 fn fresh() -> String {
     let mut bytes = [0; 8];
     match getrandom::fill(&mut bytes) {
         Ok(()) => format!("{:016x}", u64::from_be_bytes(bytes)),
-        // It names a request in a log; without randomness it names none, and the request is answered all the same.
+        // The id is only for logs, so serve the request even without randomness.
         Err(_) => "unnamed".into(),
     }
 }
@@ -172,11 +170,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_could_not_stand_in_a_log_is_replaced() {
+    fn an_id_that_is_unsafe_to_log_is_replaced() {
         let id = |name: &'static str, value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
-            brought(&headers)
+            supplied_id(&headers)
         };
         assert_eq!(id(HEADER, "abc-1"), Some("abc-1".into()));
         assert_eq!(id(HEADER, "a b"), None);
@@ -190,12 +188,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_is_that_of_the_request_whose_task_makes_it() {
+    async fn a_change_is_attributed_to_the_current_request() {
         assert_eq!(by(), None);
         let request = Request::new(axum::body::Body::empty());
         let current = Current::of(&request);
         let made = scope(Arc::clone(&current), async {
-            assert_eq!(by(), None, "nobody is known yet");
+            assert_eq!(by(), None, "the caller is not authenticated yet");
             identify_as("p:a", &"t".parse().unwrap(), None);
             by()
         });

@@ -1,15 +1,15 @@
-//! Which revocations of a tenant can concern a token.
+//! Finds the revocations that may apply to a token.
 //!
-//! A tenant may have very many, so they are looked up for the token in hand and not walked.
+//! A tenant may have very many revocations, so they are looked up by key instead of scanned.
 
 use felix_auth::{ActorToken, Claims, Principal, Revocation, Revocations};
 use felix_meta::{RevocationRecord, RevokedKind, TenantEntry};
 
-/// What of a token a revocation can name.
+/// The parts of a token that a revocation can name.
 pub(crate) trait Facets {
-    /// Kinds and ids, issuers left out: a token has only their digest.
+    /// Returns the kinds and ids. Issuers are left out, because a token holds only their digest.
     fn names(&self) -> Vec<(RevokedKind, &str)>;
-    /// Whether some provider vouched, for whom it speaks or for who acts.
+    /// Whether an identity provider authenticated the token's subject or actor.
     fn was_vouched_for(&self) -> bool;
 }
 
@@ -82,7 +82,7 @@ fn names<'a, const N: usize>(
         .collect()
 }
 
-/// The revocations of a tenant that can concern this token.
+/// Returns the tenant's revocations that may apply to this token.
 pub(crate) fn concerning(entry: &TenantEntry, token: &impl Facets) -> Revocations {
     if entry.revocations.is_empty() {
         return Revocations::default();
@@ -91,7 +91,7 @@ pub(crate) fn concerning(entry: &TenantEntry, token: &impl Facets) -> Revocation
     let named = named
         .iter()
         .filter_map(|(kind, id)| entry.revocations.get(*kind, id));
-    // Providers are removed seldom, so there are few of these.
+    // Providers are rarely removed, so there are few of these.
     let issuers = entry
         .revocations
         .of_kind(RevokedKind::Issuer)

@@ -1,4 +1,4 @@
-//! The life of a control plane: open, listen, serve, drain.
+//! Starts, drains and stops a control plane.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use crate::storage;
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunFailed {
-    /// The configuration does not fit together.
+    /// The configuration is inconsistent.
     #[error(transparent)]
     Config(#[from] ConfigRefused),
     /// The data directory cannot be used.
@@ -38,16 +38,16 @@ pub enum RunFailed {
     DataDir {
         /// The directory.
         dir: String,
-        /// What is wrong with it.
+        /// The error.
         detail: String,
     },
-    /// The data directory is somebody else's, or in use.
+    /// The data directory belongs to another node or cluster, or is in use.
     #[error(transparent)]
     Refused(#[from] DataDirRefused),
     /// The ledger cannot be opened.
     #[error(transparent)]
     Ledger(#[from] OpenFailed),
-    /// The URL of the database is of no use.
+    /// The database URL is invalid.
     #[error(transparent)]
     Address(#[from] AddressRefused),
     /// The ledger in a database cannot be opened.
@@ -62,14 +62,14 @@ pub enum RunFailed {
     /// A certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
-    /// An address cannot be listened on.
+    /// An address cannot be bound.
     #[error("cannot listen on {address} for {what}: {detail}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What for.
+        /// The listener's purpose.
         what: &'static str,
-        /// What happened.
+        /// The I/O error.
         detail: String,
     },
 }
@@ -80,7 +80,7 @@ impl From<RaftRefused> for RunFailed {
     }
 }
 
-/// Where a control plane listens, with the ports that were really taken.
+/// The addresses that a control plane has bound, with their actual ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// The API.
@@ -91,7 +91,7 @@ pub struct Addresses {
     pub bootstrap: Option<SocketAddr>,
 }
 
-/// A refusal of a call from inside the process, as an HTTP caller would be told it.
+/// The refusal of an in-process call, with the code and message that an HTTP caller would get.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} ({code})")]
 pub struct CallRefused {
@@ -110,41 +110,39 @@ impl From<http::Refusal> for CallRefused {
     }
 }
 
-/// Mints development tokens, as the bootstrap listener would with `bootstrap_dev_tokens`. A control plane waits for the
-/// last of these before its ledger is closed.
+/// Mints development tokens, as the bootstrap listener would with `bootstrap_dev_tokens`. The control plane cannot
+/// close its ledger until every `DevTokens` is dropped.
 #[derive(Clone, Debug)]
 pub struct DevTokens(App);
 
 impl DevTokens {
-    /// Mints one.
+    /// Mints a token.
     pub fn mint(&self, tenant: &TenantId, spec: &DevTokenSpec) -> Result<TokenAnswer, CallRefused> {
         Ok(http::dev_token(&self.0, tenant, spec)?)
     }
 }
 
-/// A control plane that serves. Dropping it stops it at once; [`ControlPlane::shutdown`] stops it in order.
+/// A running control plane. Dropping it stops it at once, and [`ControlPlane::shutdown`] stops it gracefully.
 #[derive(Debug)]
 pub struct ControlPlane {
     app: App,
     addresses: Addresses,
     listeners: JoinSet<()>,
-    /// Answers probes until the others have ended.
+    /// Answers probes until the other listeners have stopped.
     probes: JoinHandle<()>,
     probes_end: DropGuard,
 }
 
 impl ControlPlane {
-    /// Opens the ledger and serves on the configured addresses. Port 0 takes a free one.
+    /// Opens the ledger and serves on the configured addresses. Port 0 picks a free port.
     ///
     /// # Errors
-    /// [`RunFailed`]; nothing runs on then.
+    /// [`RunFailed`]. Nothing is left running.
     pub async fn start(config: Config) -> Result<Self, RunFailed> {
         config.check()?;
         let kind = config.backend();
         if kind == StorageBackend::Memory {
-            tracing::warn!(
-                "the ledger is in memory: everything is forgotten when this process ends"
-            );
+            tracing::warn!("the ledger is in memory: all metadata is lost when this process ends");
         }
         let opening = config.clone();
         // Opening reads and checks the whole ledger, which is too much to do on a runtime thread.
@@ -157,10 +155,10 @@ impl ControlPlane {
         Self::serve_boxed(config, authority, member).await
     }
 
-    /// As [`ControlPlane::start`], but keeps nothing: everything is forgotten when it ends, and `data_dir` is not used.
+    /// As [`ControlPlane::start`], but with an in-memory ledger. `data_dir` is not used.
     ///
     /// # Errors
-    /// [`RunFailed`]; nothing runs on then.
+    /// [`RunFailed`]. Nothing is left running.
     pub async fn start_ephemeral(config: Config) -> Result<Self, RunFailed> {
         config.check()?;
         let authority = Authority::start(Box::new(MemoryLedger::new()))?;
@@ -196,7 +194,7 @@ impl ControlPlane {
             bootstrap: bootstrap.as_ref().map(|(_, address)| *address),
         };
         if !api.1.ip().is_loopback() && tls.is_none() {
-            tracing::warn!(address = %api.1, "the API is not encrypted and other machines reach it");
+            tracing::warn!(address = %api.1, "the API is not encrypted and is reachable from other machines");
         }
         let mut listeners = JoinSet::new();
         let stop = || app.stopping.clone();
@@ -237,13 +235,13 @@ impl ControlPlane {
         })
     }
 
-    /// Where it listens.
+    /// Returns the bound addresses.
     #[must_use]
     pub const fn addresses(&self) -> Addresses {
         self.addresses
     }
 
-    /// The catalogue and its writer, for who runs in the same process.
+    /// The catalogue and its writer, for code in the same process.
     #[must_use]
     pub const fn authority(&self) -> &Authority {
         &self.app.authority
@@ -252,7 +250,7 @@ impl ControlPlane {
     /// Gives a tenant its first key and administrators, as the bootstrap listener would.
     ///
     /// # Errors
-    /// [`CallRefused`]; code `already_initialized` when it was done before.
+    /// [`CallRefused`], with code `already_initialized` if the tenant is already initialised.
     pub async fn initialize(
         &self,
         tenant: &TenantId,
@@ -270,7 +268,7 @@ impl ControlPlane {
         self.dev_tokens().mint(tenant, spec)
     }
 
-    /// Mints tokens later on, for a process that embeds this control plane.
+    /// Returns a handle that mints tokens, for a process that embeds this control plane.
     #[must_use]
     pub fn dev_tokens(&self) -> DevTokens {
         DevTokens(self.app.clone())
@@ -282,17 +280,17 @@ impl ControlPlane {
         Installation(self.app.clone())
     }
 
-    /// Writes down at once what is noted for the audit and would otherwise be written some seconds later.
+    /// Writes the buffered audit notes now instead of a few seconds later.
     pub async fn write_audit(&self) {
-        self.app.notebook.write(&self.app.authority).await;
+        self.app.audit_buffer.write(&self.app.authority).await;
     }
 
-    /// Marks it as not ready while it goes on serving, so that callers go elsewhere.
+    /// Reports not ready but keeps serving, so that load balancers send callers elsewhere.
     pub fn drain(&self) {
         self.app.drain();
     }
 
-    /// Stops in order: held requests are answered, requests under way end, at most 25 s are given to them.
+    /// Stops gracefully. Long polls return at once, and other requests get up to 25 s to finish.
     pub async fn shutdown(self) {
         self.app.drain();
         self.app.stopping.cancel();
@@ -307,8 +305,8 @@ impl ControlPlane {
             while listeners.join_next().await.is_some() {}
             drop(probes_end);
             let _ = probes.await;
-            // What was refused while requests ended was noted after the last regular writing.
-            app.notebook.write(&app.authority).await;
+            // Requests refused during the drain were noted after the audit task's last write.
+            app.audit_buffer.write(&app.authority).await;
             app.into_authority().ended().await;
         };
         if tokio::time::timeout(DRAIN_TIME, ended).await.is_err() {

@@ -8,13 +8,13 @@ use crate::ledger::{LedgerStatus, Measure};
 /// Kind, name and help of every metric that does not depend on the kind of ledger.
 #[rustfmt::skip]
 const CATALOGUE: &[(&str, &str, &str)] = &[
-    ("gauge", "felix_ready_state", "1 while callers should be sent here."),
+    ("gauge", "felix_ready_state", "1 while this instance is ready for requests."),
     ("gauge", "felix_controlplane_revision", "Events in the ledger."),
     ("gauge", "felix_inflight_requests", "Requests being answered."),
     ("counter", "felix_controlplane_tokens_minted_total", "Tokens signed."),
-    ("counter", "felix_delegated_tokens_issued_total", "Tokens signed with which somebody acts for somebody else."),
-    ("gauge", "felix_controlplane_ledger_ready", "1 while the ledger takes writes, by its kind."),
-    ("gauge", "felix_controlplane_ledger_leads", "1 while this process decides which write comes first."),
+    ("counter", "felix_delegated_tokens_issued_total", "Delegated tokens signed."),
+    ("gauge", "felix_controlplane_ledger_ready", "1 while the ledger accepts writes, by its kind."),
+    ("gauge", "felix_controlplane_ledger_leads", "1 while this process leads the ledger."),
     ("counter", "felix_controlplane_requests_total", "Requests answered, by listener and status."),
     ("counter", "felix_controlplane_auth_rejected_total", "Tokens refused, by reason."),
     ("counter", "felix_bootstrap_attempts_total", "Calls of the bootstrap listener, by outcome and reason."),
@@ -33,7 +33,7 @@ const REFUSED: &str = "felix_controlplane_connections_refused_total";
 #[derive(Debug)]
 pub(crate) struct Stats(Export);
 
-/// Counts one request as under way until it is dropped.
+/// Counts one request as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlight(Gauge);
 
@@ -101,7 +101,7 @@ impl Stats {
         self.0.counter_with(name, labels).increment(1);
     }
 
-    /// Everything in Prometheus' text form.
+    /// Renders all metrics in the Prometheus text format.
     pub(crate) fn to_prometheus(&self, ready: bool, revision: u64, ledger: &Ledger) -> String {
         let (export, standing) = (&self.0, &ledger.standing);
         let (ready, leads) = (u8::from(ready), u8::from(standing.leads));

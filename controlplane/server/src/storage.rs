@@ -13,19 +13,18 @@ use crate::ledger::{Address, DiskLedger, Ledger, MemoryLedger, PostgresLedger};
 use crate::raft_config;
 use crate::server::RunFailed;
 
-/// The node id in a control plane's data directory. There is one control plane in a cluster, and a broker's directory
-/// must not be taken for its.
+/// The node id in a control plane's data directory. It keeps a broker's directory from being opened by mistake.
 const NODE: &str = "controlplane";
 
-/// Opens the ledger of a kind with what the configuration says about that kind. Blocking.
+/// Opens a ledger of the given kind with its configured settings. Blocking.
 pub(crate) fn open(config: &Config, kind: StorageBackend) -> Result<Box<dyn Ledger>, RunFailed> {
     Ok(open_with_member(config, kind)?.0)
 }
 
-/// A ledger, with the member of a raft ledger that this process is.
+/// A ledger, and this process's Raft member if there is one.
 type Opened = (Box<dyn Ledger>, Option<Arc<Core>>);
 
-/// As [`open`], with the member.
+/// As [`open`], but also returns the Raft member.
 pub(crate) fn open_with_member(config: &Config, kind: StorageBackend) -> Result<Opened, RunFailed> {
     Ok(match kind {
         StorageBackend::Memory => (Box::new(MemoryLedger::new()), None),
@@ -51,7 +50,7 @@ pub(crate) fn open_with_member(config: &Config, kind: StorageBackend) -> Result<
     })
 }
 
-/// Opens, or makes, the ledger of a data directory.
+/// Opens or creates the disk ledger of a data directory.
 pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, RunFailed> {
     Ok(DiskLedger::open(
         Arc::new(RealDisk),
@@ -64,8 +63,7 @@ fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
     Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }
 
-/// A directory whose ledger was taken over by a raft ledger has nothing that counts beside it, and what was written there
-/// would be a second history.
+/// Refuses a directory that holds a Raft ledger, because a disk ledger next to it would fork the history.
 fn no_raft_in(dir: &Path) -> Result<(), RunFailed> {
     match dir.join(RAFT).exists() {
         false => Ok(()),
@@ -76,7 +74,7 @@ fn no_raft_in(dir: &Path) -> Result<(), RunFailed> {
     }
 }
 
-/// Opens, or makes, a data directory, and locks it.
+/// Opens or creates a data directory, and locks it.
 fn data_dir(dir: &Path, cluster: &ClusterId) -> Result<DataDir, RunFailed> {
     private_dir(dir)?;
     let node = NodeId::new(NODE).map_err(|error| RunFailed::DataDir {
@@ -86,7 +84,7 @@ fn data_dir(dir: &Path, cluster: &ClusterId) -> Result<DataDir, RunFailed> {
     Ok(DataDir::open(&RealDisk, dir, cluster, &node)?)
 }
 
-/// Makes the directory, and makes sure that nobody else can read it: private keys are in there.
+/// Creates the directory and makes it readable only by its owner, because it holds private keys.
 fn private_dir(dir: &Path) -> Result<(), RunFailed> {
     let failed = |error: std::io::Error| RunFailed::DataDir {
         dir: dir.display().to_string(),

@@ -1,8 +1,8 @@
-//! Slowing down who fails to prove who he is.
+//! Throttles addresses that fail to authenticate.
 //!
-//! Each network place may fail some times at once, and then a few times a second. Who comes from a place that has used
-//! this up waits before he is looked at, and when many wait already he is turned away. Nobody is shut out for what he
-//! presents: behind one address there may be a thousand people and one broken program.
+//! Each source gets a burst of failures, and then a few per second. Once it has used them up, its requests are delayed,
+//! and refused if too many are already waiting. A source is never blocked outright, because a thousand users and one
+//! broken program may share an address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,14 +15,13 @@ use crate::limits::{
     AUTH_FAILURES_AT_ONCE, AUTH_FAILURES_PER_SECOND, AUTH_PLACES_MAX, AUTH_WAITING_MAX,
 };
 
-/// Where somebody comes from: an IPv4 address, or the first half of an IPv6 one, because whoever has one of those has
-/// all of them.
+/// An IPv4 address, or an IPv6 /64 prefix, because one host usually owns the whole prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     V4([u8; 4]),
     V6([u16; 4]),
-    /// All for whom there was no room.
-    Elsewhere,
+    /// The shared account for sources that do not fit in the table.
+    Overflow,
 }
 
 impl From<IpAddr> for Source {
@@ -39,7 +38,7 @@ impl From<IpAddr> for Source {
 
 #[derive(Debug)]
 struct Account {
-    /// Failures that are still free.
+    /// Failures left before requests are delayed.
     left: f64,
     at: Instant,
     waiting: u32,
@@ -61,18 +60,18 @@ impl Account {
     }
 }
 
-/// Too many wait already.
+/// Too many requests from this source are already waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TurnedAway;
 
-/// The accounts of all places. Clones are the same.
+/// The accounts of all sources. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Throttle {
     sources: Arc<Mutex<BTreeMap<Source, Account>>>,
 }
 
 impl Throttle {
-    /// Lets somebody from this address be looked at, after a while if his place has failed too often.
+    /// Admits a request from this address, after a delay if its source has failed too often.
     pub(crate) async fn pass(&self, from: IpAddr) -> Result<(), TurnedAway> {
         let Some((wait, source)) = self.reserve(from, Instant::now())? else {
             return Ok(());
@@ -88,7 +87,7 @@ impl Throttle {
         self.with(from, now, |_, account| account.left -= 1.0);
     }
 
-    /// How long to wait and in whose account; [`None`] for not at all. Who waits must say so when he is done.
+    /// Returns the delay and the account that counts it, or [`None`] for no delay. Call `done` after the delay.
     fn reserve(
         &self,
         from: IpAddr,
@@ -121,7 +120,7 @@ impl Throttle {
                 account.waiting > 0 || account.left < AUTH_FAILURES_AT_ONCE
             });
             if sources.len() >= AUTH_PLACES_MAX {
-                source = Source::Elsewhere;
+                source = Source::Overflow;
             }
         }
         let account = sources.entry(source).or_insert_with(|| Account::full(now));
@@ -129,8 +128,8 @@ impl Throttle {
         act(source, account)
     }
 
-    /// Somebody waits no longer. Which account an address has may have changed meanwhile, so the one he was counted in
-    /// is named; it is there as long as somebody waits in it.
+    /// Ends a delay. It takes the source from `reserve`, because the address may map to another account by now. An
+    /// account is never evicted while a request waits in it.
     fn done(&self, source: Source) {
         let mut sources = self.sources.lock();
         if let Some(account) = sources.get_mut(&source) {
@@ -139,7 +138,7 @@ impl Throttle {
     }
 }
 
-/// Somebody who waits, until it is dropped.
+/// Counts a request as waiting until it is dropped.
 struct Waiting<'a>(&'a Throttle, Source);
 
 impl Drop for Waiting<'_> {
@@ -153,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_that_failed_too_often_waits_and_then_is_turned_away() {
+    fn a_source_that_fails_too_often_is_delayed_and_then_refused() {
         let (throttle, now) = (Throttle::default(), Instant::now());
         let (here, there) = (ip("192.0.2.1"), ip("192.0.2.2"));
         for _ in 0..AUTH_FAILURES_AT_ONCE as usize {
@@ -164,13 +163,17 @@ mod tests {
             assert!(matches!(throttle.reserve(here, now), Ok(Some(_))));
         }
         assert_eq!(throttle.reserve(here, now), Err(TurnedAway));
-        assert_eq!(throttle.reserve(there, now), Ok(None), "somewhere else");
+        assert_eq!(
+            throttle.reserve(there, now),
+            Ok(None),
+            "another address is not delayed"
+        );
         let later = now + Duration::from_secs(1);
         assert_eq!(throttle.reserve(here, later), Ok(None));
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_place() {
+    fn an_ipv6_prefix_is_one_source() {
         let source = |text: &str| Source::from(ip(text));
         assert_eq!(source("2001:db8:1:2::1"), source("2001:db8:1:2:ffff::9"));
         assert_ne!(source("2001:db8:1:2::1"), source("2001:db8:1:3::1"));
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn more_places_than_are_kept_share_one_account() {
+    fn sources_beyond_the_limit_share_one_account() {
         let (throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..2 * AUTH_PLACES_MAX as u32 {
             let from = IpAddr::from(n.to_be_bytes());
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waited_in_the_shared_account_leaves_it_although_there_is_room_by_then() {
+    fn a_delayed_request_releases_the_account_that_counted_it() {
         let (throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..AUTH_PLACES_MAX as u32 {
             let from = IpAddr::from(n.to_be_bytes());
@@ -198,13 +201,13 @@ mod tests {
         let late = ip("203.0.113.9");
         throttle.with(late, now, |_, account| account.left = 0.0);
         let Ok(Some((_, source))) = throttle.reserve(late, now) else {
-            panic!("it does not wait");
+            panic!("the request was not delayed");
         };
-        assert_eq!(source, Source::Elsewhere);
+        assert_eq!(source, Source::Overflow);
         throttle.sources.lock().remove(&Source::V4([0, 0, 0, 0]));
         throttle.done(source);
         let sources = throttle.sources.lock();
-        assert_eq!(sources[&Source::Elsewhere].waiting, 0);
+        assert_eq!(sources[&Source::Overflow].waiting, 0);
         assert!(!sources.contains_key(&Source::from(late)));
     }
 

@@ -1,8 +1,7 @@
-//! Metadata that moves: into a file, out of one, and from one kind of ledger to another.
+//! Backs up, restores and migrates the ledger.
 //!
-//! All of it is one thing: every record from the first, private keys included, read at one place and appended to an empty
-//! ledger at another. What was written is read back and compared, so that a success means that they are the same, byte
-//! for byte.
+//! All three copy every record, private keys included, from the first on. The copy is read back and checked, so success
+//! means that it is identical byte for byte.
 
 use std::path::Path;
 
@@ -22,7 +21,7 @@ mod file;
 
 use file::{Reading, Writing};
 
-/// Why metadata was not moved.
+/// Why a backup, restore or migration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferFailed {
     /// A ledger cannot be opened.
@@ -31,13 +30,13 @@ pub enum TransferFailed {
     /// A ledger cannot be read.
     #[error("the ledger cannot be read: {0}")]
     Read(#[from] ReadFailed),
-    /// A ledger's end is not known.
+    /// A ledger's newest revision cannot be confirmed.
     #[error(transparent)]
     Confirm(#[from] ConfirmFailed),
-    /// A ledger does not take the records.
+    /// The target ledger refused the records.
     #[error(transparent)]
     Append(#[from] AppendRefused),
-    /// What is to be moved is not understood by this build.
+    /// This build cannot decode a record.
     #[error(transparent)]
     Record(#[from] StartFailed),
     /// A file cannot be read or written.
@@ -45,23 +44,24 @@ pub enum TransferFailed {
     File {
         /// The file.
         file: String,
-        /// What happened.
+        /// The error.
         detail: String,
     },
-    /// It belongs to another cluster.
-    #[error("it is of cluster `{found}`, and the configuration says `{expected}`")]
+    /// The backup belongs to another cluster.
+    #[error("the backup belongs to cluster `{found}`, but the configured cluster is `{expected}`")]
     OtherCluster {
-        /// Whose it is.
+        /// The backup's cluster.
         found: String,
-        /// Whose ledger it was to go to.
+        /// The configured cluster.
         expected: ClusterId,
     },
-    /// The ledger that was to take the records holds others.
+    /// The target ledger already holds other records.
     #[error(
-        "the ledger already holds {found} records, and not the first of these; only an empty one takes them"
+        "the target ledger already holds {found} records that do not match the source; only an empty one can \
+         be filled"
     )]
     NotEmpty {
-        /// How many.
+        /// The number of records in the target.
         found: Revision,
     },
     /// There are no records to copy.
@@ -69,22 +69,22 @@ pub enum TransferFailed {
         "the ledger of kind `{0}` is empty; nothing was moved. Check that the configuration names the right one"
     )]
     Nothing(StorageBackend),
-    /// From and to are the same.
-    #[error("`{0}` is where the records are already")]
+    /// The source and the target are the same.
+    #[error("the source and the target are both `{0}`")]
     Same(StorageBackend),
-    /// Somebody wrote meanwhile.
+    /// The source changed during the copy.
     #[error(
-        "the ledger went from revision {before} to {after} meanwhile; stop the control planes that write it, and \
-         begin again with an empty ledger"
+        "the ledger changed from revision {before} to {after} during the copy; stop the control planes that \
+         write to it, and start again with an empty target"
     )]
     Moved {
-        /// Where it was at first.
+        /// The revision at the start.
         before: Revision,
-        /// Where it is now.
+        /// The current revision.
         after: Revision,
     },
-    /// What was written is not what is read back.
-    #[error("the records that were written read back differently; do not use that ledger")]
+    /// The copy differs from the source.
+    #[error("the copied records differ when read back; do not use the target ledger")]
     Differs,
 }
 
@@ -94,10 +94,10 @@ impl From<RunFailed> for TransferFailed {
     }
 }
 
-/// What was moved.
+/// The size of a finished copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transferred {
-    /// Up to which revision, which is also how many records.
+    /// The last revision, which is also the number of records.
     pub revision: Revision,
     /// Bytes of records.
     pub bytes: u64,
@@ -106,7 +106,7 @@ pub struct Transferred {
 /// Writes the configured ledger into a new file that only this user can read, and checks the file. Blocking.
 ///
 /// # Errors
-/// [`TransferFailed`]; there is no file of that name then, unless there was one before.
+/// [`TransferFailed`]. No file is created, and an existing file is unchanged.
 pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFailed> {
     let ledger = storage::open(config, config.backend())?;
     let revision = ledger.confirm()?;
@@ -123,8 +123,8 @@ pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFaile
 /// Fills the configured ledger, which must be empty, from a file that [`backup`] wrote. Blocking.
 ///
 /// # Errors
-/// [`TransferFailed`]. The file is read to its end before anything is written; when writing fails half-way, doing the
-/// same again goes on.
+/// [`TransferFailed`]. The whole file is checked before anything is written. If writing fails halfway, another call
+/// resumes it.
 pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFailed> {
     let head = Reading::check(file)?;
     if head.cluster_id != config.cluster_id.as_ref() {
@@ -143,10 +143,10 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
     Ok(done)
 }
 
-/// Fills one kind of ledger, which must be empty, from another, both as the configuration says. Blocking.
+/// Copies the configured ledger of kind `from` into that of kind `to`, which must be empty. Blocking.
 ///
 /// # Errors
-/// [`TransferFailed`]. The ledger that is read never changes.
+/// [`TransferFailed`]. The source ledger never changes.
 pub fn migrate(
     config: &Config,
     from: StorageBackend,
@@ -178,10 +178,10 @@ pub fn migrate(
     Ok(done)
 }
 
-/// Writes a data directory with every record that is known when this begins, while the ledger is written.
+/// Copies a running ledger into a new data directory, up to the revision that is newest at the start.
 ///
 /// # Errors
-/// [`TransferFailed`]; what was written is of no use then.
+/// [`TransferFailed`]. The partial copy is then unusable.
 pub(crate) async fn copy_live(
     authority: &Authority,
     cluster: &ClusterId,
@@ -208,7 +208,7 @@ pub(crate) async fn copy_live(
         bytes += size(&page);
         let (ledger, expected) = (std::sync::Arc::clone(&target), at);
         at = Revision(at.0 + page.len() as u64);
-        // A start from the copy replays every record, also those that this process knows only from its snapshot.
+        // Check every record. A start from the copy replays them all, even those that this process skipped.
         check = blocking(move || {
             page.iter().try_for_each(&mut check)?;
             ledger.append(expected, &page)?;
@@ -234,7 +234,7 @@ async fn blocking<T: Send + 'static>(
         .map_err(|error| ReadFailed(error.to_string()))?
 }
 
-/// Hands out every record up to a revision.
+/// Calls `each` with every record up to a revision.
 fn for_all(
     ledger: &dyn Ledger,
     revision: Revision,
@@ -254,8 +254,8 @@ fn for_all(
     Ok(Transferred { revision, bytes })
 }
 
-/// Appends records up to a revision, and reads them back. What is there already must be the first of them: then an
-/// earlier attempt is gone on with.
+/// Appends records up to a revision, and reads them back. Existing records must be a prefix of them, which lets an
+/// interrupted attempt resume.
 fn fill(
     ledger: &dyn Ledger,
     revision: Revision,
@@ -315,13 +315,13 @@ fn holds(ledger: &dyn Ledger, mut after: Revision, records: &[Bytes]) -> Result<
     Ok(true)
 }
 
-/// Makes sure that record after record is one that this build understands and that follows the one before.
+/// Returns a function that checks that each record can be decoded and follows the previous one.
 fn record_checker() -> impl FnMut(&Bytes) -> Result<(), StartFailed> {
     let mut catalogue = felix_meta::Catalogue::default();
     move |record| crate::authority::check_next(&mut catalogue, record)
 }
 
-/// Cuts off what came after a revision.
+/// Drops the records after `revision` from a page.
 fn trim(page: &mut Vec<Bytes>, after: Revision, revision: Revision) {
     page.truncate(usize::try_from(revision.0.saturating_sub(after.0)).unwrap_or(usize::MAX));
 }

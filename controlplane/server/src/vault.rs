@@ -1,5 +1,5 @@
-//! Private keys. They are kept in the ledger's records beside the events, and in memory here, and nowhere else: no
-//! event, no catalogue and no answer holds one.
+//! Holds the private signing keys in memory. The ledger stores them next to the events. No event, catalogue or response
+//! ever holds one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use felix_meta::{Catalogue, Event};
 use felix_model::TenantId;
 use serde::{Deserialize, Serialize};
 
-/// A private key as it is written down.
+/// A private key in its stored form.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StoredKey {
     tenant_id: TenantId,
@@ -42,7 +42,7 @@ pub(crate) struct Vault {
 }
 
 impl Vault {
-    /// Takes the keys that came with an event, and forgets those that the event ends.
+    /// Adds the keys stored with an event, and drops those that the event removes.
     pub(crate) fn apply(&mut self, event: &Event, secrets: &[StoredKey]) {
         if let Event::TenantDeleted { tenant_id } = event {
             self.keys.retain(|(tenant, _), _| tenant != tenant_id);
@@ -56,7 +56,7 @@ impl Vault {
         self.keep(secrets);
     }
 
-    /// Takes keys as they were written down.
+    /// Adds keys from their stored form.
     pub(crate) fn keep(&mut self, secrets: &[StoredKey]) {
         for secret in secrets {
             match SigningKey::from_secret(&secret.secret) {
@@ -83,7 +83,7 @@ impl Vault {
             .map(Arc::clone)
     }
 
-    /// All keys as they are written down.
+    /// Returns all keys in their stored form.
     pub(crate) fn secrets(&self) -> Vec<StoredKey> {
         self.keys
             .iter()

@@ -1,4 +1,4 @@
-//! What is to be remembered and changes nothing, until it is written down.
+//! Buffers audit records until they reach the ledger.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,50 +15,50 @@ use crate::limits::{
 };
 use crate::request;
 
-/// The address, or reason, of notes that are counted together because there were too many different ones.
+/// Replaces the address in notes that are merged because the buffer is full.
 const MANY: &str = "many";
 
-/// Something to remember.
+/// An event to audit that does not change the catalogue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Note<'a> {
-    /// Whom it concerns; the cluster when `None`.
+    /// The affected tenant, or `None` for the cluster.
     pub(crate) tenant: Option<&'a TenantId>,
-    /// What happened.
+    /// The kind of event, such as `login` or `refused`.
     pub(crate) what: &'static str,
-    /// The code of a refusal, or what more there is to say. From a fixed set.
+    /// The code of a refusal, or another detail from a fixed set.
     pub(crate) reason: &'static str,
 }
 
-/// Notes that were not written down yet.
+/// Holds notes that are not yet in the ledger.
 ///
-/// What is new is written at once. What repeats is counted, and the counts are written once a round: whoever fails a
-/// thousand times a second makes two lines in a round, and a crash takes counts but no first time.
+/// The first note of each kind is written at once. Repeats are counted, and the counts are written once per round. So a
+/// client that fails a thousand times a second adds two lines per round, and a crash loses only counts.
 #[derive(Debug, Default)]
 pub(crate) struct AuditBuffer {
     notes: Mutex<Notes>,
     news: Notify,
-    /// Held while something is written, so that whoever writes after somebody has what that one took behind him.
+    /// Held during a write, so that a later write returns only after the earlier one has finished.
     writing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Notes {
-    /// What there was in this round, by whom it concerns.
-    tenants: BTreeMap<Option<TenantId>, BTreeMap<Key, Kept>>,
+    /// This round's notes, by tenant.
+    tenants: BTreeMap<Option<TenantId>, BTreeMap<Key, Tally>>,
     different: usize,
-    /// Whether something was counted together for want of room.
-    crowded: bool,
-    /// Whether that was so in the round before.
-    after_crowd: bool,
+    /// Whether the buffer overflowed in this round, so that notes were merged.
+    overflowed: bool,
+    /// Whether it overflowed in the previous round.
+    overflowed_before: bool,
 }
 
-/// Something noted in this round.
+/// The state of one kind of note in this round.
 #[derive(Debug, Default)]
-struct Kept {
-    /// What waits to be written; nothing when all of it was.
+struct Tally {
+    /// The occurrences that are not yet written, if any.
     waiting: Option<AuditRecord>,
-    /// Whether it is in the ledger already that there was any.
-    is_told: bool,
+    /// Whether the first occurrence has been written.
+    first_written: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +77,7 @@ struct Page {
 }
 
 impl AuditBuffer {
-    /// Notes something about the request that is being answered.
+    /// Records an event for the current request.
     pub(crate) fn note(&self, note: Note<'_>) {
         let current = request::current();
         let principal = current
@@ -98,27 +98,27 @@ impl AuditBuffer {
         }
     }
 
-    /// Waits until there is something new to write.
+    /// Waits until a new kind of note arrives.
     pub(crate) async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// Writes down what is new.
+    /// Writes the notes that have not been written yet in this round.
     pub(crate) async fn write_new(&self, authority: &Authority) {
         let _one = self.writing.lock().await;
         let pages = self.guard().take_new();
         self.write_pages(authority, pages).await;
     }
 
-    /// Writes down everything that was noted, and begins a new round.
+    /// Writes all pending notes and begins a new round.
     pub(crate) async fn write(&self, authority: &Authority) {
         let _one = self.writing.lock().await;
         let pages = self.guard().take_all();
         self.write_pages(authority, pages).await;
     }
 
-    /// What could not be written waits for the next time, among what there is room for. What may have been written is not
-    /// written twice: a count that is too high would be a lie.
+    /// Puts pages that certainly were not written back into the buffer. A page that may have been written is dropped,
+    /// because writing it twice would inflate its counts.
     async fn write_pages(&self, authority: &Authority, pages: Vec<Page>) {
         for Page { tenant, records } in pages {
             let command = Command::Audited {
@@ -133,7 +133,7 @@ impl AuditBuffer {
                 error,
                 WriteFailed::Busy | WriteFailed::Full | WriteFailed::Unreachable
             );
-            tracing::warn!(%error, count, waits, "what was to be audited was not written");
+            tracing::warn!(%error, count, waits, "cannot write audit records");
             if waits {
                 let mut notes = self.guard();
                 for (key, record) in records {
@@ -143,10 +143,10 @@ impl AuditBuffer {
         }
     }
 
-    /// How long the round that begins now is: longer after one in which there was too much.
+    /// Returns the length of the next round, which is longer after an overflow.
     pub(crate) fn pause(&self) -> Duration {
         let notes = self.guard();
-        match notes.crowded || notes.after_crowd {
+        match notes.overflowed || notes.overflowed_before {
             true => AUDIT_PAUSE_CROWDED,
             false => AUDIT_PAUSE,
         }
@@ -158,7 +158,7 @@ impl AuditBuffer {
 }
 
 impl Notes {
-    /// Whether it is new, so that it should be written soon.
+    /// Adds a record. Returns `true` if its key is new in this round, so that it should be written soon.
     fn add(&mut self, tenant: Option<&TenantId>, key: Key, record: AuditRecord) -> bool {
         let held = self.tenants.get(&tenant.cloned());
         let known = held.is_some_and(|notes| notes.contains_key(&key));
@@ -167,8 +167,8 @@ impl Notes {
         let (tenant, key) = match known || room {
             true => (tenant.cloned(), key),
             false => {
-                self.crowded = true;
-                // Among those of its tenant when that has some, so that the tenant sees that there were more.
+                self.overflowed = true;
+                // Merge it under its tenant if that tenant has notes, so that the tenant's audit shows the overflow.
                 let tenant = tenant.filter(|_| held.is_some()).cloned();
                 (tenant, key.with_many())
             }
@@ -194,33 +194,33 @@ impl Notes {
                 });
             }
         }
-        !kept.is_told
+        !kept.first_written
     }
 
-    /// What nothing was written of yet in this round.
+    /// Takes the notes whose key has not been written in this round.
     fn take_new(&mut self) -> Vec<Page> {
-        self.pages(|kept| match kept.is_told {
+        self.pages(|kept| match kept.first_written {
             true => None,
             false => {
                 let taken = kept.waiting.take();
-                kept.is_told = taken.is_some();
+                kept.first_written = taken.is_some();
                 taken
             }
         })
     }
 
-    /// Everything that waits; the round is over.
+    /// Takes all pending notes and ends the round.
     fn take_all(&mut self) -> Vec<Page> {
         let pages = self.pages(|kept| kept.waiting.take());
         *self = Self {
-            after_crowd: self.crowded,
+            overflowed_before: self.overflowed,
             ..Self::default()
         };
         pages
     }
 
-    /// One page for each tenant and kind, so that an audit can be asked for one kind.
-    fn pages(&mut self, mut take: impl FnMut(&mut Kept) -> Option<AuditRecord>) -> Vec<Page> {
+    /// Builds one page per tenant and kind, so that the audit can be filtered by kind.
+    fn pages(&mut self, mut take: impl FnMut(&mut Tally) -> Option<AuditRecord>) -> Vec<Page> {
         let mut pages = Vec::new();
         for (tenant, notes) in &mut self.tenants {
             let mut kinds: BTreeMap<&str, Vec<(Key, AuditRecord)>> = BTreeMap::new();
@@ -248,7 +248,7 @@ impl Key {
         }
     }
 
-    /// That it happened once, just now.
+    /// Builds a record of one occurrence at the current time.
     fn record(&self, request: String) -> AuditRecord {
         let now = now();
         AuditRecord {
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_new_is_written_at_once_and_what_repeats_when_the_round_is_over() {
+    fn new_notes_are_written_at_once_and_repeats_at_the_end_of_the_round() {
         let mut notes = Notes::default();
         let tenant: TenantId = "t".parse().unwrap();
         assert!(add(&mut notes, Some(&tenant), key("192.0.2.1"), "r0"));
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_everywhere_takes_bounded_room_and_loses_no_count() {
+    fn a_flood_from_many_addresses_uses_bounded_memory_and_loses_no_count() {
         let mut notes = Notes::default();
         let (mut lines, mut count) = (0, 0);
         let mut written = |pages: Vec<Page>| {
@@ -313,7 +313,7 @@ mod tests {
             let tenant = format!("t{tenant}").parse().unwrap();
             for n in 0..500 {
                 add(&mut notes, Some(&tenant), key(&format!("host{n}")), "");
-                // However often it is written meanwhile.
+                // The bound holds even with frequent writes in between.
                 if n % 50 == 0 {
                     written(notes.take_new());
                 }
@@ -321,14 +321,14 @@ mod tests {
             let kept = notes.tenants.get(&Some(tenant)).map_or(0, BTreeMap::len);
             assert!(kept <= AUDIT_NOTES_PER_TENANT_MAX + 2);
         }
-        assert!(notes.crowded);
+        assert!(notes.overflowed);
         written(notes.take_all());
         assert_eq!(count, 50_000);
         assert!(lines <= 2 * (AUDIT_NOTES_MAX + 101), "{lines}");
     }
 
     #[test]
-    fn after_a_crowd_rounds_are_longer_and_then_as_before() {
+    fn an_overflow_lengthens_only_the_next_round() {
         let book = AuditBuffer::default();
         assert_eq!(book.pause(), AUDIT_PAUSE);
         for n in 0..=AUDIT_NOTES_PER_TENANT_MAX {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_written_waits_with_what_came_meanwhile() {
+    fn unwritten_notes_are_merged_with_newer_ones() {
         let mut notes = Notes::default();
         add(&mut notes, None, key("192.0.2.1"), "first");
         let failed = notes.take_all();

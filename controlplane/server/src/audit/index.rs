@@ -1,4 +1,4 @@
-//! Where in the ledger each line of an audit is.
+//! Finds audit lines in the ledger.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,16 +14,16 @@ use crate::limits::{
     AUDIT_ENTRIES_READ, AUDIT_GAP_READ, AUDIT_INDEX_STEP, AUDIT_LINES_LOOKED_AT, AUDIT_READ_BYTES,
 };
 
-/// Which part of an audit is asked for.
+/// Selects a part of an audit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuditQuery {
-    /// Lines with a higher number.
+    /// Return only lines with a higher number.
     pub(crate) after: u64,
-    /// How many lines at most.
+    /// The maximum number of lines.
     pub(crate) limit: usize,
-    /// Only of this principal.
+    /// Return only lines about this principal.
     pub(crate) principal: Option<String>,
-    /// Only of this kind.
+    /// Return only lines of this kind.
     pub(crate) what: Option<String>,
 }
 
@@ -44,7 +44,7 @@ fn is_among_records(item: &AuditItem, principal: &str) -> bool {
     records.is_some_and(|records| records.iter().any(|one| one["principal"] == principal))
 }
 
-/// The revision of the newest lines of every chain. It reads the ledger only as far back as callers ask.
+/// Holds the revisions of each chain's newest lines. It reads the ledger only as far back as callers ask.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     known: Mutex<Known>,
@@ -55,17 +55,17 @@ struct Known {
     /// The index covers the revisions after `read_from`, up to and including `read_to`.
     read_from: Revision,
     read_to: Revision,
-    /// By chain, `None` for the cluster's. Lines are counted from the end, so those of an earlier tenant of the same
-    /// name are never reached.
+    /// Revisions by tenant, with `None` for the cluster. Lines are counted from the end, so a query never reaches those
+    /// of a deleted tenant with the same name.
     chains: BTreeMap<Option<TenantId>, VecDeque<Revision>>,
 }
 
 impl Index {
-    /// A part of the audit of a tenant, or of the cluster.
+    /// Returns a page of a tenant's audit, or of the cluster's.
     ///
-    /// At most [`AUDIT_LINES_LOOKED_AT`] lines are looked at and about [`AUDIT_ENTRIES_READ`] entries read for them, so a
-    /// page may be short, or empty, and still not be the last. The head is the end of the chain that the page is of: of
-    /// the last page, the last line.
+    /// One call examines at most [`AUDIT_LINES_LOOKED_AT`] lines and reads about [`AUDIT_ENTRIES_READ`] entries. So a
+    /// page may be short or empty and still not be the last. `head` is the end of the whole chain, which is also the
+    /// last line of the last page.
     ///
     /// # Errors
     /// [`ReadFailed`] when the ledger cannot be read.
@@ -109,7 +109,7 @@ impl Index {
         Ok(page)
     }
 
-    /// The places of the lines after a number, as many as are looked at.
+    /// Returns the revisions of the lines after number `after`, up to [`AUDIT_LINES_LOOKED_AT`] of them.
     async fn lines(
         &self,
         authority: &Authority,
@@ -117,7 +117,7 @@ impl Index {
         after: u64,
     ) -> Result<Lines, ReadFailed> {
         let mut known = self.known.lock().await;
-        // Taken while nobody else reads on, so that what is known never goes beyond it.
+        // Take the catalogue under the lock, so that the index is never ahead of it.
         let catalogue = authority.catalogue();
         known.catch_up(authority, catalogue.revision()).await?;
         let head = tenant.map_or_else(
@@ -139,18 +139,18 @@ impl Index {
     }
 }
 
-/// Lines of a chain.
+/// Consecutive lines of a chain.
 struct Lines {
-    /// Where they are.
+    /// The revision of each line.
     at: Vec<Revision>,
-    /// Whether there are more behind them.
+    /// Whether more lines follow.
     more: bool,
     /// The end of the chain.
     head: ChainHead,
 }
 
 impl Known {
-    /// Reads on up to a revision, and not beyond it.
+    /// Extends the index up to revision `upto`.
     async fn catch_up(&mut self, authority: &Authority, upto: Revision) -> Result<(), ReadFailed> {
         // Starting afresh is cheaper than closing a gap that is longer than the index.
         if upto.0 - self.read_to.0 > self.read_to.0 - self.read_from.0 {
@@ -202,8 +202,8 @@ async fn lines_between(
     Ok(lines)
 }
 
-/// How much to read for a line and those behind it. Where the lines of a tenant are few among those of others, what is
-/// between them is not read.
+/// Returns how many bytes to read for line `n`. If the next line is far away, only one entry is read, which skips other
+/// tenants' entries.
 fn bytes_for(lines: &[Revision], n: usize) -> usize {
     let is_dense = match (lines.get(n), lines.get(n + 1)) {
         (Some(line), Some(after)) => after.0.saturating_sub(line.0) <= AUDIT_GAP_READ,

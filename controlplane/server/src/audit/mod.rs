@@ -1,7 +1,7 @@
-//! The audit: what is remembered beside changes, and how it is read.
+//! Writes and reads the audit log.
 //!
-//! Changes are in the ledger anyway, each with who made it. What changes nothing, refusals above all, is noted here,
-//! counted where it repeats, and written down every few seconds, so that a flood of it costs a few lines.
+//! The ledger already records each change with its author. This module adds events that change nothing, mostly
+//! refusals. It counts repeats and writes them every few seconds, so that a flood costs only a few lines.
 
 mod buffer;
 mod index;

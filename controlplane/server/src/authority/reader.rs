@@ -1,4 +1,4 @@
-//! The thread that asks the ledger for what may take long.
+//! Runs slow ledger queries on their own thread.
 
 use bytes::Bytes;
 use felix_meta::{BrokerId, Revision};
@@ -8,18 +8,18 @@ use crate::ledger::{
     ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, PooledReport, ReadFailed, ReportExchange,
 };
 
-/// What is asked.
+/// A query for the reader thread.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// A revision that nothing acknowledged before is newer than.
+    /// Returns a revision that covers every write acknowledged so far.
     Confirm(oneshot::Sender<Result<Revision, ConfirmFailed>>),
-    /// The heartbeats of all instances, after adding those heard here.
+    /// Shares the heartbeats received here and returns those of all instances.
     Heartbeats(Vec<BrokerId>, oneshot::Sender<Option<HeartbeatCounts>>),
-    /// The same for disk space.
+    /// Shares and returns disk space reports.
     Disks(DiskReports, oneshot::Sender<Option<DiskReports>>),
-    /// The same for reports on shards.
+    /// Shares and returns shard reports.
     Reports(ReportExchange, oneshot::Sender<Option<Vec<PooledReport>>>),
-    /// Records.
+    /// Reads records.
     Read {
         after: Revision,
         bytes_max: usize,
@@ -27,7 +27,7 @@ pub(super) enum Ask {
     },
 }
 
-/// Answers until nobody can ask any more.
+/// Answers queries until all senders are dropped.
 pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
     while let Some(first) = asked.blocking_recv() {
         let (mut confirms, mut reads) = (Vec::new(), Vec::new());
@@ -46,7 +46,7 @@ pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
             }
             next = asked.try_recv().ok();
         }
-        // One answer for all who asked before the question was put.
+        // One confirmation serves every caller that was queued before it started.
         if !confirms.is_empty() {
             let confirmed = ledger.confirm();
             for answer in confirms {

@@ -1,4 +1,4 @@
-//! What a record of the ledger holds, and how the state is read from records.
+//! Encodes ledger records and snapshots, and rebuilds the state from them.
 
 use std::sync::Arc;
 
@@ -29,12 +29,12 @@ struct State {
     version: u16,
     catalogue: Catalogue,
     secrets: Vec<StoredKey>,
-    /// SHA-256 of the record that made the state, in hex. A snapshot that was left behind by another history, as when a
-    /// backup was restored beside it, has another.
+    /// The hex SHA-256 of the last record in the state. It exposes a snapshot from another history, such as one left
+    /// over after a backup was restored.
     record: String,
 }
 
-/// Reads what the ledger holds, from its snapshot on.
+/// Rebuilds the state from the ledger's snapshot and the records after it.
 pub(super) fn replay(ledger: &dyn Ledger) -> Result<(Catalogue, Vault, History), StartFailed> {
     let (mut catalogue, mut vault) = read_snapshot(ledger);
     let mut history = History::after(&catalogue);
@@ -64,8 +64,8 @@ pub(super) fn replay(ledger: &dyn Ledger) -> Result<(Catalogue, Vault, History),
     Ok((catalogue, vault, history))
 }
 
-/// The snapshot, or nothing. The ledger and its archive hold every record, so a snapshot that cannot be used costs only
-/// time.
+/// Loads the snapshot, or returns an empty state. The ledger and its archive hold every record, so an unusable snapshot
+/// only slows the start.
 fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
     let found = match ledger.snapshot() {
         Ok(Some(found)) => found,
@@ -91,7 +91,7 @@ fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
         None => {
             tracing::warn!(
                 at = found.0.0,
-                "the ledger's snapshot does not fit; reading all records"
+                "the snapshot does not match the ledger; reading all records"
             );
             Default::default()
         }
@@ -112,11 +112,12 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
         ledger.trim()
     });
     if let Err(error) = kept {
-        tracing::warn!(%error, "the ledger was not trimmed behind a snapshot; the next start takes longer");
+        tracing::warn!(%error, "cannot snapshot and trim the ledger; the next start will take longer");
     }
 }
 
-/// The record that tells a restored ledger of a cluster that brokers may know more. `None` if it has no brokers.
+/// Builds the record that marks a ledger as restored, so that it learns newer assignments from the brokers. Returns
+/// `None` if the cluster has no brokers.
 pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Option<Bytes>, StartFailed> {
     let (catalogue, now) = (replay(ledger)?.0, crate::clock::now());
     let seen = Position {
@@ -146,7 +147,7 @@ fn digest_at(ledger: &dyn Ledger, at: Revision) -> Result<String, ReadFailed> {
     Ok(digest.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The record that follows a state.
+/// Decodes a record and checks that it has the catalogue's next revision.
 pub(super) fn read_next(
     catalogue: &Catalogue,
     record: &Bytes,
@@ -165,7 +166,7 @@ pub(super) fn read_next(
     Ok((entry, secrets))
 }
 
-/// Whether a record is one that this build understands and that follows a state, which then includes it.
+/// Checks that a record can be decoded and has the next revision, then applies it to the catalogue.
 pub(crate) fn check_next(catalogue: &mut Catalogue, record: &Bytes) -> Result<(), StartFailed> {
     let (entry, _) = read_next(catalogue, record)?;
     catalogue.apply_entry(&entry);

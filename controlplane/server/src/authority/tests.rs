@@ -1,4 +1,4 @@
-//! The writer with ledgers that work, fail and are full.
+//! Tests the writer with working, failing and full ledgers.
 
 use std::sync::Mutex;
 
@@ -11,7 +11,7 @@ use crate::ledger::{AppendRefused, MemoryLedger};
 use crate::limits::RACES_MAX;
 
 #[tokio::test]
-async fn what_submit_answered_is_visible_at_once() {
+async fn a_change_is_visible_when_submit_returns() {
     let authority = start(MemoryLedger::new());
     authority.submit(tenant("t")).await.unwrap();
     assert!(authority.catalogue().tenant("t").is_some());
@@ -34,7 +34,7 @@ async fn a_refused_command_changes_nothing() {
 }
 
 #[tokio::test]
-async fn many_at_once_are_all_carried_out_in_one_order() {
+async fn concurrent_commands_are_all_executed() {
     let authority = start(MemoryLedger::new());
     let tasks: Vec<_> = (0..500)
         .map(|n| {
@@ -50,7 +50,7 @@ async fn many_at_once_are_all_carried_out_in_one_order() {
 }
 
 #[tokio::test]
-async fn a_ledger_that_fails_shows_nothing_and_answers_nothing_as_done() {
+async fn a_failed_append_is_neither_visible_nor_acknowledged() {
     let authority = start(FailingLedger {
         inner: MemoryLedger::new(),
         allowed: Mutex::new(1),
@@ -71,7 +71,7 @@ async fn a_ledger_that_fails_shows_nothing_and_answers_nothing_as_done() {
 }
 
 #[tokio::test]
-async fn a_writer_that_broke_answers_nobody_and_readiness_says_so() {
+async fn a_crashed_writer_fails_commands_and_readiness() {
     let authority = start(BreakingLedger {
         inner: MemoryLedger::new(),
     });
@@ -105,13 +105,13 @@ async fn a_full_disk_refuses_and_recovers_by_itself() {
 }
 
 #[tokio::test]
-async fn who_loses_a_race_applies_what_the_winner_wrote_and_decides_again() {
+async fn a_writer_that_loses_a_race_catches_up_and_decides_again() {
     let authority = start(RacingLedger {
         inner: MemoryLedger::new(),
         rivals: Mutex::new(vec![tenant("c"), tenant("b"), tenant("a")]),
     });
     authority.submit(tenant("x")).await.unwrap();
-    // Decided on a state without `c`, and refused on the one with it.
+    // The rival's `c` is in the ledger by now, so creating it again is refused.
     let refused = authority.submit(tenant("c")).await.unwrap_err();
     assert!(matches!(refused, WriteFailed::Refused(_)), "{refused:?}");
     let catalogue = authority.catalogue();
@@ -124,7 +124,7 @@ async fn who_loses_a_race_applies_what_the_winner_wrote_and_decides_again() {
 }
 
 #[tokio::test]
-async fn who_loses_every_race_is_told_to_try_again_and_has_changed_nothing() {
+async fn a_command_that_loses_every_race_fails_as_busy_and_changes_nothing() {
     let rivals = (0..RACES_MAX).map(|n| tenant(&format!("r{n}"))).collect();
     let authority = start(RacingLedger {
         inner: MemoryLedger::new(),
@@ -146,20 +146,20 @@ async fn two_authorities_over_one_ledger_see_each_others_changes() {
     let mut seen = one.watch();
     let caught_up = seen.wait_for(|catalogue| catalogue.tenant("b").is_some());
     caught_up.await.unwrap();
-    // A refusal is said of the newest state, not of what was known here.
+    // The refusal is based on the newest state, not on this instance's stale one.
     other.submit(tenant("c")).await.unwrap();
     let refused = one.submit(tenant("c")).await.unwrap_err();
     assert!(matches!(refused, WriteFailed::Refused(_)), "{refused:?}");
 }
 
 #[tokio::test]
-async fn many_authorities_that_race_carry_every_command_out_once() {
+async fn racing_authorities_execute_every_command_once() {
     let ledger = MemoryLedger::new();
     let authorities: Vec<_> = (0..4).map(|_| start(ledger.clone())).collect();
     let tasks: Vec<_> = (0..200)
         .map(|n| {
             let authority = authorities[n % 4].clone();
-            // Each name is asked for twice, of two of them.
+            // Two different authorities create each name.
             let name = format!("t{}", n / 2);
             tokio::spawn(async move { authority.submit(tenant(&name)).await })
         })
@@ -180,7 +180,7 @@ async fn many_authorities_that_race_carry_every_command_out_once() {
 }
 
 #[tokio::test]
-async fn what_was_not_confirmed_and_is_there_is_shown_later() {
+async fn an_unconfirmed_but_stored_change_appears_later() {
     let authority = start(ForgetfulLedger {
         inner: MemoryLedger::new(),
         forgets: Mutex::new(true),
@@ -194,7 +194,7 @@ async fn what_was_not_confirmed_and_is_there_is_shown_later() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_newer_build_stops_the_following_and_readiness_says_so() {
+async fn a_record_from_a_newer_build_stops_writes_and_fails_readiness() {
     let ledger = MemoryLedger::new();
     let authority = start(ledger.clone());
     authority.submit(tenant("a")).await.unwrap();
@@ -211,7 +211,7 @@ async fn a_record_of_a_newer_build_stops_the_following_and_readiness_says_so() {
 }
 
 #[tokio::test]
-async fn the_whole_past_is_read_from_the_ledger_without_private_keys() {
+async fn all_entries_can_be_read_and_hold_no_private_keys() {
     let authority = start(MemoryLedger::new());
     let key = SigningKey::generate().unwrap();
     let id: TenantId = "t".parse().unwrap();
@@ -230,7 +230,7 @@ async fn the_whole_past_is_read_from_the_ledger_without_private_keys() {
 }
 
 #[tokio::test]
-async fn private_keys_are_in_the_ledger_and_in_nothing_that_is_shown() {
+async fn private_keys_never_appear_in_the_catalogue_history_or_debug_output() {
     let authority = start(MemoryLedger::new());
     let key = SigningKey::generate().unwrap();
     let id: TenantId = "t".parse().unwrap();
@@ -280,7 +280,7 @@ async fn a_running_ledger_is_trimmed_and_its_past_is_still_read() {
 }
 
 #[test]
-fn a_start_from_a_snapshot_holds_what_a_start_from_all_records_holds() {
+fn a_start_from_a_snapshot_restores_the_full_state() {
     let ledger = MemoryLedger::new();
     let key = SigningKey::generate().unwrap();
     let id: TenantId = "t".parse().unwrap();
@@ -302,7 +302,7 @@ fn a_start_from_a_snapshot_holds_what_a_start_from_all_records_holds() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_read_costs_nothing_but_time() {
+fn an_unreadable_snapshot_falls_back_to_a_full_replay() {
     let ledger = MemoryLedger::new();
     write(&ledger, &tenant("a"), vec![]);
     for (at, state) in [(1, "nonsense"), (9, "{}")] {
@@ -321,7 +321,7 @@ fn a_snapshot_of_another_history_is_not_used() {
     let (catalogue, vault, _) = replay(&old).unwrap();
     keep_snapshot(&old, &catalogue, &vault);
     let (at, state) = old.snapshot().unwrap().unwrap();
-    // A ledger that was filled anew beside the snapshot that was left behind.
+    // Fill a new ledger and give it the old ledger's snapshot.
     for name in ["a", "b"] {
         write(&new, &tenant(name), vec![]);
     }
@@ -381,44 +381,44 @@ fn write(ledger: &MemoryLedger, command: &Command, secrets: Vec<StoredKey>) {
     ledger.append(catalogue.revision(), &[record]).unwrap();
 }
 
-/// Takes so many appends and then fails for good.
+/// Accepts `allowed` appends and then fails permanently.
 #[derive(Debug)]
 struct FailingLedger {
     inner: MemoryLedger,
     allowed: Mutex<usize>,
 }
 
-/// Has no room for so many appends.
+/// Refuses the first `refusals` appends as full.
 #[derive(Debug)]
 struct FullLedger {
     inner: MemoryLedger,
     refusals: Mutex<usize>,
 }
 
-/// Another writer is quicker so many times.
+/// Appends a rival's command before each append, until `rivals` is empty.
 #[derive(Debug)]
 struct RacingLedger {
     inner: MemoryLedger,
     rivals: Mutex<Vec<Command>>,
 }
 
-/// Keeps what it was given, and says that it does not know.
+/// Stores the first append but reports it as unconfirmed.
 #[derive(Debug)]
 struct ForgetfulLedger {
     inner: MemoryLedger,
     forgets: Mutex<bool>,
 }
 
-/// Has a defect.
+/// Panics on every append.
 #[derive(Debug)]
 struct BreakingLedger {
     inner: MemoryLedger,
 }
 
 impl BreakingLedger {
-    #[expect(clippy::unused_self, reason = "the form of every ledger here")]
+    #[expect(clippy::unused_self, reason = "`delegate!` calls it as a method")]
     fn append_(&self, _: Revision, _: &[Bytes]) -> Result<(), AppendRefused> {
-        panic!("a defect, as this test wants it")
+        panic!("deliberate panic in append")
     }
 
     fn standing_(&self) -> LedgerStatus {

@@ -1,4 +1,4 @@
-//! The thread that writes, and applies what others wrote.
+//! The thread that writes to the ledger and applies other instances' records.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,23 +22,23 @@ use crate::limits::{
 };
 use crate::vault::{StoredKey, Vault};
 
-/// A command that waits.
+/// A queued command.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) command: Command,
-    /// Who wants it; `None` for the control plane itself.
+    /// The caller, or `None` for the control plane itself.
     pub(super) by: Option<By>,
     pub(super) secrets: Vec<StoredKey>,
-    /// The room on each disk, if the command needs it.
+    /// Free space on each broker's disk, if the command needs it.
     pub(super) observed: Option<Observed>,
     pub(super) answer: oneshot::Sender<Result<Option<Event>, WriteFailed>>,
 }
 
 pub(super) struct Writer {
     ledger: Arc<Box<dyn Ledger>>,
-    /// Waits for several things at once, and for nothing else.
+    /// Only used to wait on several channels at once.
     waits: Runtime,
-    /// The state with everything decided, durable or not. Between flushes it is what is shown.
+    /// The state with all decided changes, durable or not. Between flushes it equals the published state.
     staged: Catalogue,
     show: watch::Sender<Arc<Catalogue>>,
     trouble: watch::Sender<Option<String>>,
@@ -46,21 +46,21 @@ pub(super) struct Writer {
     history: Arc<Mutex<History>>,
 }
 
-/// A job that was decided.
+/// A job and its decision.
 struct Decided {
     job: Job,
     outcome: Result<Option<Staged>, Refused>,
 }
 
-/// A change that waits to become durable, or is.
+/// A decided change, which may not be durable yet.
 struct Staged {
     entry: Arc<Entry>,
-    /// What it means for the published feeds.
+    /// The change's rows in the published feeds.
     rows: Vec<Change>,
     record: Bytes,
 }
 
-/// What the writer does next.
+/// The writer's next step.
 enum Next {
     Write(Box<Job>),
     Follow,
@@ -69,9 +69,9 @@ enum Next {
 
 /// Why a flush did not succeed.
 enum Unwritten {
-    /// Others wrote; the commands are to be decided again.
+    /// Another instance wrote first, so the commands must be decided again.
     Raced,
-    /// The commands are refused.
+    /// The commands fail with this error.
     Failed(WriteFailed),
 }
 
@@ -99,11 +99,10 @@ impl Writer {
         })
     }
 
-    /// Writes and follows until nobody can send commands any more; then `reading` has ended too, and the ledger is
-    /// closed.
+    /// Writes and follows until all command senders are dropped. Then it joins `reading` and closes the ledger.
     pub(super) fn run(mut self, mut waiting: mpsc::Receiver<Job>, reading: JoinHandle<()>) {
         let mut moved = self.ledger.watch();
-        // What came between the start's reading and this.
+        // Pick up records that were appended since the replay.
         moved.mark_changed();
         let (mut snapshot_at, mut snapshots) = (self.staged.revision(), None::<JoinHandle<()>>);
         loop {
@@ -116,7 +115,7 @@ impl Writer {
                 Next::Write(first) => self.flush(*first, &mut waiting),
                 Next::Follow => {
                     let wanted = *moved.borrow_and_update();
-                    // A ledger that tells before one can read is asked again.
+                    // The ledger may announce a revision before it is readable, so try again.
                     if self.catch_up().is_ok() && self.staged.revision() < wanted {
                         moved.mark_changed();
                     }
@@ -129,18 +128,18 @@ impl Writer {
         } = self;
         for thread in snapshots.into_iter().chain([reading]) {
             if thread.join().is_err() {
-                tracing::error!("a thread of the ledger broke");
+                tracing::error!("a ledger thread panicked");
             }
         }
         match Arc::try_unwrap(ledger) {
             Ok(ledger) => ledger.close(),
-            Err(_) => tracing::warn!("the ledger is still in use and was not closed in order"),
+            Err(_) => tracing::warn!("the ledger is still in use and was not closed cleanly"),
         }
-        // The ledger ends before the channel that tells of the writer's end.
+        // Dropping this channel signals that the writer has ended, so it must come after closing the ledger.
         drop(trouble);
     }
 
-    /// Keeps a snapshot and trims the ledger, on a thread of its own so that writes go on.
+    /// Saves a snapshot and trims the ledger on a separate thread, so that writes continue.
     fn snapshot(&self) -> Option<JoinHandle<()>> {
         let (ledger, catalogue) = (Arc::clone(&self.ledger), self.staged.clone());
         let vault = self.vault.read().clone();
@@ -167,7 +166,7 @@ impl Writer {
         })
     }
 
-    /// Carries out a job and those that wait behind it, with one append; again and again while others are quicker.
+    /// Executes a job and those queued behind it with one append. Retries if another instance writes first.
     fn flush(&mut self, first: Job, waiting: &mut mpsc::Receiver<Job>) {
         let mut jobs = VecDeque::from([first]);
         let mut failed = WriteFailed::Busy;
@@ -189,13 +188,13 @@ impl Writer {
                 break;
             }
         }
-        // Also who was refused, or told that nothing needs doing, was so on a state that was not the newest.
+        // Fail every job, including refusals and no-ops, because they may have been decided on a stale state.
         for job in jobs {
             let _ = job.answer.send(Err(failed.clone()));
         }
     }
 
-    /// Decides these jobs and those that are there beside them, and makes the records of those that change something.
+    /// Decides these jobs and any more that are queued. Returns the decisions and the records to append.
     fn decide(
         &mut self,
         mut jobs: VecDeque<Job>,
@@ -232,8 +231,8 @@ impl Writer {
         let rows = changes(&self.staged, &event);
         let entry = self.staged.entry(now(), event, job.by.clone());
         self.staged.apply_entry(&entry);
-        // Events are plain records with string keys, which always have a JSON form. Should one have none, its record
-        // is empty, and the flush fails before anything is written.
+        // Events have only string keys, so they always serialise to JSON. If one does not, its record is empty and the
+        // flush fails before it writes anything.
         let record = record::write(&entry, job.secrets.clone()).unwrap_or_default();
         Ok(Some(Staged {
             entry: Arc::new(entry),
@@ -247,21 +246,21 @@ impl Writer {
             return self.nothing_newer(before);
         }
         if records.iter().any(Bytes::is_empty) {
-            tracing::error!("an event has no JSON form; it was not written");
+            tracing::error!("cannot serialise an event to JSON; it was not written");
             return Err(Unwritten::Failed(WriteFailed::Unconfirmed));
         }
         let refused = match self.ledger.append(before, records) {
             Ok(()) => {
-                self.tell(None);
+                self.set_trouble(None);
                 return Ok(());
             }
             Err(refused) => refused,
         };
         if let AppendRefused::Raced { expected, found } = &refused {
-            tracing::debug!(%expected, %found, "others wrote first");
+            tracing::debug!(%expected, %found, "another instance wrote first");
             return Err(Unwritten::Raced);
         }
-        tracing::error!(error = %refused, "the ledger was not written");
+        tracing::error!(error = %refused, "cannot append to the ledger");
         Err(Unwritten::Failed(match refused {
             AppendRefused::Full => WriteFailed::Full,
             AppendRefused::Unfit(_) | AppendRefused::Raced { .. } => WriteFailed::Busy,
@@ -270,13 +269,13 @@ impl Writer {
         }))
     }
 
-    /// Whether a refusal, or that nothing needs doing, was said of the newest state there is.
+    /// Checks that a refusal or no-op was decided on the newest state.
     fn nothing_newer(&self, decided_at: Revision) -> Result<(), Unwritten> {
         match self.ledger.confirm() {
             Ok(newest) if newest > decided_at => Err(Unwritten::Raced),
             Ok(_) => Ok(()),
             Err(error) => {
-                tracing::warn!(%error, "a command was not answered");
+                tracing::warn!(%error, "cannot confirm the newest revision; the command fails");
                 Err(Unwritten::Failed(WriteFailed::Unreachable))
             }
         }
@@ -298,15 +297,15 @@ impl Writer {
         }
         self.publish(changed);
         for (sender, answer) in answers {
-            // Who has gone away meanwhile does not want to know.
+            // The caller may have disconnected.
             let _ = sender.send(answer);
         }
     }
 
-    /// Applies what others wrote.
+    /// Applies the records that other instances wrote.
     fn catch_up(&mut self) -> Result<(), StartFailed> {
         let caught_up = self.apply_all();
-        self.tell(caught_up.as_ref().err().map(ToString::to_string));
+        self.set_trouble(caught_up.as_ref().err().map(ToString::to_string));
         caught_up
     }
 
@@ -339,28 +338,28 @@ impl Writer {
                 };
                 changed.push((staged, secrets));
             }
-            // Also what came before a record that cannot be read is so.
+            // Publish the records before an unreadable one, too.
             self.publish(changed);
             read?;
         }
         Ok(())
     }
 
-    fn tell(&self, trouble: Option<String>) {
+    fn set_trouble(&self, trouble: Option<String>) {
         self.trouble.send_if_modified(|told| {
             if *told == trouble {
                 return false;
             }
             if let Some(trouble) = &trouble {
-                tracing::error!(%trouble, "the ledger is not followed");
+                tracing::error!(%trouble, "cannot follow the ledger");
             }
             *told = trouble;
             true
         });
     }
 
-    /// Shows what is durable now: keys first, then the past, then the state, so that whoever sees a state finds the
-    /// rest.
+    /// Publishes durable changes: keys first, then history, then the catalogue. A reader that sees the new catalogue
+    /// therefore also finds its keys and history.
     fn publish(&self, changed: Vec<(Staged, Vec<StoredKey>)>) {
         if changed.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! What is accepted, what is refused, and what wins.
+//! Tests the validation and precedence of settings.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn a_value_of_the_wrong_kind_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_line_that_is_not_understood_is_not_repeated() {
+fn an_error_does_not_quote_the_invalid_line() {
     for text in [
         "region_id = \"eu\"\npostgres_url = postgres://felix:hush@db/felix\n",
         "region_id = \"eu\"\npostgres_url = \"postgres://felix:hush@db/felix\n",
@@ -88,7 +88,7 @@ fn contradictions_are_refused() {
 }
 
 #[test]
-fn the_ledger_is_a_raft_ledger_unless_a_database_or_another_kind_is_named() {
+fn the_backend_is_raft_unless_a_database_or_another_backend_is_set() {
     let backend = |text: &str| load(text).unwrap().backend();
     let url = "postgres_url = \"postgres://u:p@db/felix\"\n";
     assert_eq!(backend(""), StorageBackend::Raft);

@@ -1,4 +1,4 @@
-//! Tells clients where the cluster's servers are, so that they outlive the hosts that they were given.
+//! Lists the cluster's server addresses, so that clients keep working when the hosts they started with are gone.
 
 use std::sync::Weak;
 
@@ -8,22 +8,25 @@ use felix_auth::{Audience, claimed_tenant};
 use felix_meta::http::ClusterAddresses;
 use felix_meta::{BrokerMode, BrokerState, Certificates};
 
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The addresses of the control plane's members, the brokers and the Kafka listeners. Any valid token may ask, also one
-/// for brokers.
+/// The addresses of the control plane's members, the brokers and the Kafka listeners. Any valid token works, including
+/// one for brokers.
 #[utoipa::path(get, path = "/v1/addresses", tag = "system", responses((status = 200, body = ClusterAddresses)))]
 pub(crate) async fn list(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<ClusterAddresses>, Refusal> {
-    match ticket.bearer().and_then(|token| claimed_tenant(token).ok()) {
-        Some(tenant) if !app.knows(&ticket) => {
-            app.principal_of(&ticket, &tenant, Audience::Broker)?;
+    match credentials
+        .bearer()
+        .and_then(|token| claimed_tenant(token).ok())
+    {
+        Some(tenant) if !app.knows(&credentials) => {
+            app.principal_of(&credentials, &tenant, Audience::Broker)?;
         }
-        _ => drop(app.caller(&ticket)?),
+        _ => drop(app.caller(&credentials)?),
     }
     let catalogue = app.authority.catalogue();
     let trusted = catalogue
@@ -44,7 +47,8 @@ pub(crate) async fn list(
     Ok(Json(addresses))
 }
 
-/// The ledger holds only raft addresses. Every member's API is assumed to be as far from its raft port as this one's.
+/// The ledger holds only Raft addresses. Assume that every member has the same offset between its Raft port and its API
+/// port as this one.
 fn member_urls(app: &App) -> Vec<String> {
     let Some(core) = app.member.as_ref().and_then(Weak::upgrade) else {
         return Vec::new();

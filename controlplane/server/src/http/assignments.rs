@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
@@ -51,11 +51,11 @@ impl Filter {
     responses((status = 200, body = Object, description = "items, next_cursor")))]
 pub(crate) async fn list(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
     filter: Result<Query<Filter>, QueryRejection>,
 ) -> Result<Json<Page<Value>>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
     let window = paging.read()?;
@@ -94,17 +94,17 @@ pub(crate) async fn list(
     }))
 }
 
-/// Carries out a leader's requests about its own shards and ignores outdated ones. A `recall` gets 409 unless the
-/// control plane was restored, and is ignored unless the broker held the shard. Needs `node.manage` over that broker.
+/// Executes a leader's requests about its own shards and ignores outdated ones. A `recall` gets 409 unless the control
+/// plane was restored, and is ignored unless the broker held the shard. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
     request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn change(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<ShardsAnswer>, Refusal> {
-    app.caller(&ticket)?.must_manage_node(&node)?;
+    app.caller(&credentials)?.must_manage_node(&node)?;
     let ShardRequests {
         broker_id,
         requests,
@@ -117,7 +117,7 @@ pub(crate) async fn change(
             .is_some_and(|broker| broker.id == broker_id)
     };
     if !is_own() {
-        // It may have registered at another instance a moment ago.
+        // The broker may have just registered at another instance.
         app.catch_up().await?;
         if !is_own() {
             return Err(Refusal::forbidden(format!(
@@ -128,16 +128,16 @@ pub(crate) async fn change(
     submit(&app, ClusterCommand::ChangeShards(broker_id, requests)).await
 }
 
-/// Gives this broker the streams and caches that are older than the cluster, when no standalone broker will bring
+/// Assigns this broker the streams and caches that predate the cluster. Use it when no standalone broker will bring
 /// their data. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/adopt", tag = "nodes", params(("node_id" = String, Path)),
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn adopt(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<ShardsAnswer>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     submit(&app, ClusterCommand::Adopt(name("node_id", &node)?)).await
 }
@@ -160,10 +160,10 @@ pub(crate) struct Promotion {
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn promote(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<ShardsAnswer>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     let Promotion {
         resource,
@@ -178,7 +178,7 @@ pub(crate) async fn promote(
     submit(&app, ClusterCommand::Promote(resource, ShardIndex(shard))).await
 }
 
-/// Carries out a command, and wakes the task that takes the next steps.
+/// Executes a command, and wakes the placement task if anything changed.
 pub(super) async fn submit(
     app: &App,
     command: ClusterCommand,

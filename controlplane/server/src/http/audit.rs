@@ -1,4 +1,4 @@
-//! Reading the audit. It has a right of its own, because it tells who does what from where.
+//! Routes that read the audit. They need their own permission, because the audit shows who did what from where.
 
 use std::convert::Infallible;
 
@@ -11,14 +11,14 @@ use felix_model::TenantId;
 use serde::Deserialize;
 
 use super::body::name;
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::audit::AuditQuery;
 use crate::limits::AUDIT_ITEMS;
 
-/// What was done in a tenant, in order, each line chained to the one before. `next_after` says where to go on; with
-/// `principal` or `what` a page may be short, or empty, and still not be the last.
+/// A tenant's audit lines in order, each chained to the one before. Pass `next_after` as `after` to continue. With a
+/// `principal` or `what` filter, a page may be short or empty and still not be the last.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/audit", tag = "audit",
     params(("tenant_id" = String, Path), ("after" = Option<u64>, Query), ("limit" = Option<u32>, Query),
         ("principal" = Option<String>, Query), ("what" = Option<String>, Query)),
@@ -26,26 +26,26 @@ use crate::limits::AUDIT_ITEMS;
 pub(crate) async fn of_tenant(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     lines: Lines,
 ) -> Result<Json<AuditPage>, Refusal> {
-    app.caller_of(&ticket, &tenant)?
+    app.caller_of(&credentials, &tenant)?
         .must(Action::AuditView, &Resource::Tenant(&tenant))?;
     let tenant: TenantId = name("tenant_id", &tenant)?;
     page(&app, Some(&tenant), &lines).await
 }
 
-/// What was done in the whole installation, in order.
+/// The audit lines of the whole installation, in order.
 #[utoipa::path(get, path = "/v1/audit", tag = "audit",
     params(("after" = Option<u64>, Query), ("limit" = Option<u32>, Query),
         ("principal" = Option<String>, Query), ("what" = Option<String>, Query)),
     responses((status = 200, body = AuditPage)))]
 pub(crate) async fn of_cluster(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     lines: Lines,
 ) -> Result<Json<AuditPage>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::AuditView, &Resource::Cluster)?;
     page(&app, None, &lines).await
 }
@@ -63,7 +63,7 @@ async fn page(
     })
 }
 
-/// Which lines are asked for, still as text: it is read only after the caller is known.
+/// The raw query parameters. They are parsed only after the caller is authenticated.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Lines {
     after: Option<String>,
@@ -92,7 +92,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Lines {
 impl Lines {
     fn read(&self) -> Result<AuditQuery, Refusal> {
         if self.malformed {
-            return Err(Refusal::invalid("the query cannot be read"));
+            return Err(Refusal::invalid("the query string is malformed"));
         }
         let (default, max) = AUDIT_ITEMS;
         let limit = self.limit.as_deref().map_or(Ok(default), |text| {

@@ -1,4 +1,4 @@
-//! Reading bodies and names after the caller is known.
+//! Parses request bodies and names after the caller is authenticated.
 
 use std::str::FromStr;
 
@@ -13,13 +13,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::bootstrap::{BOOTSTRAP_PATHS, knows_the_token};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME, STRANGERS_BODY_BYTES_MAX};
 
-/// The bytes of a body. They are read as JSON only by [`Raw::read`], so that a stranger's nonsense is refused for being
-/// a stranger's.
+/// A body's raw bytes. [`Raw::read`] parses them later, so that an unauthenticated caller gets 401 and not 400.
 pub(crate) struct Raw(Bytes);
 
 impl FromRequest<App> for Raw {
@@ -34,7 +33,7 @@ impl FromRequest<App> for Raw {
             _ if knows(app, &parts) => BODY_BYTES_MAX,
             _ => STRANGERS_BODY_BYTES_MAX,
         };
-        // Whoever breaks off in the middle does not hear the answer.
+        // A broken connection also maps to this error, but that client never sees it.
         let too_large = || Refusal::too_large(format!("the body has more than {limit} bytes"));
         if announced.is_some_and(|length| length > limit) {
             return Err(too_large());
@@ -52,12 +51,12 @@ impl FromRequest<App> for Raw {
     }
 }
 
-/// Whether the request comes from somebody who may make us keep a large body. It is asked only then. The bootstrap token
-/// is looked at where it belongs and nowhere else: the API must not tell whether a guess is right.
+/// Whether the caller is authenticated and so may send a large body. Called only if the body may be large. The
+/// bootstrap token counts only on bootstrap paths, so that the API cannot be used to test guesses.
 fn knows(app: &App, parts: &Parts) -> bool {
     match parts.uri.path().starts_with(BOOTSTRAP_PATHS) {
         true => knows_the_token(app, &parts.headers),
-        false => app.knows(&Ticket::of(parts)),
+        false => app.knows(&Credentials::of(parts)),
     }
 }
 
@@ -68,7 +67,7 @@ impl Raw {
         serde_json::from_slice(&self.0).map_err(|error| Refusal::invalid(error.to_string()))
     }
 
-    /// As [`Raw::read`], for a body that holds a secret: the refusal says where it cannot be read and quotes nothing.
+    /// As [`Raw::read`], for a body that holds a secret. The error gives the position but quotes nothing.
     pub(crate) fn read_secret<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
         self.must_be_no_array()?;
         serde_json::from_slice(&self.0).map_err(|error| {
@@ -80,7 +79,7 @@ impl Raw {
         })
     }
 
-    /// The reader would take the items of an array for the fields in their order, which nobody means.
+    /// Refuses a JSON array, whose items serde would otherwise accept as the struct's fields in order.
     fn must_be_no_array(&self) -> Result<(), Refusal> {
         let first = self.0.iter().find(|byte| !byte.is_ascii_whitespace());
         if first == Some(&b'[') {
@@ -89,7 +88,7 @@ impl Raw {
         Ok(())
     }
 
-    /// As [`Raw::read_secret`], for a body that may be left out.
+    /// As [`Raw::read_secret`], for an optional body.
     pub(crate) fn read_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, Refusal> {
         if self.0.is_empty() {
             return Ok(T::default());
@@ -98,17 +97,17 @@ impl Raw {
     }
 }
 
-/// An answer that holds a secret, and that nobody on the way may keep.
+/// A JSON response that holds a secret, sent with `Cache-Control: no-store`.
 #[derive(Debug)]
-pub(crate) struct Unkept<T>(pub(crate) T);
+pub(crate) struct NoStore<T>(pub(crate) T);
 
-impl<T: Serialize> IntoResponse for Unkept<T> {
+impl<T: Serialize> IntoResponse for NoStore<T> {
     fn into_response(self) -> Response {
         ([(CACHE_CONTROL, "no-store")], Json(self.0)).into_response()
     }
 }
 
-/// A name from the path.
+/// Parses a name from the path.
 pub(crate) fn name<T: FromStr<Err = BadName>>(field: &str, text: &str) -> Result<T, Refusal> {
     text.parse()
         .map_err(|error| Refusal::invalid(format!("`{field}`: {error}")))

@@ -1,4 +1,4 @@
-//! The bootstrap listener: day zero, and tokens for development.
+//! The bootstrap listener, which initialises tenants and issues development tokens.
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, State};
@@ -7,7 +7,7 @@ use axum::routing::post;
 use felix_meta::http::{DevTokenSpec, InitializeAnswer, TokenAnswer};
 use sha2::{Digest, Sha256};
 
-use super::body::{Raw, Unkept, name};
+use super::body::{NoStore, Raw, name};
 use super::error::Refusal;
 use super::tokens;
 use crate::app::App;
@@ -16,10 +16,10 @@ use crate::config::Secret;
 use crate::limits::BODY_BYTES_MAX;
 use crate::request;
 
-/// Who acts, as far as the audit can tell, when somebody knows the bootstrap token.
+/// The principal that the audit records for a caller with the bootstrap token.
 const BOOTSTRAP: &str = "bootstrap";
 
-/// What every path of this listener begins with. The API has none of them.
+/// The prefix of this listener's paths. No API path has it.
 pub(super) const BOOTSTRAP_PATHS: &str = "/internal/bootstrap/";
 
 const HEADER: &str = "x-felix-bootstrap-token";
@@ -49,7 +49,7 @@ async fn initialize(
     Path(tenant): Path<String>,
     headers: HeaderMap,
     body: Raw,
-) -> Result<Unkept<InitializeAnswer>, Refusal> {
+) -> Result<NoStore<InitializeAnswer>, Refusal> {
     let outcome = async {
         must_know_the_token(&app, &headers)?;
         let tenant = name("tenant_id", &tenant)?;
@@ -64,7 +64,7 @@ async fn dev_token(
     Path(tenant): Path<String>,
     headers: HeaderMap,
     body: Raw,
-) -> Result<Unkept<TokenAnswer>, Refusal> {
+) -> Result<NoStore<TokenAnswer>, Refusal> {
     let outcome = async {
         must_know_the_token(&app, &headers)?;
         if !app.config.bootstrap_dev_tokens {
@@ -74,7 +74,7 @@ async fn dev_token(
         let spec: DevTokenSpec = body.read()?;
         request::identify_as(&spec.principal, &tenant, None);
         let minted = tokens::dev_session(&app, &tenant, &spec).await?;
-        app.notebook.note(Note {
+        app.audit_buffer.note(Note {
             tenant: Some(&tenant),
             what: "login",
             reason: "dev_token",
@@ -88,12 +88,12 @@ fn counted<T>(
     app: &App,
     done: &'static str,
     outcome: Result<T, Refusal>,
-) -> Result<Unkept<T>, Refusal> {
+) -> Result<NoStore<T>, Refusal> {
     match &outcome {
         Ok(_) => app.stats.bootstrap("ok", done),
         Err(refusal) => app.stats.bootstrap("refused", refusal.code),
     }
-    outcome.map(Unkept)
+    outcome.map(NoStore)
 }
 
 fn must_know_the_token(app: &App, headers: &HeaderMap) -> Result<(), Refusal> {
@@ -112,8 +112,7 @@ pub(super) fn knows_the_token(app: &App, headers: &HeaderMap) -> bool {
     current | previous
 }
 
-/// Compares in a time that tells nothing about where the two differ, nor about the length of the secret: digests are
-/// compared, all of them, always.
+/// Compares digests in constant time, so that timing reveals neither the secret's length nor where the two differ.
 fn is_same(presented: &[u8], secret: &Secret) -> bool {
     let (a, b) = (
         Sha256::digest(presented),
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_secret_is_the_secret_and_an_empty_one_never_is() {
+    fn only_the_exact_non_empty_secret_matches() {
         let secret = Secret("s3cret".into());
         assert!(is_same(b"s3cret", &secret));
         assert!(!is_same(b"s3cre", &secret));

@@ -1,4 +1,4 @@
-//! Routes that register brokers, take their heartbeats, and list, drain and remove them.
+//! Routes that register brokers, receive their heartbeats, and list, drain and remove them.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::assignments::submit;
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
@@ -24,10 +24,10 @@ use crate::limits::HEARTBEAT_INTERVAL;
     responses((status = 200, body = Registered)))]
 pub(crate) async fn register(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<Registered>, Refusal> {
-    let caller = app.caller(&ticket)?;
+    let caller = app.caller(&credentials)?;
     let registration: Registration = body.read()?;
     let spec = &registration.spec;
     caller.must_manage_node(spec.node_id.as_str())?;
@@ -47,17 +47,17 @@ pub(crate) async fn register(
     }))
 }
 
-/// Takes a heartbeat. A live broker is answered after 300 ms and then sends the next one. Needs `node.manage` over
-/// that broker.
+/// Receives a heartbeat. A live broker gets the response after 300 ms and then sends the next one. Needs `node.manage`
+/// over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/heartbeat", tag = "nodes", params(("node_id" = String, Path)),
     request_body = Heartbeat, responses((status = 200, body = HeartbeatAnswer)))]
 pub(crate) async fn heartbeat(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<HeartbeatAnswer>, Refusal> {
-    app.caller(&ticket)?.must_manage_node(&node)?;
+    app.caller(&credentials)?.must_manage_node(&node)?;
     let Heartbeat {
         disk_id,
         seen,
@@ -65,7 +65,7 @@ pub(crate) async fn heartbeat(
         progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
-        // Usually another instance was a moment ahead of this one, and nothing is written.
+        // Usually another instance was just ahead of this one, and the command writes nothing.
         let restored = ClusterCommand::Restored {
             seen,
             now: crate::clock::now(),
@@ -104,10 +104,10 @@ pub(crate) async fn heartbeat(
     responses((status = 200, body = Object, description = "items with node and placement, next_cursor")))]
 pub(crate) async fn list(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<Value>>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let health = app.health();
     let cluster = health.catalogue().cluster();
@@ -126,9 +126,9 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     show(&app, &node)
 }
@@ -139,9 +139,9 @@ pub(crate) async fn get(
 pub(crate) async fn drain(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?.must_manage_node(&node)?;
+    app.caller(&credentials)?.must_manage_node(&node)?;
     set_mode(&app, &node, BrokerMode::Draining).await?;
     show(&app, &node)
 }
@@ -161,10 +161,10 @@ pub(crate) struct BrokerPatch {
 pub(crate) async fn update(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<Value>, Refusal> {
-    let caller = app.caller(&ticket)?;
+    let caller = app.caller(&credentials)?;
     caller.must_manage_node(&node)?;
     let mode = match body.read::<BrokerPatch>()?.lifecycle.as_str() {
         "live" => BrokerMode::Active,
@@ -178,16 +178,16 @@ pub(crate) async fn update(
     show(&app, &node)
 }
 
-/// Takes a broker out of every replica set for good, unless a shard would be left without a majority. Needs
+/// Permanently removes a broker from every replica set, unless a shard would be left without a majority. Needs
 /// `node.manage` over the cluster.
 #[utoipa::path(delete, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "remove_broker",
     params(("node_id" = String, Path)), responses((status = 204)))]
 pub(crate) async fn remove(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     set_mode(&app, &node, BrokerMode::Removed).await?;
     Ok(StatusCode::NO_CONTENT)

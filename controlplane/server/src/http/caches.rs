@@ -10,7 +10,7 @@ use super::error::Refusal;
 use super::page::Paging;
 use super::streams_and_caches::{Call, Kind, Record};
 
-/// The caches on which the caller has any right.
+/// The caches on which the caller has any permission.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/caches", tag = "caches",
     params(("tenant_id" = String, Path), ("namespace" = String, Path),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
@@ -19,7 +19,7 @@ pub(crate) async fn list(call: Call, paging: Paging) -> Result<Json<Page<Record>
     call.list(Kind::Cache, &paging)
 }
 
-/// Makes a cache, or says that it is there as asked.
+/// Creates a cache. Returns 200 if it already exists with these settings.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/caches", tag = "caches",
     params(("tenant_id" = String, Path), ("namespace" = String, Path)), request_body = CacheSpec,
     responses((status = 201, body = CacheRecord), (status = 200, body = CacheRecord)))]

@@ -1,4 +1,4 @@
-//! Who asks, and may he.
+//! Authenticates callers and checks their permissions.
 
 use std::net::SocketAddr;
 
@@ -18,13 +18,13 @@ use crate::clock::now;
 use crate::request;
 use crate::revoked::concerning;
 
-/// What a request presents. Nothing of it is believed yet, and it has no `Debug`, because it holds the token.
-pub(crate) struct Ticket {
+/// A request's unverified credentials. It has no `Debug`, because it holds the token.
+pub(crate) struct Credentials {
     token: Option<String>,
     from_loopback: bool,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Ticket {
+impl<S: Send + Sync> FromRequestParts<S> for Credentials {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
@@ -32,8 +32,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Ticket {
     }
 }
 
-impl Ticket {
-    /// What the head of a request presents.
+impl Credentials {
+    /// Reads the credentials from the request head.
     pub(crate) fn of(parts: &Parts) -> Self {
         let token = parts
             .headers
@@ -52,16 +52,16 @@ impl Ticket {
         }
     }
 
-    /// What was presented as bearer.
+    /// Returns the bearer token, if any.
     pub(crate) fn bearer(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    fn presented(&self) -> Result<&str, Unknown> {
-        self.bearer().ok_or(Unknown::Missing)
+    fn presented(&self) -> Result<&str, AuthFailed> {
+        self.bearer().ok_or(AuthFailed::Missing)
     }
 
-    /// The same request with another token, as a body may bring one.
+    /// Returns a copy with another token, such as one from the body.
     pub(crate) fn with(&self, token: &str) -> Self {
         Self {
             token: Some(token.to_owned()),
@@ -75,14 +75,14 @@ impl Ticket {
     }
 }
 
-/// Somebody whose token was verified.
+/// A caller whose token was verified.
 #[derive(Debug)]
 pub(crate) struct Caller {
     principal: Principal,
 }
 
 impl Caller {
-    /// Refuses unless the caller may do this to that.
+    /// Refuses unless the caller may perform `action` on `resource`.
     pub(crate) fn must(&self, action: Action, resource: &Resource<'_>) -> Result<(), Refusal> {
         if self.principal.allows(action, resource) {
             return Ok(());
@@ -98,23 +98,21 @@ impl Caller {
         self.must(Action::NodeManage, &Resource::Node(node))
     }
 
-    /// Whether the caller may do this to that.
+    /// Whether the caller may perform `action` on `resource`.
     pub(crate) fn may(&self, action: Action, resource: &Resource<'_>) -> bool {
         self.principal.allows(action, resource)
     }
 
-    /// Who the caller is.
     pub(crate) const fn principal(&self) -> &Principal {
         &self.principal
     }
 
-    /// What the caller may do.
     pub(crate) fn permissions(&self) -> &Permissions {
         &self.principal.permissions
     }
 }
 
-/// How far a right reaches that somebody holds.
+/// The scope in which a caller holds a permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// One tenant.
@@ -123,36 +121,40 @@ pub(crate) enum Reach {
     Installation,
 }
 
-/// Why nobody is known by a token.
-enum Unknown {
+/// Why authentication failed.
+enum AuthFailed {
     Missing,
     Token(TokenRefused),
     Revoked(RevokedBy),
 }
 
-impl From<TokenRefused> for Unknown {
+impl From<TokenRefused> for AuthFailed {
     fn from(refused: TokenRefused) -> Self {
         Self::Token(refused)
     }
 }
 
 impl App {
-    /// Verifies a token for calls about one tenant. A tenant that does not exist has no keys, so its callers are told
-    /// what callers with a wrong key are told.
-    pub(crate) fn caller_of(&self, ticket: &Ticket, tenant: &str) -> Result<Caller, Refusal> {
-        // A name that no tenant can have is a tenant without keys, like any other unknown one.
+    /// Verifies a token for a call about one tenant. An unknown tenant has no keys, so its callers get the same error
+    /// as callers with a wrong key.
+    pub(crate) fn caller_of(
+        &self,
+        credentials: &Credentials,
+        tenant: &str,
+    ) -> Result<Caller, Refusal> {
+        // Treat an invalid tenant name like any other unknown tenant.
         let tenant = tenant.parse().map_err(|_| TokenRefused::UnknownKey);
-        let outcome = ticket
+        let outcome = credentials
             .presented()
-            .and_then(|token| self.verified(ticket, token, &tenant?, Audience::ControlPlane));
+            .and_then(|token| self.verified(credentials, token, &tenant?, Audience::ControlPlane));
         self.known(outcome)
     }
 
-    /// Verifies a token for calls about the installation: any tenant's will do, if it carries the rights.
-    pub(crate) fn caller(&self, ticket: &Ticket) -> Result<Caller, Refusal> {
-        let outcome = ticket.presented().and_then(|token| {
+    /// Verifies a token for a call about the installation. Any tenant's token works if it has the permissions.
+    pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
+        let outcome = credentials.presented().and_then(|token| {
             self.verified(
-                ticket,
+                credentials,
                 token,
                 &claimed_tenant(token)?,
                 Audience::ControlPlane,
@@ -161,37 +163,40 @@ impl App {
         self.known(outcome)
     }
 
-    /// Whether a token is good by what is known here. `false` for one whose key is not known here, and may be elsewhere.
+    /// Verifies a token against the local catalogue. Returns `false` if its key is unknown here, because another
+    /// instance may have just created it.
     ///
     /// # Errors
-    /// What is said of a token that no newer state makes good.
-    pub(crate) fn is_known_here(&self, ticket: &Ticket) -> Result<bool, Refusal> {
-        let outcome = ticket.presented().and_then(|token| {
+    /// Refuses a token that a newer catalogue cannot make valid.
+    pub(crate) fn is_known_here(&self, credentials: &Credentials) -> Result<bool, Refusal> {
+        let outcome = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;
-            self.verified(ticket, token, &tenant, Audience::ControlPlane)
+            self.verified(credentials, token, &tenant, Audience::ControlPlane)
         });
         match outcome {
-            Err(Unknown::Token(TokenRefused::UnknownKey)) => Ok(false),
+            Err(AuthFailed::Token(TokenRefused::UnknownKey)) => Ok(false),
             outcome => self.counted(outcome).map(|_| true),
         }
     }
 
-    /// Verifies a token for calls about one tenant that may also come from who holds a right over the installation.
-    /// Anybody else's token from another tenant is refused like one of a tenant that does not exist.
+    /// Authorises a call about one tenant, from that tenant or from a caller with `action` over the installation. Any
+    /// other token from another tenant is refused as if the tenant did not exist.
     pub(crate) fn reach_of(
         &self,
-        ticket: &Ticket,
+        credentials: &Credentials,
         tenant: &str,
         action: Action,
     ) -> Result<Reach, Refusal> {
-        let claimed = ticket.bearer().and_then(|token| claimed_tenant(token).ok());
+        let claimed = credentials
+            .bearer()
+            .and_then(|token| claimed_tenant(token).ok());
         if claimed.is_some_and(|claimed| claimed.as_ref() != tenant)
-            && let Ok(caller) = self.caller(ticket)
+            && let Ok(caller) = self.caller(credentials)
             && caller.may(action, &Resource::Cluster)
         {
             return Ok(Reach::Installation);
         }
-        let caller = self.caller_of(ticket, tenant)?;
+        let caller = self.caller_of(credentials, tenant)?;
         if caller.may(action, &Resource::Cluster) {
             return Ok(Reach::Installation);
         }
@@ -199,63 +204,64 @@ impl App {
         Ok(Reach::Tenant)
     }
 
-    /// Whether the token is a good one of any tenant. Nothing is counted and nobody remembered.
-    pub(crate) fn knows(&self, ticket: &Ticket) -> bool {
-        let known = ticket.presented().and_then(|token| {
+    /// Whether the token is valid for any tenant. Updates no metrics and does not record the caller.
+    pub(crate) fn knows(&self, credentials: &Credentials) -> bool {
+        let known = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;
-            self.verified(ticket, token, &tenant, Audience::ControlPlane)
+            self.verified(credentials, token, &tenant, Audience::ControlPlane)
         });
         known.is_ok()
     }
 
-    /// Verifies a token that a body brings, of somebody other than the caller.
+    /// Verifies a token without recording its principal as the caller, as is needed for a token in the body.
     pub(crate) fn principal_of(
         &self,
-        ticket: &Ticket,
+        credentials: &Credentials,
         tenant: &TenantId,
         audience: Audience,
     ) -> Result<Principal, Refusal> {
-        let presented = ticket.presented();
-        let outcome = presented.and_then(|token| self.verified(ticket, token, tenant, audience));
+        let presented = credentials.presented();
+        let outcome =
+            presented.and_then(|token| self.verified(credentials, token, tenant, audience));
         self.counted(outcome)
     }
 
     fn verified(
         &self,
-        ticket: &Ticket,
+        credentials: &Credentials,
         token: &str,
         tenant: &TenantId,
         audience: Audience,
-    ) -> Result<Principal, Unknown> {
+    ) -> Result<Principal, AuthFailed> {
         let catalogue = self.authority.catalogue();
         let entry = catalogue.tenant(tenant.as_ref());
         let keys = entry.map_or_else(KeySet::default, |entry| keys_of(entry));
         let principal = verify(token, tenant, audience, &keys, now())?;
-        if principal.loopback_only && !ticket.from_loopback {
+        if principal.loopback_only && !credentials.from_loopback {
             return Err(TokenRefused::WrongAudience.into());
         }
         let revoked = entry.and_then(|entry| concerning(entry, &principal).covers(&principal));
         match revoked {
-            Some(by) => Err(Unknown::Revoked(by)),
+            Some(by) => Err(AuthFailed::Revoked(by)),
             None => Ok(principal),
         }
     }
 
-    fn known(&self, outcome: Result<Principal, Unknown>) -> Result<Caller, Refusal> {
+    fn known(&self, outcome: Result<Principal, AuthFailed>) -> Result<Caller, Refusal> {
         let principal = self.counted(outcome)?;
         request::identify(&principal);
         Ok(Caller { principal })
     }
 
-    fn counted(&self, outcome: Result<Principal, Unknown>) -> Result<Principal, Refusal> {
+    fn counted(&self, outcome: Result<Principal, AuthFailed>) -> Result<Principal, Refusal> {
         outcome.map_err(|unknown| {
             let (reason, refusal) = match unknown {
-                Unknown::Missing => (
+                AuthFailed::Missing => (
                     "token_missing",
                     Refusal::unauthorized("this needs a bearer token for felix-controlplane"),
                 ),
-                Unknown::Token(refused) => (refused.code(), refused.into()),
-                Unknown::Revoked(by) => ("token_revoked", Refusal::revoked(by.to_string())),
+                AuthFailed::Token(refused) => (refused.code(), refused.into()),
+                AuthFailed::Revoked(by) => ("token_revoked", Refusal::revoked(by.to_string())),
             };
             self.stats.auth_rejected(reason);
             refusal

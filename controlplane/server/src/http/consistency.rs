@@ -1,19 +1,19 @@
-//! Reads of the newest state, for who asks: `?consistency=linearizable` on any GET.
+//! Handles `?consistency=linearizable`, which makes any GET read the newest state.
 //!
-//! Without it a read answers with what is known here, which is a moment behind what another process has written. Asking
-//! what is newest is work for every member, so it is done for who has a token only, also on paths that need none.
+//! Without it, a read uses this instance's catalogue, which may lag slightly behind other instances. Confirming the
+//! newest revision costs work on every member, so it needs a token even on public paths.
 
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::tokens::{failed, may_pass};
 use crate::app::App;
 
-/// The name of the parameter, and what it may be.
+/// The parameter's name, followed by its values.
 pub(super) const PARAMETER: &str = "consistency";
 pub(super) const VALUES: [&str; 2] = ["local", "linearizable"];
 
@@ -22,34 +22,40 @@ pub(super) async fn confirm(State(app): State<App>, request: Request, next: Next
         return next.run(request).await;
     }
     let (parts, body) = request.into_parts();
-    match confirm_if_asked(&app, parts.uri.query(), &Ticket::of(&parts)).await {
+    match confirm_if_asked(&app, parts.uri.query(), &Credentials::of(&parts)).await {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
         Err(refusal) => refusal.into_response(),
     }
 }
 
-async fn confirm_if_asked(app: &App, query: Option<&str>, ticket: &Ticket) -> Result<(), Refusal> {
+async fn confirm_if_asked(
+    app: &App,
+    query: Option<&str>,
+    credentials: &Credentials,
+) -> Result<(), Refusal> {
     match asked(query.unwrap_or_default()) {
         None | Some("local") => Ok(()),
-        Some("linearizable") => confirm_for(app, ticket).await,
+        Some("linearizable") => confirm_for(app, credentials).await,
         Some(_) => Err(Refusal::invalid(
             "`consistency` must be `local` or `linearizable`",
         )),
     }
 }
 
-/// Catches up for who is known. Whose key is not known here may be newer than what is: he is let through as a login
-/// is, a few times a second, and looked at again afterwards.
-async fn confirm_for(app: &App, ticket: &Ticket) -> Result<(), Refusal> {
-    if app.is_known_here(ticket)? {
+/// Catches up for an authenticated caller. A token with an unknown key may be newer than the local catalogue. Such a
+/// request is throttled like a login, and its token is verified again after catching up.
+async fn confirm_for(app: &App, credentials: &Credentials) -> Result<(), Refusal> {
+    if app.is_known_here(credentials)? {
         return app.catch_up().await;
     }
     may_pass(app).await?;
     app.catch_up().await?;
-    app.caller(ticket).map(drop).inspect_err(|_| failed(app))
+    app.caller(credentials)
+        .map(drop)
+        .inspect_err(|_| failed(app))
 }
 
-/// What the last parameter of that name says.
+/// Returns the value of the last `consistency` parameter.
 fn asked(query: &str) -> Option<&str> {
     let mut pairs = query.rsplit('&').filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(name, _)| *name == PARAMETER)?;
@@ -57,7 +63,7 @@ fn asked(query: &str) -> Option<&str> {
 }
 
 impl App {
-    /// Waits until everything that was acknowledged to anybody before is known here.
+    /// Waits until the local catalogue has every write acknowledged before this call.
     pub(super) async fn catch_up(&self) -> Result<(), Refusal> {
         let confirmed = self.authority.confirmed().await;
         confirmed

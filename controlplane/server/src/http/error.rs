@@ -1,4 +1,4 @@
-//! Refusals as HTTP answers.
+//! Turns refusals into HTTP responses.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -10,11 +10,11 @@ use felix_meta::{Conflict, Refused};
 use crate::authority::WriteFailed;
 use crate::request;
 
-/// The code of a refusal, beside its answer, for who counts and writes down.
+/// A refusal's code, attached to the response for the logging and audit middleware.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Code(pub(crate) &'static str);
 
-/// A refusal: status, code and message of the one error body.
+/// An error response: its status, code and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
@@ -50,7 +50,7 @@ impl Refusal {
     }
 
     pub(crate) fn too_slow() -> Self {
-        let message = "the body did not come in time";
+        let message = "timed out waiting for the request body";
         Self::new(StatusCode::REQUEST_TIMEOUT, "validation_error", message)
     }
 
@@ -63,7 +63,7 @@ impl Refusal {
     }
 
     pub(crate) fn method_not_allowed() -> Self {
-        let message = "this path does not take this method";
+        let message = "this method is not allowed on this path";
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method_not_allowed",
@@ -103,7 +103,7 @@ impl Refusal {
         Self::new(StatusCode::CONFLICT, "copy_failed", message)
     }
 
-    /// A request that could not even be read.
+    /// Builds the refusal for a request that was rejected before it reached a handler.
     pub(crate) fn unread(status: StatusCode) -> Self {
         let code = match status {
             StatusCode::NOT_FOUND => "not_found",
@@ -127,11 +127,11 @@ impl Refusal {
     }
 
     pub(crate) fn internal() -> Self {
-        let message = "something went wrong inside; the log of the control plane says more";
+        let message = "internal error; see the control plane's log";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
     }
 
-    /// Adds what the misspelt name may have meant.
+    /// Appends suggestions for a misspelt name.
     pub(crate) fn did_you_mean(mut self, close: &[String]) -> Self {
         if !close.is_empty() {
             let names: Vec<String> = close.iter().map(|name| format!("`{name}`")).collect();

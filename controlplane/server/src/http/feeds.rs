@@ -1,4 +1,4 @@
-//! What brokers follow: one ordered feed of the whole catalogue, and the four published ones.
+//! Serves the feeds that brokers follow: one ordered feed of the whole catalogue, and the four published ones.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use felix_meta::{NamespaceRecord, Revision, TenantRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::history::Feed;
 use crate::limits::CHANGES_WAIT_MAX;
 
-/// Where a reader of a feed is. What is missing or no number is 0, as in the field.
+/// A reader's position in a feed. A missing or non-numeric value means 0, as in the published API.
 #[derive(Debug, Default)]
 pub(crate) struct Since {
     since: u64,
@@ -50,9 +50,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Since {
     responses((status = 200, body = Object, description = "version and catalogue")))]
 pub(crate) async fn catalogue_snapshot(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<CatalogueSnapshot>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue().for_nodes();
     Ok(Json(CatalogueSnapshot {
         version: catalogue.version(),
@@ -60,22 +60,22 @@ pub(crate) async fn catalogue_snapshot(
     }))
 }
 
-/// What happened after a revision. With `wait_ms` the answer is held until something happens, at most 25 s.
+/// The changes after a revision. With `wait_ms`, the request waits up to 25 s for a change.
 #[utoipa::path(get, path = "/v1/catalogue/changes", tag = "feeds",
     params(("since" = Option<u64>, Query), ("wait_ms" = Option<u64>, Query)),
     responses((status = 200, body = Object, description = "entries, revision, resync, and epoch once the ledger was restored")))]
 pub(crate) async fn catalogue_changes(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     at: Since,
 ) -> Result<Json<ChangesInEpoch>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let since = Revision(at.since);
     if since > app.authority.catalogue().revision() {
-        // Another process may have told of more than is known here. Without looking, its reader would be sent back.
+        // The reader may have seen a newer revision at another instance. Catch up, or it would be told to resync.
         app.catch_up().await?;
     }
-    // Watched before it is looked at, so that nothing slips in between.
+    // Subscribe before reading, so that no change is missed in between.
     let mut watch = app.authority.watch();
     watch.mark_unchanged();
     let changes = app.authority.history().entries_after(since);
@@ -111,9 +111,9 @@ fn in_epoch(app: &App, changes: CatalogueChanges) -> Json<ChangesInEpoch> {
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn tenants_snapshot(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<TenantRecord> = catalogue
         .tenants()
@@ -127,16 +127,16 @@ pub(crate) async fn tenants_snapshot(
     ))
 }
 
-/// Changes to tenants from a number on.
+/// Changes to tenants, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/tenants/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn tenants_changes(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     at: Since,
 ) -> Result<Json<Value>, Refusal> {
-    changes(&app, &ticket, Feed::Tenants, &at).await
+    changes(&app, &credentials, Feed::Tenants, &at).await
 }
 
 /// All namespaces, and the number of the next change.
@@ -144,9 +144,9 @@ pub(crate) async fn tenants_changes(
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn namespaces_snapshot(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<NamespaceRecord> = catalogue
         .namespaces()
@@ -161,16 +161,16 @@ pub(crate) async fn namespaces_snapshot(
     ))
 }
 
-/// Changes to namespaces from a number on.
+/// Changes to namespaces, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/namespaces/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn namespaces_changes(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     at: Since,
 ) -> Result<Json<Value>, Refusal> {
-    changes(&app, &ticket, Feed::Namespaces, &at).await
+    changes(&app, &credentials, Feed::Namespaces, &at).await
 }
 
 /// All streams, and the number of the next change.
@@ -178,9 +178,9 @@ pub(crate) async fn namespaces_changes(
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn streams_snapshot(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<_> = catalogue.streams().collect();
     Ok(Json(
@@ -188,16 +188,16 @@ pub(crate) async fn streams_snapshot(
     ))
 }
 
-/// Changes to streams from a number on.
+/// Changes to streams, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/streams/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn streams_changes(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     at: Since,
 ) -> Result<Json<Value>, Refusal> {
-    changes(&app, &ticket, Feed::Streams, &at).await
+    changes(&app, &credentials, Feed::Streams, &at).await
 }
 
 /// All caches, and the number of the next change.
@@ -205,9 +205,9 @@ pub(crate) async fn streams_changes(
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn caches_snapshot(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    must_view(&app, &ticket)?;
+    must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<_> = catalogue.caches().collect();
     Ok(Json(
@@ -215,25 +215,25 @@ pub(crate) async fn caches_snapshot(
     ))
 }
 
-/// Changes to caches from a number on.
+/// Changes to caches, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/caches/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn caches_changes(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     at: Since,
 ) -> Result<Json<Value>, Refusal> {
-    changes(&app, &ticket, Feed::Caches, &at).await
+    changes(&app, &credentials, Feed::Caches, &at).await
 }
 
 async fn changes(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     feed: Feed,
     at: &Since,
 ) -> Result<Json<Value>, Refusal> {
-    must_view(app, ticket)?;
+    must_view(app, credentials)?;
     let read = || app.authority.history().rows_from(feed, at.since);
     let (mut items, mut next_seq) = read();
     if next_seq < at.since {
@@ -243,7 +243,7 @@ async fn changes(
     Ok(Json(json!({ "items": items, "next_seq": next_seq })))
 }
 
-fn must_view(app: &App, ticket: &Ticket) -> Result<(), Refusal> {
-    app.caller(ticket)?
+fn must_view(app: &App, credentials: &Credentials) -> Result<(), Refusal> {
+    app.caller(credentials)?
         .must(Action::NodeView, &Resource::Cluster)
 }

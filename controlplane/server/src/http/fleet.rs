@@ -10,7 +10,7 @@ use felix_meta::{Cluster, ClusterCommand, Command};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
@@ -25,9 +25,9 @@ pub(crate) struct Options {
     responses((status = 200, body = Object, description = "supported, enabled, serving_nodes")))]
 pub(crate) async fn features(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let catalogue = app.authority.catalogue();
     let cluster = catalogue.cluster();
@@ -42,10 +42,10 @@ pub(crate) async fn features(
     responses((status = 200, body = Object, description = "dry_run, enabled, newly_enabled, lacking")))]
 pub(crate) async fn finalize(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     options: Result<Query<Options>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    let dry_run = admit(&app, &ticket, options).await?;
+    let dry_run = admit(&app, &credentials, options).await?;
     let before = app.authority.catalogue();
     let cluster = before.cluster();
     let new = &cluster.supported_features() - cluster.enabled_features();
@@ -66,10 +66,10 @@ pub(crate) async fn finalize(
 pub(crate) async fn finalize_one(
     State(app): State<App>,
     Path(feature): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     options: Result<Query<Options>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    let dry_run = admit(&app, &ticket, options).await?;
+    let dry_run = admit(&app, &credentials, options).await?;
     let before = app.authority.catalogue();
     let (cluster, wanted) = (before.cluster(), BTreeSet::from([feature.clone()]));
     let enabled = enable(&app, &wanted, dry_run).await?;
@@ -83,10 +83,10 @@ pub(crate) async fn finalize_one(
 /// Checks the caller, catches up with other instances, and returns whether this is a dry run.
 async fn admit(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     options: Result<Query<Options>, QueryRejection>,
 ) -> Result<bool, Refusal> {
-    app.caller(ticket)?
+    app.caller(credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     let Query(options) = options.map_err(|error| Refusal::invalid(error.body_text()))?;
     app.catch_up().await?;

@@ -1,4 +1,4 @@
-//! Routes that take the leaders' reports, and say which copies lag and whether a broker can be stopped.
+//! Routes that receive the leaders' reports, list lagging copies, and check whether a broker can be stopped.
 
 use std::time::Duration;
 
@@ -15,21 +15,21 @@ use tokio::time::{Instant, sleep};
 
 use super::body::Raw;
 use super::brokers::with_disk;
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::limits::{FRESH_REPORTS_WAIT, LIVENESS_ROUND};
 
-/// Takes a broker's report on the shards that it leads. Needs `node.manage` over that broker.
+/// Receives a broker's report on the shards that it leads. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/report", tag = "nodes", operation_id = "report_shards",
     params(("node_id" = String, Path)), request_body = BrokerReport, responses((status = 204)))]
 pub(crate) async fn report(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    app.caller(&ticket)?.must_manage_node(&node)?;
+    app.caller(&credentials)?.must_manage_node(&node)?;
     let report: BrokerReport = body.read()?;
     if !report.is_within_limits() {
         return Err(Refusal::invalid(
@@ -51,9 +51,9 @@ pub(crate) async fn report(
 pub(crate) async fn can_stop(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     app.catch_up().await?;
     let catalogue = app.authority.catalogue();
@@ -69,9 +69,9 @@ pub(crate) async fn can_stop(
 #[utoipa::path(get, path = "/v1/placement/lagging", tag = "nodes", responses((status = 200, body = LaggingCopies)))]
 pub(crate) async fn lagging(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<LaggingCopies>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let health = app.health();
     let items = health
@@ -114,7 +114,7 @@ pub(super) fn item(cluster: &Cluster, health: &ShardHealth) -> Value {
 }
 
 impl App {
-    /// Waits until the health is as `is_ready` wants it, or the patience ends.
+    /// Polls the health until `is_ready` accepts it or `patience` has passed.
     pub(super) async fn health_when(
         &self,
         patience: Duration,
@@ -130,7 +130,7 @@ impl App {
         }
     }
 
-    /// The health by reports that were made after this call. An earlier one may have missed a quick restart.
+    /// Returns the health based on reports made after this call. An earlier report may have missed a quick restart.
     async fn fresh_health(&self) -> ClusterHealth {
         self.heartbeats.reports.share(&self.authority).await;
         let began = Instant::now();

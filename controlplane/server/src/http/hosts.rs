@@ -1,4 +1,4 @@
-//! Decides who may use the routes of `felix-host`, and audits what they do there.
+//! Authorises and audits calls to the routes of `felix-host`.
 
 use std::net::IpAddr;
 
@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::body::Raw;
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::clock::now;
 use crate::request;
 
-/// Fits the longest name of a shard.
+/// Large enough for the longest shard name.
 const TARGET_BYTES_MAX: usize = 1024;
 
-/// What a caller wants from a host.
+/// The operation that a caller requests from a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HostOperation {
@@ -39,11 +39,11 @@ pub enum HostOperation {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostRequest {
-    /// What is wanted.
+    /// The requested operation.
     pub operation: HostOperation,
-    /// What it is about, for the audit.
+    /// The operation's target, for the audit.
     pub target: String,
-    /// Where the host saw the request come from.
+    /// The client's address, as the host saw it.
     #[schema(value_type = Option<String>)]
     pub from: Option<IpAddr>,
 }
@@ -60,16 +60,16 @@ pub struct Authorized {
     responses((status = 200, body = Authorized)))]
 pub(crate) async fn authorize(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<Authorized>, Refusal> {
-    let caller = app.caller(&ticket)?;
+    let caller = app.caller(&credentials)?;
     caller.must(Action::NodeView, &Resource::Cluster)?;
     let asked: HostRequest = body.read()?;
     let principal = caller.principal().subject.to_string();
     let (action, what) = match asked.operation {
         HostOperation::View => return Ok(Json(Authorized { principal })),
-        // Until `cluster finalize`, no role has the newer action.
+        // Until `cluster finalize` has run, no role has `backup.create`.
         HostOperation::Download if app.authority.catalogue().installation().is_none() => {
             (Action::NodeManage, "downloaded")
         }

@@ -1,8 +1,8 @@
-//! Identity providers that a tenant trusts.
+//! Routes that manage a tenant's trusted identity providers.
 //!
-//! Principals are derived from issuer and subject, so whoever controls an issuer can be anyone of it. What could hand
-//! the people of an issuer to somebody else therefore needs the right over the installation beside that over the
-//! tenant: changing one that is there, removing one, and adding one that another tenant trusts.
+//! Principals are derived from issuer and subject, so control of an issuer allows impersonating all its users. Three
+//! changes could hand those users to another party: changing an issuer, removing one, and adding one that another
+//! tenant trusts. They need `tenant.manage` over the installation as well as over the tenant.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -14,7 +14,7 @@ use felix_meta::{Command, IssuerRecord, TenantEntry};
 use felix_model::TenantId;
 
 use super::body::{Raw, name};
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use crate::app::App;
 use crate::clock::now;
@@ -25,9 +25,9 @@ use crate::clock::now;
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<Issuers>, Refusal> {
-    manager(&app, &ticket, &tenant)?;
+    manager(&app, &credentials, &tenant)?;
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(&tenant);
     let issuers = entry.into_iter().flat_map(|entry| entry.issuers.values());
@@ -36,17 +36,17 @@ pub(crate) async fn list(
     }))
 }
 
-/// Trusts an identity provider, or changes the terms.
+/// Adds a trusted identity provider, or changes its settings.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/idp-issuers", tag = "identity providers",
     params(("tenant_id" = String, Path)), request_body = IssuerRecord,
     responses((status = 204)))]
 pub(crate) async fn set(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    let caller = manager(&app, &ticket, &tenant)?;
+    let caller = manager(&app, &credentials, &tenant)?;
     let tenant: TenantId = name("tenant_id", &tenant)?;
     let issuer: IssuerRecord = body.read()?;
     let over_all = must_manage_the_cluster(&caller);
@@ -54,7 +54,7 @@ pub(crate) async fn set(
         over_all.clone()?;
     }
     check(&app, &issuer).await?;
-    // What is known here may be behind, and others add issuers meanwhile: the command says what it must not touch.
+    // The local catalogue may be stale, so `AddIssuer` repeats the check when the writer decides it.
     let command = match over_all {
         Ok(()) => Command::SetIssuer(tenant, issuer),
         Err(_) => Command::AddIssuer(tenant, issuer),
@@ -63,15 +63,15 @@ pub(crate) async fn set(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Trusts an identity provider no more. Its sessions end, and its people's tokens are taken back.
+/// Removes an identity provider. Its sessions end and its users' tokens are revoked.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/idp-issuers/{issuer}", tag = "identity providers",
     params(("tenant_id" = String, Path), ("issuer" = String, Path)), responses((status = 204)))]
 pub(crate) async fn remove(
     State(app): State<App>,
     Path((tenant, issuer)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    let caller = manager(&app, &ticket, &tenant)?;
+    let caller = manager(&app, &credentials, &tenant)?;
     must_manage_the_cluster(&caller)?;
     app.authority
         .submit(Command::RemoveIssuer {
@@ -83,7 +83,7 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Checks that an issuer's URLs are such as may be fetched, as they are written and as their hosts resolve now.
+/// Checks that an issuer's URLs, and the addresses that their hosts resolve to now, may be fetched.
 pub(super) async fn check(app: &App, issuer: &IssuerRecord) -> Result<(), Refusal> {
     let refused = |field: &str, bad: &BadUrl| Refusal::invalid(format!("`{field}`: {bad}"));
     check_issuer(&issuer.issuer, app.fetch.rules()).map_err(|bad| refused("issuer", &bad))?;
@@ -100,7 +100,7 @@ pub(super) async fn check(app: &App, issuer: &IssuerRecord) -> Result<(), Refusa
     Ok(())
 }
 
-/// Whether the change could hand somebody's people to somebody else.
+/// Whether the change alters an existing issuer, or adds one that another tenant trusts.
 fn concerns_others(app: &App, tenant: &TenantId, issuer: &IssuerRecord) -> bool {
     let catalogue = app.authority.catalogue();
     let held = |entry: &TenantEntry| entry.issuers.get(&issuer.issuer).cloned();
@@ -124,8 +124,8 @@ fn must_manage_the_cluster(caller: &Caller) -> Result<(), Refusal> {
     ))
 }
 
-fn manager(app: &App, ticket: &Ticket, tenant: &str) -> Result<Caller, Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<Caller, Refusal> {
+    let caller = app.caller_of(credentials, tenant)?;
     caller.must(Action::TenantManage, &Resource::Tenant(tenant))?;
     Ok(caller)
 }

@@ -1,4 +1,4 @@
-//! Keys that sign the tokens of a tenant.
+//! Routes that manage a tenant's signing keys.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -9,12 +9,11 @@ use felix_meta::{Command, VerifyingKey};
 use felix_model::TenantId;
 
 use super::body::name;
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The public keys of a tenant: all that verify. A tenant that does not exist has an empty set, like one that was not
-/// initialised.
+/// All public keys that verify a tenant's tokens. The set is empty for an unknown or uninitialised tenant.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/.well-known/jwks.json", tag = "keys",
     params(("tenant_id" = String, Path)), security(()),
     responses((status = 200, body = super::openapi::JwksDocument)))]
@@ -42,23 +41,23 @@ pub(crate) async fn jwks(State(app): State<App>, Path(tenant): Path<String>) -> 
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<SigningKeys>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     answer(&app, &tenant)
 }
 
-/// Puts a new key in the place of all others, at once: whatever any of them signed is good no more. For when a key may
-/// be known to somebody else. Brokers refuse the old keys' tokens, and end what was opened with them, as soon as they
-/// have followed; sessions go on and get tokens of the new key.
+/// Replaces all keys with a new one at once, which invalidates every existing token. Use it when a key may have leaked.
+/// As soon as brokers see the change, they refuse the old tokens and close everything opened with them. Sessions
+/// continue and get tokens signed with the new key.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/signing-keys/emergency", tag = "keys",
     params(("tenant_id" = String, Path)), responses((status = 200, body = SigningKeys)))]
 pub(crate) async fn replace(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<SigningKeys>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     let (key, public) = make()?;
     let command = Command::ReplaceKeys(tenant.clone(), public);
     app.authority
@@ -67,15 +66,15 @@ pub(crate) async fn replace(
     answer(&app, &tenant)
 }
 
-/// Makes a key that verifies and does not sign yet.
+/// Stages a new key, which verifies tokens but does not sign yet.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/signing-keys", tag = "keys",
     params(("tenant_id" = String, Path)), responses((status = 201, body = SigningKeys)))]
 pub(crate) async fn stage(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<(StatusCode, Json<SigningKeys>), Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     let (key, public) = make()?;
     let command = Command::StageKey(tenant.clone(), public);
     app.authority
@@ -84,32 +83,32 @@ pub(crate) async fn stage(
     Ok((StatusCode::CREATED, answer(&app, &tenant)?))
 }
 
-/// Lets a staged key sign.
+/// Makes a staged key the signing key.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/signing-keys/{kid}/activate", tag = "keys",
     params(("tenant_id" = String, Path), ("kid" = String, Path)),
     responses((status = 200, body = SigningKeys)))]
 pub(crate) async fn activate(
     State(app): State<App>,
     Path((tenant, kid)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<SigningKeys>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     app.authority
         .submit(Command::ActivateKey(tenant.clone(), kid))
         .await?;
     answer(&app, &tenant)
 }
 
-/// Lets a key verify no more. The current one cannot be retired.
+/// Retires a key, so that it no longer verifies tokens. The current key cannot be retired.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/signing-keys/{kid}", tag = "keys",
     params(("tenant_id" = String, Path), ("kid" = String, Path)),
     responses((status = 200, body = SigningKeys)))]
 pub(crate) async fn retire(
     State(app): State<App>,
     Path((tenant, kid)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<SigningKeys>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     app.authority
         .submit(Command::RetireKey(tenant.clone(), kid))
         .await?;
@@ -118,7 +117,7 @@ pub(crate) async fn retire(
 
 fn make() -> Result<(SigningKey, VerifyingKey), Refusal> {
     let key = SigningKey::generate().map_err(|error| {
-        tracing::error!(%error, "no signing key could be made");
+        tracing::error!(%error, "cannot generate a signing key");
         Refusal::internal()
     })?;
     let public = VerifyingKey {
@@ -128,8 +127,8 @@ fn make() -> Result<(SigningKey, VerifyingKey), Refusal> {
     Ok((key, public))
 }
 
-fn manager(app: &App, ticket: &Ticket, tenant: &str) -> Result<TenantId, Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<TenantId, Refusal> {
+    let caller = app.caller_of(credentials, tenant)?;
     caller.must(Action::TenantManage, &Resource::Tenant(tenant))?;
     name("tenant_id", tenant)
 }

@@ -1,4 +1,4 @@
-//! The members that keep a raft ledger: who they are, and changes of them, one at a time.
+//! Routes that list, add and remove Raft members, one change at a time.
 
 use std::sync::{Arc, Weak};
 
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use super::body::Raw;
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::ledger::raft::{Change, Core, Listed, Refused};
 use crate::liveness::reachable_members;
 
-/// A member to take in.
+/// A member to add.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MemberSpec {
@@ -41,10 +41,10 @@ pub(crate) struct ListQuery {
         (status = 404, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn list(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    let caller = app.caller(&ticket)?;
+    let caller = app.caller(&credentials)?;
     if !caller.may(Action::NodeManage, &Resource::Cluster) {
         caller.must(Action::NodeView, &Resource::Cluster)?;
     }
@@ -68,23 +68,23 @@ pub(crate) async fn list(
     Ok(Json(json!({ "items": items, "next_cursor": null })))
 }
 
-/// Takes a member in: its empty process must be running. It is a learner first, and a voter once it holds what was
-/// committed; the listing says when.
+/// Adds a member, which must be running with an empty directory. It starts as a learner and becomes a voter once it has
+/// all committed records. The member list shows its role.
 #[utoipa::path(post, path = "/v1/controlplane/members", tag = "system", request_body = MemberSpec,
     responses((status = 202, body = Object), (status = 409, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn add(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<Value>), Refusal> {
-    let core = operated(&app, &ticket)?;
+    let core = authorised_member(&app, &credentials)?;
     let MemberSpec { member, address } = body.read()?;
     let port = address
         .rsplit_once(':')
         .and_then(|(_, port)| port.parse::<u16>().ok());
     if member == 0 || port.is_none_or(|port| port == 0) || address.len() > ADDRESS_BYTES_MAX {
         return Err(Refusal::invalid(
-            "a member has a number from 1 and an address like host:8444",
+            "a member needs a number of at least 1 and an address like host:8444",
         ));
     }
     let change = Change::Add {
@@ -98,16 +98,16 @@ pub(crate) async fn add(
     ))
 }
 
-/// Lets a member go. The last voter stays.
+/// Removes a member. The last voter cannot be removed.
 #[utoipa::path(delete, path = "/v1/controlplane/members/{member}", tag = "system",
     params(("member" = u64, Path)),
     responses((status = 204), (status = 409, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn remove(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     Path(member): Path<u64>,
 ) -> Result<StatusCode, Refusal> {
-    let core = operated(&app, &ticket)?;
+    let core = authorised_member(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let account = format!("{}{member}", felix_meta::installation::MEMBER_PREFIX);
     let account = catalogue
@@ -128,12 +128,12 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Longest address of a member: a host name has at most 253 characters.
+/// The longest member address. A host name has at most 253 characters.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-/// The member that this process is, for who operates the installation.
-fn operated(app: &App, ticket: &Ticket) -> Result<Arc<Core>, Refusal> {
-    app.caller(ticket)?
+/// Checks that the caller has `node.manage` over the cluster, and returns this process's Raft member.
+fn authorised_member(app: &App, credentials: &Credentials) -> Result<Arc<Core>, Refusal> {
+    app.caller(credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     member(app)
 }
@@ -141,7 +141,7 @@ fn operated(app: &App, ticket: &Ticket) -> Result<Arc<Core>, Refusal> {
 fn member(app: &App) -> Result<Arc<Core>, Refusal> {
     app.member.as_ref().and_then(Weak::upgrade).ok_or_else(|| {
         Refusal::not_enabled(
-            "the ledger of this control plane is not kept by members (storage_backend)",
+            "this control plane has no members, because its storage_backend is not raft",
         )
     })
 }

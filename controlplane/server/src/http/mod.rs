@@ -1,7 +1,7 @@
-//! The HTTP surface.
+//! The HTTP API.
 //!
-//! Every handler has the same four steps: who asks (401), may he (403), what does he say (400), and only then what is
-//! there (404, 409). So an answer never tells a stranger what exists.
+//! Every handler works in the same order: authenticate (401), authorise (403), validate (400), and only then look at
+//! the state (404, 409). So a response never tells an unauthorised caller what exists.
 
 mod addresses;
 mod assignments;

@@ -14,15 +14,18 @@ use serde_json::{Value, json};
 
 use super::assignments::{item, with_key};
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
 /// The moves in progress. One that makes no progress has `stuck`, with `code`, `reason` and `advice`. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-moves", tag = "nodes", operation_id = "list_moves",
     responses((status = 200, body = Object, description = "paused, rebalancing, recovering, items")))]
-pub(crate) async fn list(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+pub(crate) async fn list(
+    State(app): State<App>,
+    credentials: Credentials,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let health = app.health();
     let cluster = health.catalogue().cluster();
@@ -52,23 +55,23 @@ pub(crate) struct MoveSpec {
     /// `stream`, the default, or `cache`.
     kind: Option<String>,
     shard: u32,
-    /// The broker that shall lead the shard.
+    /// The broker that should lead the shard.
     destination: String,
     /// Only show the first step.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// Makes a broker a shard's leader. If it holds no copy, it takes over that of the old leader. Works while moves are
-/// paused. Needs `node.manage` over the cluster.
+/// Makes a broker a shard's leader. If it holds no copy, it replaces the old leader in the replica set. Works while
+/// moves are paused. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/shard-moves", tag = "nodes", operation_id = "start_move", request_body = MoveSpec,
     responses((status = 200, body = Object, description = "step, assignment, dry_run")))]
 pub(crate) async fn start(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     let spec: MoveSpec = body.read()?;
     let resource = resource(
@@ -109,7 +112,7 @@ pub(crate) struct KindQuery {
     kind: Option<String>,
 }
 
-/// Takes a move back. A drain starts it again unless moves are paused. Needs `node.manage` over the cluster.
+/// Cancels a move. A drain starts it again unless moves are paused. Needs `node.manage` over the cluster.
 #[utoipa::path(delete, path = "/v1/shard-moves/{tenant_id}/{namespace}/{name}/{shard}", tag = "nodes",
     operation_id = "cancel_move",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("name" = String, Path), ("shard" = u32, Path),
@@ -118,10 +121,10 @@ pub(crate) struct KindQuery {
 pub(crate) async fn cancel(
     State(app): State<App>,
     Path((tenant, namespace, name, shard)): Path<(String, String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     query: Result<Query<KindQuery>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     let Query(query) = query.map_err(|error| Refusal::invalid(error.body_text()))?;
     let resource = resource(query.kind.as_deref(), [&tenant, &namespace, &name])?;
@@ -152,7 +155,7 @@ fn resource(
     ResourceId::try_from(format!("{kind}:{tenant}/{namespace}/{name}")).map_err(Refusal::invalid)
 }
 
-/// The one assignment that an event changes, and its JSON.
+/// Returns the single assignment that an event changes, and its JSON.
 fn outcome<'a>(app: &App, event: Option<&'a Event>) -> Result<(&'a Assignment, Value), Refusal> {
     let assigned = event
         .and_then(|event| event.assigned().first())

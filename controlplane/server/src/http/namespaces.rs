@@ -9,23 +9,23 @@ use felix_meta::{Command, NamespaceRecord, NamespaceSpec};
 use felix_model::TenantId;
 
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use super::streams_and_caches::Kind;
 use crate::app::App;
 
-/// The namespaces that the caller manages, or in which it has a right on streams or caches.
+/// The namespaces that the caller manages, or in which it has a permission on streams or caches.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/namespaces", tag = "namespaces",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<NamespaceRecord>)))]
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<NamespaceRecord>>, Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let tenant_id: TenantId = name("tenant_id", &tenant)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
@@ -57,17 +57,17 @@ pub(crate) async fn list(
     Ok(Json(window.cut(mine)))
 }
 
-/// Makes a namespace, or says that it is there as asked.
+/// Creates a namespace. Returns 200 if it already exists with these settings.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/namespaces", tag = "namespaces",
     params(("tenant_id" = String, Path)), request_body = NamespaceSpec,
     responses((status = 201, body = NamespaceRecord), (status = 200, body = NamespaceRecord)))]
 pub(crate) async fn create(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<NamespaceRecord>), Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let spec: NamespaceSpec = body.read()?;
     let resource = Resource::Namespace {
         tenant: &tenant,
@@ -88,7 +88,7 @@ pub(crate) async fn create(
     let catalogue = app.authority.catalogue();
     let entry = catalogue
         .namespace(&tenant, namespace.as_ref())
-        .ok_or_else(|| Refusal::not_found("the namespace was deleted meanwhile"))?;
+        .ok_or_else(|| Refusal::not_found("the namespace was deleted during this request"))?;
     let display_name = entry.display_name.clone();
     Ok((
         status,
@@ -107,9 +107,9 @@ pub(crate) async fn create(
 pub(crate) async fn delete(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let resource = Resource::Namespace {
         tenant: &tenant,
         namespace: &namespace,

@@ -1,7 +1,7 @@
-//! Credentials of nodes.
+//! The route that issues credentials to brokers.
 //!
-//! A broker signs in as `node:{id}`: it gets a short-lived token and a refresh token, and renews both by itself with
-//! `token/refresh` from then on, so no long-lived token lies on its disk.
+//! A broker signs in as `node:{id}` and gets a short-lived token and a refresh token. It renews both through
+//! `token/refresh`, so it never stores a long-lived token on disk.
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -9,26 +9,26 @@ use felix_auth::{Action, Resource};
 use felix_meta::http::TokenAnswer;
 use felix_model::NodeId;
 
-use super::body::{Unkept, name};
-use super::caller::Ticket;
+use super::body::{NoStore, name};
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::tokens::node_credential;
 use crate::app::App;
 
-/// Makes a credential for a node: it may then follow the catalogue and speak for itself, and nothing else. Needs
-/// `node.manage` over the node, or over the cluster, and `node.view` over the cluster. The node's rules are written into
-/// the installation's tenant, or into the caller's if there is none.
+/// Creates a credential that lets a node follow the catalogue and manage itself, and nothing else. Needs `node.manage`
+/// over the node, or over the cluster, and `node.view` over the cluster. The node's rules are written into the
+/// installation's tenant, or into the caller's if there is none.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/credential", tag = "nodes",
     params(("node_id" = String, Path)), responses((status = 201, body = TokenAnswer)))]
 pub(crate) async fn credential(
     State(app): State<App>,
     Path(node): Path<String>,
-    ticket: Ticket,
-) -> Result<(StatusCode, Unkept<TokenAnswer>), Refusal> {
-    let caller = app.caller(&ticket)?;
+    credentials: Credentials,
+) -> Result<(StatusCode, NoStore<TokenAnswer>), Refusal> {
+    let caller = app.caller(&credentials)?;
     caller.must_manage_node(&node)?;
     caller.must(Action::NodeView, &Resource::Cluster)?;
     let node: NodeId = name("node_id", &node)?;
     let credential = node_credential(&app, &caller.principal().tenant, &node).await?;
-    Ok((StatusCode::CREATED, Unkept(credential)))
+    Ok((StatusCode::CREATED, NoStore(credential)))
 }

@@ -5,7 +5,7 @@ use utoipa::{OpenApi, ToSchema};
 
 use super::consistency;
 
-/// The form of a key set document, for the document's sake.
+/// A JSON Web Key Set.
 #[derive(ToSchema)]
 #[schema(as = Jwks)]
 #[expect(
@@ -13,11 +13,11 @@ use super::consistency;
     reason = "it describes felix_auth::Jwks, which knows nothing of OpenAPI"
 )]
 pub(crate) struct JwksDocument {
-    /// All keys that verify.
+    /// All keys that verify tokens.
     keys: Vec<JwkDocument>,
 }
 
-/// The form of one key, for the document's sake.
+/// A JSON Web Key.
 #[derive(ToSchema)]
 #[schema(as = Jwk)]
 #[expect(
@@ -36,7 +36,7 @@ pub(crate) struct JwkDocument {
     key_use: String,
     /// Key id.
     kid: String,
-    /// The point in base64url.
+    /// The public key in base64url.
     x: String,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct JwkDocument {
 )]
 pub(super) struct Document;
 
-/// Adds what holds for every call: the credential and the body of a refusal.
+/// Adds the parts that all operations share: the bearer scheme, the error body and the `consistency` parameter.
 pub(super) fn complete(document: &utoipa::openapi::OpenApi) -> Value {
     let mut document = serde_json::to_value(document).unwrap_or_default();
     let bearer = json!({ "type": "http", "scheme": "bearer", "bearerFormat": "JWT" });
@@ -85,7 +85,7 @@ pub(super) fn complete(document: &utoipa::openapi::OpenApi) -> Value {
                 all.push(json!({
                     "name": consistency::PARAMETER, "in": "query", "required": false,
                     "schema": { "type": "string", "enum": consistency::VALUES },
-                    "description": "whether to answer with what is known here, or with the newest state there is",
+                    "description": "whether to read this instance's state or the newest state",
                 }));
             });
         }

@@ -1,4 +1,4 @@
-//! Pages of listings: by the last key seen, not by count, so that changes meanwhile neither repeat nor skip an item.
+//! Pages through listings by key instead of by count, so that concurrent changes neither repeat nor skip an item.
 
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::error::Refusal;
 use crate::limits::PAGE_ITEMS;
 
-/// What a listing asks for, still as text: it is read only by [`Paging::read`], after the caller is known.
+/// The raw paging parameters. [`Paging::read`] parses them after the caller is authenticated.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Paging {
     limit: Option<String>,
@@ -34,10 +34,10 @@ impl<S: Send + Sync> FromRequestParts<S> for Paging {
     }
 }
 
-/// What a listing asks for.
+/// The parsed paging parameters.
 pub(crate) struct Window {
     limit: usize,
-    /// The last key of the page before.
+    /// The last key of the previous page.
     after: Option<String>,
 }
 
@@ -49,7 +49,7 @@ impl Paging {
 
     pub(crate) fn read(&self) -> Result<Window, Refusal> {
         if self.malformed {
-            return Err(Refusal::invalid("the query cannot be read"));
+            return Err(Refusal::invalid("the query string is malformed"));
         }
         let (default, max) = PAGE_ITEMS;
         let limit = match &self.limit {
@@ -67,7 +67,11 @@ impl Paging {
                     .decode(text)
                     .ok()
                     .and_then(|bytes| String::from_utf8(bytes).ok())
-                    .ok_or_else(|| Refusal::invalid("`cursor` is not one of ours"))?,
+                    .ok_or_else(|| {
+                        Refusal::invalid(
+                            "`cursor` is invalid; use `next_cursor` from the previous page",
+                        )
+                    })?,
             ),
         };
         Ok(Window { limit, after })
@@ -75,7 +79,7 @@ impl Paging {
 }
 
 impl Window {
-    /// Everything, for listings that need not be paged.
+    /// Selects all items, for listings without paging.
     pub(crate) const fn all() -> Self {
         Self {
             limit: usize::MAX,
@@ -83,8 +87,7 @@ impl Window {
         }
     }
 
-    /// Cuts the page out of items that come in the order of their keys. Only items already permitted may be passed, so
-    /// that every page but the last is full.
+    /// Takes one page from items sorted by key. Filter by permission first, so that every page but the last is full.
     pub(crate) fn cut<T>(&self, items: impl Iterator<Item = (String, T)>) -> Page<T> {
         let mut rest =
             items.skip_while(|(key, _)| self.after.as_ref().is_some_and(|after| key <= after));

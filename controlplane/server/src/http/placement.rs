@@ -1,4 +1,4 @@
-//! Routes that show and steer placement as a whole, and its gauges.
+//! Routes that show and control placement, and the cluster's gauges.
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::assignments::{submit, with_key};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::ledger::Measure;
@@ -18,8 +18,11 @@ use crate::ledger::Measure;
 /// The moves that drains, lost brokers and a rebalance would start next. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/placement/plan", tag = "nodes",
     responses((status = 200, body = Object, description = "paused, items")))]
-pub(crate) async fn plan(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+pub(crate) async fn plan(
+    State(app): State<App>,
+    credentials: Credentials,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let catalogue = app.authority.catalogue().observing(&app.observed());
     let cluster = catalogue.cluster();
@@ -51,10 +54,10 @@ pub(crate) struct Filter {
     responses((status = 200, body = Object, description = "under_replicated, items")))]
 pub(crate) async fn replication(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     filter: Result<Query<Filter>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
     let health = app.health();
@@ -79,40 +82,40 @@ pub(crate) async fn replication(
     Ok(Json(json!({ "under_replicated": count, "items": items })))
 }
 
-/// Starts no more moves for drains, lost brokers and rebalancing. Running moves finish, and failover goes on. Needs
+/// Stops starting moves for drains, lost brokers and rebalancing. Running moves finish, and failover still works. Needs
 /// `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/pause", tag = "nodes", responses((status = 200, body = PlacementStatus)))]
 pub(crate) async fn pause(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<PlacementStatus>, Refusal> {
-    steer(&app, &ticket, ClusterCommand::Pause).await
+    steer(&app, &credentials, ClusterCommand::Pause).await
 }
 
 /// Undoes a pause. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/resume", tag = "nodes", responses((status = 200, body = PlacementStatus)))]
 pub(crate) async fn resume(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<PlacementStatus>, Refusal> {
-    steer(&app, &ticket, ClusterCommand::Resume).await
+    steer(&app, &credentials, ClusterCommand::Resume).await
 }
 
 /// Moves shards until leaders and bytes are spread evenly over brokers and zones. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/rebalance", tag = "nodes", responses((status = 200, body = PlacementStatus)))]
 pub(crate) async fn rebalance(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<PlacementStatus>, Refusal> {
-    steer(&app, &ticket, ClusterCommand::Rebalance).await
+    steer(&app, &credentials, ClusterCommand::Rebalance).await
 }
 
 async fn steer(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     command: ClusterCommand,
 ) -> Result<Json<PlacementStatus>, Refusal> {
-    app.caller(ticket)?
+    app.caller(credentials)?
         .must(Action::NodeManage, &Resource::Cluster)?;
     let _revision = submit(app, command.observing(app.observed())).await?;
     Ok(Json(app.authority.catalogue().cluster().status()))

@@ -1,8 +1,8 @@
-//! Quotas: how much a tenant, a namespace or a principal may use. They are kept here and enforced by the brokers.
+//! Routes that manage the quotas of tenants, namespaces and principals. The brokers enforce them.
 //!
-//! Who manages the quotas of a tenant sets those inside it, and may tighten the one of the tenant itself. Only who
-//! manages quotas of the whole installation may loosen that or take it away: it is there to bound the tenant, its
-//! administrators among them.
+//! A caller with `quota.manage` over a tenant can set the quotas inside it and tighten the tenant's own quota.
+//! Loosening or removing that quota needs `quota.manage` over the installation, because it also limits the tenant's
+//! administrators.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -13,22 +13,22 @@ use felix_meta::{Command, QuotaLimits, QuotaScope};
 use felix_model::TenantId;
 
 use super::body::{Raw, name};
-use super::caller::{Reach, Ticket};
+use super::caller::{Credentials, Reach};
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
 
-/// The quotas of a tenant: its own, those of its namespaces, those of its principals.
+/// The quotas of a tenant, its namespaces and its principals.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/quotas", tag = "quotas",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<QuotaItem>)))]
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<QuotaItem>>, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::QuotaManage)?;
+    app.reach_of(&credentials, &tenant, Action::QuotaManage)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
     let Some(entry) = catalogue.tenant(&tenant) else {
@@ -36,7 +36,7 @@ pub(crate) async fn list(
     };
     let quotas = &entry.quotas;
     let whole = quotas.get(&QuotaScope::Tenant).into_iter();
-    // The keys order as the three parts come.
+    // The key prefixes sort the tenant first, then namespaces, then principals.
     let whole = whole.map(|limits| ("0".to_owned(), item("tenant", &tenant, limits)));
     let namespaces = quotas
         .namespaces()
@@ -54,22 +54,29 @@ pub(crate) async fn list(
 pub(crate) async fn set_tenant(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<QuotaItem>, Refusal> {
-    set(&app, &ticket, &tenant, |()| Ok(QuotaScope::Tenant), &body).await
+    set(
+        &app,
+        &credentials,
+        &tenant,
+        |()| Ok(QuotaScope::Tenant),
+        &body,
+    )
+    .await
 }
 
-/// Removes the quota of the tenant itself, which its own administrators may not.
+/// Removes the quota of the tenant itself. Its own administrators may not do this.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/quotas", tag = "quotas",
     params(("tenant_id" = String, Path)), responses((status = 204)))]
 pub(crate) async fn remove_tenant(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    if app.reach_of(&ticket, &tenant, Action::QuotaManage)? != Reach::Installation {
-        return Err(not_his());
+    if app.reach_of(&credentials, &tenant, Action::QuotaManage)? != Reach::Installation {
+        return Err(cannot_loosen());
     }
     remove(&app, &tenant, QuotaScope::Tenant).await
 }
@@ -81,9 +88,9 @@ pub(crate) async fn remove_tenant(
 pub(crate) async fn get_namespace(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<QuotaItem>, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::QuotaManage)?;
+    app.reach_of(&credentials, &tenant, Action::QuotaManage)?;
     one(&app, &tenant, &of_namespace(&namespace)?)
 }
 
@@ -94,10 +101,17 @@ pub(crate) async fn get_namespace(
 pub(crate) async fn set_namespace(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<QuotaItem>, Refusal> {
-    set(&app, &ticket, &tenant, |()| of_namespace(&namespace), &body).await
+    set(
+        &app,
+        &credentials,
+        &tenant,
+        |()| of_namespace(&namespace),
+        &body,
+    )
+    .await
 }
 
 /// Removes the quota of a namespace.
@@ -107,9 +121,9 @@ pub(crate) async fn set_namespace(
 pub(crate) async fn remove_namespace(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::QuotaManage)?;
+    app.reach_of(&credentials, &tenant, Action::QuotaManage)?;
     remove(&app, &tenant, of_namespace(&namespace)?).await
 }
 
@@ -120,9 +134,9 @@ pub(crate) async fn remove_namespace(
 pub(crate) async fn get_principal(
     State(app): State<App>,
     Path((tenant, principal)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<QuotaItem>, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::QuotaManage)?;
+    app.reach_of(&credentials, &tenant, Action::QuotaManage)?;
     one(&app, &tenant, &QuotaScope::Principal(principal))
 }
 
@@ -133,11 +147,11 @@ pub(crate) async fn get_principal(
 pub(crate) async fn set_principal(
     State(app): State<App>,
     Path((tenant, principal)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<QuotaItem>, Refusal> {
     let scope = |()| Ok(QuotaScope::Principal(principal));
-    set(&app, &ticket, &tenant, scope, &body).await
+    set(&app, &credentials, &tenant, scope, &body).await
 }
 
 /// Removes the quota of a principal.
@@ -147,20 +161,20 @@ pub(crate) async fn set_principal(
 pub(crate) async fn remove_principal(
     State(app): State<App>,
     Path((tenant, principal)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::QuotaManage)?;
+    app.reach_of(&credentials, &tenant, Action::QuotaManage)?;
     remove(&app, &tenant, QuotaScope::Principal(principal)).await
 }
 
 async fn set(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     tenant: &str,
     scope: impl FnOnce(()) -> Result<QuotaScope, Refusal>,
     body: &Raw,
 ) -> Result<Json<QuotaItem>, Refusal> {
-    let reach = app.reach_of(ticket, tenant, Action::QuotaManage)?;
+    let reach = app.reach_of(credentials, tenant, Action::QuotaManage)?;
     let limits: QuotaLimits = body.read()?;
     let scope = scope(())?;
     let tenant_id: TenantId = name("tenant_id", tenant)?;
@@ -168,11 +182,11 @@ async fn set(
     if only_tightens {
         let held = app.authority.catalogue().effective(tenant, None, None);
         if limits.and(held) != limits {
-            return Err(not_his());
+            return Err(cannot_loosen());
         }
     }
     let answered = answer(tenant, &scope, limits);
-    // What is known here may be behind, so it is decided once more where it is written.
+    // The local catalogue may be stale, so `TightenQuota` repeats the check when the writer decides it.
     let command = match only_tightens {
         true => Command::TightenQuota { tenant_id, limits },
         false => Command::SetQuota {
@@ -205,10 +219,8 @@ fn of_namespace(namespace: &str) -> Result<QuotaScope, Refusal> {
     name("namespace", namespace).map(QuotaScope::Namespace)
 }
 
-fn not_his() -> Refusal {
-    Refusal::forbidden(
-        "a tenant's own quota is loosened only with `quota.manage` over the installation",
-    )
+fn cannot_loosen() -> Refusal {
+    Refusal::forbidden("loosening a tenant's own quota needs `quota.manage` over the installation")
 }
 
 fn answer(tenant: &str, scope: &QuotaScope, limits: QuotaLimits) -> QuotaItem {

@@ -1,7 +1,7 @@
-//! Rules and gifts of roles.
+//! Routes that manage rules and role assignments.
 //!
-//! Nobody gives what lies outside his own scope: a rule's object must lie within it, and so must every rule of a role
-//! that is given. The cluster and its nodes lie in no tenant's scope. Rules over them are written at bootstrap, or by
+//! A caller can grant only within their own scope. That applies to a rule's object, and to every rule of an assigned
+//! role. The cluster and its nodes are outside every tenant's scope. Rules about them are written at bootstrap, or by
 //! an administrator in the installation's tenant.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use felix_model::TenantId;
 use serde::Serialize;
 
 use super::body::{Raw, name};
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::page::{Paging, Window};
 use crate::app::App;
@@ -27,17 +27,17 @@ use crate::clock::now;
 const WHERE_OPERATORS_ARE: &str =
     "rights on the cluster are given to accounts of the tenant felix-system";
 
-/// The rules within the caller's scope: a bare list, or a page when one is asked for.
+/// The rules within the caller's scope. Returns a page if `limit` or `cursor` is given, and a bare array otherwise.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/policies", tag = "rbac",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<Policy>, description = "a bare array when neither limit nor cursor is given")))]
 pub(crate) async fn policies(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Response, Refusal> {
-    let caller = viewer(&app, &ticket, &tenant)?;
+    let caller = viewer(&app, &credentials, &tenant)?;
     let catalogue = app.authority.catalogue();
     let all = catalogue
         .tenant(&tenant)
@@ -65,10 +65,10 @@ pub(crate) async fn policies(
 pub(crate) async fn add_policy(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    let (tenant, policy) = permitted_policy(&app, &ticket, &tenant, &body)?;
+    let (tenant, policy) = permitted_policy(&app, &credentials, &tenant, &body)?;
     app.authority
         .submit(Command::AddPolicy(tenant, policy))
         .await?;
@@ -81,10 +81,10 @@ pub(crate) async fn add_policy(
 pub(crate) async fn remove_policy(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    let (tenant, policy) = permitted_policy(&app, &ticket, &tenant, &body)?;
+    let (tenant, policy) = permitted_policy(&app, &credentials, &tenant, &body)?;
     check_not_built_in(&app, &tenant, &policy.subject)?;
     app.authority
         .submit(Command::RemovePolicy(tenant, policy, now()))
@@ -92,23 +92,24 @@ pub(crate) async fn remove_policy(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The gifts of roles within the caller's scope: a bare list, or a page when one is asked for.
+/// The role assignments within the caller's scope. Returns a page if `limit` or `cursor` is given, and a bare array
+/// otherwise.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/groupings", tag = "rbac",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<Grouping>, description = "a bare array when neither limit nor cursor is given")))]
 pub(crate) async fn groupings(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Response, Refusal> {
-    let caller = viewer(&app, &ticket, &tenant)?;
+    let caller = viewer(&app, &credentials, &tenant)?;
     let catalogue = app.authority.catalogue();
     let all = catalogue
         .tenant(&tenant)
         .into_iter()
         .flat_map(|entry| entry.groupings.iter());
-    // A role is given many times, and what it brings is found by walking through all rules.
+    // Cache the result per role, because a role may be assigned many times and each check scans all rules.
     let mut within: BTreeMap<&str, bool> = BTreeMap::new();
     let visible = all
         .filter(|grouping| {
@@ -126,16 +127,16 @@ pub(crate) async fn groupings(
     listing(&paging, visible)
 }
 
-/// Gives a role.
+/// Assigns a role.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/rbac/groupings", tag = "rbac",
     params(("tenant_id" = String, Path)), request_body = Grouping, responses((status = 204)))]
 pub(crate) async fn add_grouping(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    let (tenant, grouping) = permitted_grouping(&app, &ticket, &tenant, &body)?;
+    let (tenant, grouping) = permitted_grouping(&app, &credentials, &tenant, &body)?;
     check_not_of_installation(&app.authority.catalogue(), &tenant, &grouping.role)?;
     app.authority
         .submit(Command::AddGrouping(tenant, grouping))
@@ -143,16 +144,16 @@ pub(crate) async fn add_grouping(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Takes a role away, named by the body.
+/// Removes a role assignment, named by the body.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/rbac/groupings", tag = "rbac",
     params(("tenant_id" = String, Path)), request_body = Grouping, responses((status = 204)))]
 pub(crate) async fn remove_grouping(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
-    let (tenant, grouping) = permitted_grouping(&app, &ticket, &tenant, &body)?;
+    let (tenant, grouping) = permitted_grouping(&app, &credentials, &tenant, &body)?;
     check_not_built_in(&app, &tenant, &grouping.user)?;
     app.authority
         .submit(Command::RemoveGrouping(tenant, grouping, now()))
@@ -160,7 +161,7 @@ pub(crate) async fn remove_grouping(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Reads a rule as a permission of the grammar.
+/// Parses a rule into a permission.
 pub(super) fn permission(policy: &Policy) -> Result<Permission, Refusal> {
     let action: Action = policy
         .action
@@ -173,8 +174,7 @@ pub(super) fn permission(policy: &Policy) -> Result<Permission, Refusal> {
     Permission::new(action, object).map_err(|error| Refusal::invalid(error.to_string()))
 }
 
-/// Refuses a group that is not written with its issuer: a bare name would mean whatever group of that name any provider
-/// has.
+/// Refuses a group without an issuer, because a bare name would match that group at every provider.
 fn check_group(who: &str) -> Result<(), Refusal> {
     let Some(group) = who.strip_prefix("group:") else {
         return Ok(());
@@ -189,11 +189,11 @@ fn check_group(who: &str) -> Result<(), Refusal> {
 
 fn permitted_policy(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     tenant: &str,
     body: &Raw,
 ) -> Result<(TenantId, Policy), Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+    let caller = app.caller_of(credentials, tenant)?;
     let policy: Policy = body.read()?;
     check_group(&policy.subject)?;
     let object = permission(&policy)?.object;
@@ -215,11 +215,11 @@ fn permitted_policy(
 
 fn permitted_grouping(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     tenant: &str,
     body: &Raw,
 ) -> Result<(TenantId, Grouping), Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+    let caller = app.caller_of(credentials, tenant)?;
     let grouping: Grouping = body.read()?;
     check_group(&grouping.user)?;
     let catalogue = app.authority.catalogue();
@@ -232,7 +232,7 @@ fn permitted_grouping(
     Ok((name("tenant_id", tenant)?, grouping))
 }
 
-/// Refuses to give one of the installation's roles in a tenant where it means nothing.
+/// Refuses to assign an installation role in a tenant that has no rules for it.
 fn check_not_of_installation(
     catalogue: &Catalogue,
     tenant: &TenantId,
@@ -252,7 +252,8 @@ fn check_not_of_installation(
     Ok(())
 }
 
-/// Refuses to take anything from the installation's administrators, members and brokers. Nobody could give it back.
+/// Refuses to remove rules or roles from the installation's administrators, members and brokers, because no caller
+/// could restore them.
 fn check_not_built_in(app: &App, tenant: &TenantId, holder: &str) -> Result<(), Refusal> {
     let account = holder.strip_prefix("sa:").unwrap_or_default();
     let is_built_in = [installation::ADMIN_ROLE, TENANT_ADMIN_ROLE].contains(&holder)
@@ -266,8 +267,8 @@ fn check_not_built_in(app: &App, tenant: &TenantId, holder: &str) -> Result<(), 
     Ok(())
 }
 
-fn viewer(app: &App, ticket: &Ticket, tenant: &str) -> Result<Caller, Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+fn viewer(app: &App, credentials: &Credentials, tenant: &str) -> Result<Caller, Refusal> {
+    let caller = app.caller_of(credentials, tenant)?;
     let views = caller
         .permissions()
         .grants()
@@ -284,8 +285,8 @@ fn sees(caller: &Caller, object: &Object) -> bool {
     caller.permissions().holds(Action::RbacView, object)
 }
 
-/// Whether everything a role brings lies within the caller's scope for an action. A role that brings nothing yet needs
-/// the scope of the whole tenant, because it may bring anything later.
+/// Whether all of a role's permissions lie within the caller's scope for an action. A role without permissions needs
+/// the whole tenant's scope, because it may get any permission later.
 fn role_is_within(
     catalogue: &Catalogue,
     caller: &Caller,
@@ -317,7 +318,7 @@ fn role_is_within(
         .all(|one| caller.permissions().holds(action, &one.object))
 }
 
-/// A key that orders as the set does, part by part.
+/// Builds a paging key that sorts like the set, part by part.
 fn key(parts: &[&str]) -> String {
     parts.join("\u{0}")
 }

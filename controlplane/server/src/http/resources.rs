@@ -1,4 +1,4 @@
-//! The batch that makes streams and caches, all of them or none.
+//! The route that creates several streams and caches atomically.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,25 +12,25 @@ use felix_meta::limits::BATCH_ITEMS_MAX;
 use felix_meta::{Command, Event};
 
 use super::body::{Raw, name};
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use crate::app::App;
 
-/// Makes up to 256 streams and caches of a namespace, all of them or none.
+/// Creates up to 256 streams and caches in a namespace: all of them or none.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/resources", tag = "resources",
     params(("tenant_id" = String, Path), ("namespace" = String, Path)), request_body = ResourcesSpec,
     responses((status = 201, body = ResourcesAnswer), (status = 200, body = ResourcesAnswer)))]
 pub(crate) async fn create(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<ResourcesAnswer>), Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let spec: ResourcesSpec = body.read()?;
     let items = spec.streams.len() + spec.caches.len();
     if !(1..=BATCH_ITEMS_MAX).contains(&items) {
-        let message = format!("a batch has from 1 to {BATCH_ITEMS_MAX} items, not {items}");
+        let message = format!("a batch must have from 1 to {BATCH_ITEMS_MAX} items, not {items}");
         return Err(Refusal::invalid(message));
     }
     must_manage_all(&caller, &tenant, &namespace, &spec)?;
@@ -80,7 +80,7 @@ fn must_manage_all(
     Ok(())
 }
 
-/// The items in the order of the request. What was made is in the event; the rest was there before.
+/// Lists the items in request order. Those in the event were created, and the rest already existed.
 fn answer(
     app: &App,
     tenant: &str,
@@ -96,7 +96,7 @@ fn answer(
     };
     let made: BTreeSet<&str> = new_streams.iter().map(|one| one.stream.as_ref()).collect();
     let made_caches: BTreeSet<&str> = new_caches.iter().map(|one| one.cache.as_ref()).collect();
-    let gone = || Refusal::not_found("an item was deleted meanwhile");
+    let gone = || Refusal::not_found("an item was deleted during this request");
     let status = |made| {
         if made {
             ItemStatus::Created

@@ -1,6 +1,6 @@
-//! Taking back what was given: tokens, sessions, everything of a principal.
+//! Routes that revoke tokens, sessions and principals.
 //!
-//! Brokers learn of it by the catalogue and end what was opened; see docs/operating.md for how soon.
+//! Brokers see revocations in the catalogue and close the affected streams. docs/operating.md says how soon.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -10,23 +10,23 @@ use felix_meta::http::{Page, RevocationSpec, RevokeAnswer, RevokeSpec};
 use felix_meta::{Command, Event, RevocationRecord, RevokedKind};
 
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
 use crate::clock::now;
 
-/// What is taken back in a tenant and may still concern a token.
+/// A tenant's revocations that may still apply to a token.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/revocations", tag = "revocations",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<RevocationRecord>)))]
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<RevocationRecord>>, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::SessionManage)?;
+    app.reach_of(&credentials, &tenant, Action::SessionManage)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
     let all = catalogue
@@ -40,34 +40,34 @@ pub(crate) async fn list(
     Ok(Json(window.cut(items)))
 }
 
-/// Takes something back: whatever was minted for it until now is good no more. What it is about need not be known
-/// here. A principal, an issuer or a tenant loses its sessions as well, so that everybody has to sign in again.
+/// Revokes all tokens minted so far for the target, which need not be known here. Revoking a principal, an issuer or a
+/// tenant also ends its sessions, so their users must sign in again.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/revocations", tag = "revocations",
     params(("tenant_id" = String, Path)), request_body = RevocationSpec,
     responses((status = 201, body = RevocationRecord)))]
 pub(crate) async fn create(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<RevocationRecord>), Refusal> {
-    app.reach_of(&ticket, &tenant, Action::SessionManage)?;
+    app.reach_of(&credentials, &tenant, Action::SessionManage)?;
     let spec: RevocationSpec = body.read()?;
     let (revocation, _) = revoke(&app, &tenant, spec).await?;
     Ok((StatusCode::CREATED, Json(revocation)))
 }
 
-/// Ends the sessions of a principal, and takes back the tokens minted for him. The published route.
+/// Ends a principal's sessions and revokes its tokens. This is the published route.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/refresh-tokens/revoke", tag = "revocations",
     params(("tenant_id" = String, Path)), request_body = RevokeSpec,
     responses((status = 200, body = RevokeAnswer)))]
 pub(crate) async fn of_principal(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<RevokeAnswer>, Refusal> {
-    app.reach_of(&ticket, &tenant, Action::SessionManage)?;
+    app.reach_of(&credentials, &tenant, Action::SessionManage)?;
     let spec: RevokeSpec = body.read()?;
     let spec = RevocationSpec {
         kind: RevokedKind::Principal,
@@ -98,12 +98,12 @@ async fn revoke(
             ended_sessions,
             ..
         }) => Ok((revocation, ended_sessions)),
-        // It is never decided to something else.
+        // `Revoke` never produces another event.
         _ => Err(Refusal::internal()),
     }
 }
 
-/// A character that orders the kinds as the catalogue does.
+/// Returns a character that sorts the kinds in the catalogue's order.
 fn order(kind: RevokedKind) -> char {
     match kind {
         RevokedKind::Principal => '0',

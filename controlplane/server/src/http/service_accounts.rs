@@ -1,6 +1,6 @@
-//! Service accounts: programs that sign in with keys of ours.
+//! Routes that manage service accounts, with which programs sign in.
 //!
-//! Whoever makes a key can be the account, so all of this needs the right over the whole tenant.
+//! Creating a key allows acting as the account, so every route needs `tenant.manage` over the tenant.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use felix_meta::http::{
 use felix_meta::{Command, ServiceAccountRecord, ServiceKey, installation};
 use felix_model::TenantId;
 
-use super::body::{Raw, Unkept, name};
-use super::caller::Ticket;
+use super::body::{NoStore, Raw, name};
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
@@ -29,10 +29,10 @@ use crate::clock::now;
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<ServiceAccountItem>>, Refusal> {
-    manager(&app, &ticket, &tenant)?;
+    manager(&app, &credentials, &tenant)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(&tenant);
@@ -43,17 +43,17 @@ pub(crate) async fn list(
     Ok(Json(window.cut(accounts)))
 }
 
-/// Makes a service account, which has no keys and no rights yet.
+/// Creates a service account without keys or permissions.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/service-accounts", tag = "service accounts",
     params(("tenant_id" = String, Path)), request_body = ServiceAccountSpec,
     responses((status = 201, body = ServiceAccountItem), (status = 200, body = ServiceAccountItem)))]
 pub(crate) async fn create(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<ServiceAccountItem>), Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     let spec: ServiceAccountSpec = body.read()?;
     check_not_of_host(&app, &tenant, &spec.name)?;
     let command = Command::CreateServiceAccount {
@@ -75,23 +75,23 @@ pub(crate) async fn create(
 pub(crate) async fn get(
     State(app): State<App>,
     Path((tenant, account)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<ServiceAccountItem>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     Ok(Json(item(&*find(&app, &tenant, &account)?)))
 }
 
-/// Shuts a service account out, or lets it in again. Shutting it out ends its sessions and takes its tokens back.
+/// Disables or enables a service account. Disabling it ends its sessions and revokes its tokens.
 #[utoipa::path(patch, path = "/v1/tenants/{tenant_id}/service-accounts/{name}", tag = "service accounts",
     params(("tenant_id" = String, Path), ("name" = String, Path)), request_body = ServiceAccountPatch,
     responses((status = 200, body = ServiceAccountItem)))]
 pub(crate) async fn update(
     State(app): State<App>,
     Path((tenant, account)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<ServiceAccountItem>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     let patch: ServiceAccountPatch = body.read()?;
     if patch.disabled {
         check_not_of_host(&app, &tenant, &account)?;
@@ -107,15 +107,15 @@ pub(crate) async fn update(
     Ok(Json(item(&*find(&app, &tenant, &account)?)))
 }
 
-/// Deletes a service account with its keys, its sessions and what was given to it.
+/// Deletes a service account with its keys, sessions, rules and roles.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/service-accounts/{name}", tag = "service accounts",
     params(("tenant_id" = String, Path), ("name" = String, Path)), responses((status = 204)))]
 pub(crate) async fn delete(
     State(app): State<App>,
     Path((tenant, name)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    let tenant_id = manager(&app, &ticket, &tenant)?;
+    let tenant_id = manager(&app, &credentials, &tenant)?;
     // Deleting an invitation withdraws it.
     if !name.starts_with(installation::INVITATION_PREFIX) {
         check_not_of_host(&app, &tenant_id, &name)?;
@@ -137,29 +137,29 @@ pub(crate) async fn delete(
 pub(crate) async fn keys(
     State(app): State<App>,
     Path((tenant, account)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<ServiceKeys>, Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+    let tenant = manager(&app, &credentials, &tenant)?;
     let account = find(&app, &tenant, &account)?;
     Ok(Json(ServiceKeys {
         items: item(&account).keys,
     }))
 }
 
-/// Makes a key. Its text is in this answer and nowhere else.
+/// Creates a key. Only this response shows its secret.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/service-accounts/{name}/keys", tag = "service accounts",
     params(("tenant_id" = String, Path), ("name" = String, Path)), request_body = ServiceKeySpec,
     responses((status = 201, body = ServiceKeyAnswer)))]
 pub(crate) async fn add_key(
     State(app): State<App>,
     Path((tenant, account)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
-) -> Result<(StatusCode, Unkept<ServiceKeyAnswer>), Refusal> {
-    let tenant = manager(&app, &ticket, &tenant)?;
+) -> Result<(StatusCode, NoStore<ServiceKeyAnswer>), Refusal> {
+    let tenant = manager(&app, &credentials, &tenant)?;
     let spec: ServiceKeySpec = body.read_or_default()?;
     let credential = new_credential(&tenant).map_err(|error| {
-        tracing::error!(%error, "no key could be made");
+        tracing::error!(%error, "cannot generate a service account key");
         Refusal::internal()
     })?;
     let key = ServiceKey {
@@ -180,19 +180,19 @@ pub(crate) async fn add_key(
         key_id: credential.key_id,
         expires_at_ms: spec.expires_at_ms,
     };
-    Ok((StatusCode::CREATED, Unkept(answer)))
+    Ok((StatusCode::CREATED, NoStore(answer)))
 }
 
-/// Removes a key. The account's sessions end, because it is not known which of them it began.
+/// Removes a key. All the account's sessions end, because sessions do not record which key opened them.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/service-accounts/{name}/keys/{key_id}", tag = "service accounts",
     params(("tenant_id" = String, Path), ("name" = String, Path), ("key_id" = String, Path)),
     responses((status = 204)))]
 pub(crate) async fn remove_key(
     State(app): State<App>,
     Path((tenant, name, key_id)): Path<(String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    let tenant_id = manager(&app, &ticket, &tenant)?;
+    let tenant_id = manager(&app, &credentials, &tenant)?;
     app.authority
         .submit(Command::RemoveServiceKey {
             tenant_id,
@@ -212,8 +212,8 @@ fn new_credential(tenant: &TenantId) -> Result<ServiceCredential, NoRandomness> 
     })
 }
 
-fn manager(app: &App, ticket: &Ticket, tenant: &str) -> Result<TenantId, Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<TenantId, Refusal> {
+    let caller = app.caller_of(credentials, tenant)?;
     caller.must(Action::TenantManage, &Resource::Tenant(tenant))?;
     name("tenant_id", tenant)
 }

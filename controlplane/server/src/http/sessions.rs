@@ -1,4 +1,4 @@
-//! Who is signed in, and who has ever been.
+//! Routes that list and end sessions, and list the principals that have signed in.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use felix_meta::{Command, PrincipalRecord, SessionRecord, TenantEntry};
 use serde::Deserialize;
 
 use super::body::name;
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
 use crate::clock::now;
 
-/// Whose sessions are asked for.
+/// Filters sessions by principal.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Whose {
+pub(crate) struct SessionFilter {
     principal: Option<String>,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Whose {
+impl<S: Send + Sync> FromRequestParts<S> for SessionFilter {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Infallible> {
         let query = Query::<Self>::from_request_parts(parts, state).await;
-        Ok(query.map(|Query(whose)| whose).unwrap_or_default())
+        Ok(query.map(|Query(filter)| filter).unwrap_or_default())
     }
 }
 
-/// The sessions of a tenant: all for who may manage them, otherwise the caller's own.
+/// The sessions of a tenant. A caller with `session.manage` sees all of them, and other callers see their own.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/sessions", tag = "sessions",
     params(("tenant_id" = String, Path), ("principal" = Option<String>, Query),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
@@ -42,11 +42,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Whose {
 pub(crate) async fn list(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
-    whose: Whose,
+    credentials: Credentials,
+    filter: SessionFilter,
     paging: Paging,
 ) -> Result<Json<Page<SessionItem>>, Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
     let Some(entry) = catalogue.tenant(&tenant) else {
@@ -54,9 +54,9 @@ pub(crate) async fn list(
     };
     let at = now();
     let own = (!manages(&caller, &tenant)).then_some(&*caller.principal().subject);
-    // Of one principal there are few, of the tenant there may be a million.
+    // Use the index by principal if possible, because a tenant may have a million sessions.
     let sessions: Box<dyn Iterator<Item = &Arc<SessionRecord>> + Send> =
-        match whose.principal.as_deref().or(own) {
+        match filter.principal.as_deref().or(own) {
             Some(principal) => Box::new(entry.sessions.of(principal)),
             None => Box::new(entry.sessions.iter()),
         };
@@ -66,21 +66,21 @@ pub(crate) async fn list(
     Ok(Json(window.cut(sessions)))
 }
 
-/// Ends a session: it cannot be continued, and its tokens are taken back.
+/// Ends a session and revokes its tokens.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/sessions/{session_id}", tag = "sessions",
     params(("tenant_id" = String, Path), ("session_id" = String, Path)),
     responses((status = 204)))]
 pub(crate) async fn end(
     State(app): State<App>,
     Path((tenant, session_id)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let catalogue = app.authority.catalogue();
     let session = catalogue
         .tenant(&tenant)
         .and_then(|entry| entry.sessions.get(&session_id));
-    // One that is somebody else's is not told from one that is not there.
+    // Another user's session gets the same 404 as a missing one.
     if !session.is_some_and(|session| sees(&caller, &tenant, session)) {
         return Err(Refusal::not_found(format!("no session `{session_id}`")));
     }
@@ -102,17 +102,17 @@ pub(crate) async fn end(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Who has signed in through an identity provider: which principal is whom.
+/// The principals that have signed in through an identity provider, with their issuer and subject.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/principals", tag = "sessions",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<PrincipalRecord>)))]
 pub(crate) async fn principals(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<PrincipalRecord>>, Refusal> {
-    let caller = app.caller_of(&ticket, &tenant)?;
+    let caller = app.caller_of(&credentials, &tenant)?;
     let over = Resource::Tenant(&tenant);
     if !caller.may(Action::SessionManage, &over) {
         caller.must(Action::RbacView, &over)?;

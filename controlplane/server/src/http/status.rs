@@ -1,4 +1,4 @@
-//! The listener for probes and metrics. It has no authentication and says nothing worth protecting.
+//! The listener for probes and metrics. It has no authentication and serves nothing sensitive.
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -17,7 +17,7 @@ pub(crate) fn router(app: App) -> Router {
         .route("/live", get(live))
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
-        .fallback(|| async { Refusal::not_found("there are /live, /ready and /metrics") })
+        .fallback(|| async { Refusal::not_found("no such path; use /live, /ready or /metrics") })
         .with_state(app)
 }
 

@@ -13,7 +13,7 @@ use felix_meta::{CacheRecord, CacheSpec, Command, Event, Missing, StreamRecord, 
 use serde::{Deserialize, Serialize};
 
 use super::body::{Raw, name};
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
@@ -35,7 +35,7 @@ pub(crate) enum Record {
 /// A request about the streams or caches of a namespace, not yet authorised.
 pub(crate) struct Call {
     app: App,
-    ticket: Ticket,
+    credentials: Credentials,
     path: Names,
 }
 
@@ -54,7 +54,7 @@ impl FromRequestParts<App> for Call {
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, PathRejection> {
         Ok(Self {
             path: Path::<Names>::from_request_parts(parts, app).await?.0,
-            ticket: Ticket::of(parts),
+            credentials: Credentials::of(parts),
             app: app.clone(),
         })
     }
@@ -63,7 +63,7 @@ impl FromRequestParts<App> for Call {
 impl Call {
     pub(super) fn list(&self, kind: Kind, paging: &Paging) -> Result<Json<Page<Record>>, Refusal> {
         let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
-        let caller = self.app.caller_of(&self.ticket, tenant)?;
+        let caller = self.app.caller_of(&self.credentials, tenant)?;
         if !kind.is_visible(&caller, (tenant, namespace), NamePattern::Any) {
             return Err(kind.refusal());
         }
@@ -95,7 +95,9 @@ impl Call {
         kind: Kind,
         body: &Raw,
     ) -> Result<(StatusCode, Json<Record>), Refusal> {
-        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        let caller = self
+            .app
+            .caller_of(&self.credentials, &self.path.tenant_id)?;
         let (streams, caches);
         (self.path.name, streams, caches) = match kind {
             Kind::Stream => {
@@ -121,7 +123,9 @@ impl Call {
     }
 
     pub(super) fn get(&self, kind: Kind) -> Result<Json<Record>, Refusal> {
-        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        let caller = self
+            .app
+            .caller_of(&self.credentials, &self.path.tenant_id)?;
         if !self.may_see(kind, &caller, &self.path.name) {
             return Err(kind.refusal());
         }
@@ -168,7 +172,9 @@ impl Call {
     }
 
     fn authorise(&self, kind: Kind) -> Result<Caller, Refusal> {
-        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        let caller = self
+            .app
+            .caller_of(&self.credentials, &self.path.tenant_id)?;
         caller.must(kind.action(), &self.resource(kind, &self.path.name))?;
         Ok(caller)
     }
@@ -212,11 +218,14 @@ impl Call {
     fn unchanged(&self, kind: Kind) -> Result<Record, Refusal> {
         let found = self.find(kind);
         found.map_err(|missing| {
-            Refusal::not_found(format!("the {} was deleted meanwhile", missing.kind))
+            Refusal::not_found(format!(
+                "the {} was deleted during this request",
+                missing.kind
+            ))
         })
     }
 
-    /// The names that are close to the one in the path, among those that the caller may see.
+    /// Suggests names similar to the one in the path, among those that the caller may see.
     fn close(&self, kind: Kind, caller: &Caller) -> Vec<String> {
         let (tenant, namespace, name) =
             (&self.path.tenant_id, &self.path.namespace, &self.path.name);
@@ -230,7 +239,7 @@ impl Call {
 }
 
 impl Kind {
-    /// Whether the caller has any right on one of these streams or caches, or on a group or key of one.
+    /// Whether the caller has any permission on one of these streams or caches, or on a group or key of one.
     pub(super) fn is_visible(
         self,
         caller: &Caller,
@@ -304,7 +313,7 @@ fn written(event: Event) -> Option<Record> {
     }
 }
 
-/// Turns a failed write into a refusal, with the close names if something was missing.
+/// Turns a failed write into a refusal, and suggests similar names if it is a 404.
 pub(super) fn with_close(failed: WriteFailed, close: &[String]) -> Refusal {
     let refusal = Refusal::from(failed);
     if refusal.status == StatusCode::NOT_FOUND {

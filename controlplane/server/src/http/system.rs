@@ -1,4 +1,4 @@
-//! What anyone may ask about the installation, and its backup.
+//! Routes for system information, health checks, regions and backups.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 use crate::transfer;
@@ -22,7 +22,7 @@ pub(crate) struct Region {
     display_name: String,
 }
 
-/// What this control plane is.
+/// This control plane's region, API version and features.
 #[utoipa::path(get, path = "/v1/system/info", tag = "system", security(()),
     responses((status = 200, body = Object, description = "region_id, api_version, features, default_replication_factor")))]
 pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
@@ -34,46 +34,46 @@ pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
     }))
 }
 
-/// Whether the process answers at all.
+/// Liveness: whether the process responds.
 #[utoipa::path(get, path = "/v1/system/live", tag = "system", security(()),
     responses((status = 200, body = Object)))]
 pub(crate) async fn live() -> Json<Value> {
     Json(json!({ "status": "ok" }))
 }
 
-/// Whether to send callers here.
+/// Readiness: whether this instance should receive requests.
 #[utoipa::path(get, path = "/v1/system/ready", tag = "system", security(()),
     responses((status = 200, body = Object), (status = 503, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn ready(State(app): State<App>) -> Result<Json<Value>, Refusal> {
     readiness(&app)
 }
 
-/// The same as ready, under its older name.
+/// An older name for `/v1/system/ready`.
 #[utoipa::path(get, path = "/v1/system/health", tag = "system", security(()),
     responses((status = 200, body = Object), (status = 503, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn health(State(app): State<App>) -> Result<Json<Value>, Refusal> {
     readiness(&app)
 }
 
-/// Where a backup goes.
+/// The destination of a backup.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BackupQuery {
     to: PathBuf,
 }
 
-/// Copies the ledger, private keys included, into a directory of this machine that is empty or does not exist. Only
-/// from this machine, because it names a place on it, and only with `backup.create` over the cluster.
-/// Where the installation has no tenant of its own, `node.manage` is enough.
+/// Copies the ledger, private keys included, into an empty or new directory on the control plane's machine. The request
+/// must come from that machine, and needs `backup.create` over the cluster. If the installation has no tenant of its
+/// own, `node.manage` is enough.
 #[utoipa::path(post, path = "/v1/system/backup", tag = "system",
     params(("to" = String, Query, description = "an absolute path")),
     responses((status = 200, body = Object, description = "directory, revision, bytes")))]
 pub(crate) async fn backup(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     Query(query): Query<BackupQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    let caller = app.caller(&ticket)?;
+    let caller = app.caller(&credentials)?;
     if !caller.may(Action::BackupCreate, &Resource::Cluster) {
         let action = match app.authority.catalogue().installation() {
             Some(_) => Action::BackupCreate,
@@ -81,9 +81,9 @@ pub(crate) async fn backup(
         };
         caller.must(action, &Resource::Cluster)?;
     }
-    if !ticket.is_from_here() {
+    if !credentials.is_from_here() {
         return Err(Refusal::forbidden(
-            "a backup is asked for on the control plane's own machine",
+            "request the backup from the control plane's own machine",
         ));
     }
     if !query.to.is_absolute() {
@@ -129,9 +129,9 @@ pub(super) fn readiness(app: &App) -> Result<Json<Value>, Refusal> {
         return Err(Refusal::not_ready("draining"));
     }
     let why = app.authority.standing().why_not;
-    Err(Refusal::not_ready(
-        why.unwrap_or_else(|| "the ledger takes no writes".into()),
-    ))
+    Err(Refusal::not_ready(why.unwrap_or_else(|| {
+        "the ledger does not accept writes".into()
+    })))
 }
 
 fn own_region(app: &App) -> Region {

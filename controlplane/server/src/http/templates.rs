@@ -1,8 +1,8 @@
-//! Templates of a namespace, and the rooms that people open by them.
+//! Routes that manage a namespace's templates and open rooms from them.
 //!
-//! Who manages the namespace sets templates. A room is opened by whoever holds `template.use` over the namespace and
-//! some right of use on each of the room's streams and caches: so nobody fills the namespace with rooms that he could
-//! not enter, and nobody needs the right to create whatever he likes.
+//! Setting a template needs `ns.manage`. Opening a room needs `template.use` over the namespace, and permission to use
+//! each of the room's streams and caches. So users need no general permission to create streams, and cannot fill the
+//! namespace with rooms that they cannot enter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use felix_meta::http::{CacheItem, ItemStatus, Page, ResourcesAnswer, StreamItem}
 use felix_meta::{CacheSpec, Command, Event, StreamSpec, TemplateRecord, TemplateSpec};
 
 use super::body::{Raw, name};
-use super::caller::{Caller, Ticket};
+use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
 
-/// What lets somebody use a stream.
+/// Any one of these actions counts as using a stream.
 const USE_OF_STREAMS: [Action; 2] = [Action::StreamPublish, Action::StreamSubscribe];
-/// What lets somebody use a cache.
+/// Any one of these actions counts as using a cache.
 const USE_OF_CACHES: [Action; 4] = [
     Action::CacheRead,
     Action::CacheWrite,
@@ -38,10 +38,10 @@ const USE_OF_CACHES: [Action; 4] = [
 pub(crate) async fn list(
     State(app): State<App>,
     Path((tenant, namespace)): Path<(String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<TemplateRecord>>, Refusal> {
-    must(&app, &ticket, &tenant, &namespace, Action::TemplateUse)?;
+    must(&app, &credentials, &tenant, &namespace, Action::TemplateUse)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
     let space = catalogue.namespace(&tenant, &namespace);
@@ -58,23 +58,29 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): State<App>,
     Path((tenant, namespace, template)): Path<(String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<Json<TemplateRecord>, Refusal> {
-    must(&app, &ticket, &tenant, &namespace, Action::TemplateUse)?;
+    must(&app, &credentials, &tenant, &namespace, Action::TemplateUse)?;
     held(&app, &tenant, &namespace, &template).map(Json)
 }
 
-/// Sets a template. Rooms that exist keep what they have and get what is new when they are opened again.
+/// Sets a template. Existing rooms keep their streams and caches, and get new ones when they are next opened.
 #[utoipa::path(put, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/templates/{template}", tag = "templates",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("template" = String, Path)),
     request_body = TemplateSpec, responses((status = 200, body = TemplateRecord)))]
 pub(crate) async fn set(
     State(app): State<App>,
     Path((tenant, namespace, template)): Path<(String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<Json<TemplateRecord>, Refusal> {
-    must(&app, &ticket, &tenant, &namespace, Action::NamespaceManage)?;
+    must(
+        &app,
+        &credentials,
+        &tenant,
+        &namespace,
+        Action::NamespaceManage,
+    )?;
     let spec: TemplateSpec = body.read()?;
     let record = spec.named(
         name("tenant_id", &tenant)?,
@@ -93,9 +99,15 @@ pub(crate) async fn set(
 pub(crate) async fn remove(
     State(app): State<App>,
     Path((tenant, namespace, template)): Path<(String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    must(&app, &ticket, &tenant, &namespace, Action::NamespaceManage)?;
+    must(
+        &app,
+        &credentials,
+        &tenant,
+        &namespace,
+        Action::NamespaceManage,
+    )?;
     let command = Command::RemoveTemplate {
         tenant_id: name("tenant_id", &tenant)?,
         namespace: name("namespace", &namespace)?,
@@ -105,7 +117,7 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Opens a room: makes those of its streams and caches that are missing, all at once. Opening it again changes nothing.
+/// Opens a room by creating its missing streams and caches atomically. Opening it again changes nothing.
 #[utoipa::path(post,
     path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/templates/{template}/rooms/{scope}", tag = "templates",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("template" = String, Path),
@@ -114,9 +126,9 @@ pub(crate) async fn remove(
 pub(crate) async fn open_room(
     State(app): State<App>,
     Path((tenant, namespace, template, scope)): Path<(String, String, String, String)>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<(StatusCode, Json<ResourcesAnswer>), Refusal> {
-    let caller = must(&app, &ticket, &tenant, &namespace, Action::TemplateUse)?;
+    let caller = must(&app, &credentials, &tenant, &namespace, Action::TemplateUse)?;
     let record = held(&app, &tenant, &namespace, &template)?;
     let (streams, caches) = record
         .room(&scope)
@@ -139,12 +151,12 @@ pub(crate) async fn open_room(
 
 fn must(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     tenant: &str,
     namespace: &str,
     action: Action,
 ) -> Result<Caller, Refusal> {
-    let caller = app.caller_of(ticket, tenant)?;
+    let caller = app.caller_of(credentials, tenant)?;
     caller.must(action, &Resource::Namespace { tenant, namespace })?;
     Ok(caller)
 }
@@ -200,7 +212,7 @@ fn held(
         .map_err(|missing| Refusal::not_found(missing.to_string()))
 }
 
-/// The whole room, in the order of the template. What was made is in the event; the rest was there before.
+/// Lists the room's parts in template order. Those in the event were created, and the rest already existed.
 fn answer(
     app: &App,
     record: &TemplateRecord,
@@ -220,7 +232,7 @@ fn answer(
         true => ItemStatus::Created,
         false => ItemStatus::Unchanged,
     };
-    let gone = || Refusal::not_found("a part of the room was deleted meanwhile");
+    let gone = || Refusal::not_found("a part of the room was deleted during this request");
     let (tenant, namespace) = (record.tenant_id.as_ref(), record.namespace.as_ref());
     let catalogue = app.authority.catalogue();
     let mut answer = ResourcesAnswer::default();

@@ -1,4 +1,5 @@
-//! Tenants. Only who manages the installation may, not even a tenant's own administrator: a tenant goes with its keys.
+//! Routes that list, create and delete tenants. They need `tenant.manage` over the installation. A tenant's own
+//! administrator cannot delete it, because that also deletes its keys.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -8,7 +9,7 @@ use felix_meta::http::{InitializeSpec, Page};
 use felix_meta::{Command, TenantRecord};
 
 use super::body::{Raw, name};
-use super::caller::Ticket;
+use super::caller::Credentials;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
@@ -19,10 +20,10 @@ use crate::app::App;
     responses((status = 200, body = Page<TenantRecord>)))]
 pub(crate) async fn list(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     paging: Paging,
 ) -> Result<Json<Page<TenantRecord>>, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::TenantManage, &Resource::Cluster)?;
     let window = paging.read()?;
     let catalogue = app.authority.catalogue();
@@ -39,16 +40,16 @@ pub(crate) async fn list(
     Ok(Json(window.cut(tenants)))
 }
 
-/// Makes a tenant. An existing one is a conflict. It gets its first key at once in a cluster of `felix-host`, and from
-/// the bootstrap listener elsewhere.
+/// Creates a tenant, or returns 409 if it exists. In a `felix-host` cluster the tenant gets its first key at once.
+/// Elsewhere it gets the key from the bootstrap listener.
 #[utoipa::path(post, path = "/v1/tenants", tag = "tenants", request_body = TenantRecord,
     responses((status = 201, body = TenantRecord)))]
 pub(crate) async fn create(
     State(app): State<App>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<(StatusCode, Json<TenantRecord>), Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::TenantManage, &Resource::Cluster)?;
     let tenant: TenantRecord = body.read()?;
     app.authority
@@ -71,9 +72,9 @@ pub(crate) async fn create(
 pub(crate) async fn delete(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
-    app.caller(&ticket)?
+    app.caller(&credentials)?
         .must(Action::TenantManage, &Resource::Cluster)?;
     let tenant = name("tenant_id", &tenant)?;
     app.authority.submit(Command::DeleteTenant(tenant)).await?;

@@ -1,4 +1,4 @@
-//! What happens around every request: it gets an id, it is counted, and who was refused is noted.
+//! Middleware that gives each request an id, counts it, and logs and audits refusals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use crate::clock::now;
 use crate::limits::LOG_REFUSALS_PER_SECOND;
 use crate::request::{self, Current};
 
-/// Where the tenant's name stands in a path about a tenant.
+/// The path prefixes that are followed by a tenant's name.
 const TENANT_PATHS: [&str; 2] = ["/v1/tenants/", "/internal/bootstrap/tenants/"];
 
 pub(super) async fn api(State(app): State<App>, request: Request, next: Next) -> Response {
@@ -36,14 +36,14 @@ async fn around(app: &App, listener: &'static str, request: Request, next: Next)
         path: request.uri().path().to_owned(),
     };
     let answering = async {
-        let response = in_one_form(next.run(request).await);
+        let response = with_error_body(next.run(request).await);
         note(app, &asked, &response);
         response
     };
     let mut response = request::scope(Arc::clone(&current), answering).await;
     drop(under_way);
     app.stats.answered(listener, response.status().as_u16());
-    tell(&asked, &current, &response);
+    log_refusal(&asked, &current, &response);
     if let Ok(id) = HeaderValue::from_str(current.id()) {
         let name = HeaderName::from_static(request::HEADER);
         response.headers_mut().insert(name, id);
@@ -51,8 +51,8 @@ async fn around(app: &App, listener: &'static str, request: Request, next: Next)
     response
 }
 
-/// The one error body, also for what was refused before a handler was asked.
-fn in_one_form(response: Response) -> Response {
+/// Gives the standard error body to requests that were refused before they reached a handler.
+fn with_error_body(response: Response) -> Response {
     let status = response.status();
     let refused = status.is_client_error() || status.is_server_error();
     if !refused || response.extensions().get::<Code>().is_some() {
@@ -61,28 +61,28 @@ fn in_one_form(response: Response) -> Response {
     Refusal::unread(status).into_response()
 }
 
-/// What was asked. The query is left out: it says nothing of who was refused.
+/// The parts of a request that are logged. The query is left out, because it does not identify the caller.
 struct RequestLine {
     listener: &'static str,
     method: Method,
     path: String,
 }
 
-/// Notes a refusal for want of rights or of a credential.
+/// Audits a 401 or 403 response.
 fn note(app: &App, asked: &RequestLine, response: &Response) {
     let status = response.status();
     if status != StatusCode::UNAUTHORIZED && status != StatusCode::FORBIDDEN {
         return;
     }
     let tenant = tenant_of(app, &asked.path);
-    app.notebook.note(Note {
+    app.audit_buffer.note(Note {
         tenant: tenant.as_ref(),
         what: "refused",
         reason: code(response),
     });
 }
 
-/// The tenant that a path is about, if there is one of that name.
+/// Returns the tenant that a path names, if it exists.
 fn tenant_of(app: &App, path: &str) -> Option<TenantId> {
     let rest = TENANT_PATHS
         .iter()
@@ -99,8 +99,8 @@ fn code(response: &Response) -> &'static str {
         .map_or("unnamed", |Code(code)| code)
 }
 
-/// Tells the log of what was not answered as asked.
-fn tell(asked: &RequestLine, current: &Current, response: &Response) {
+/// Logs a refused or failed request.
+fn log_refusal(asked: &RequestLine, current: &Current, response: &Response) {
     let status = response.status();
     let ours = status.is_server_error();
     if !ours && (!status.is_client_error() || !may_log()) {
@@ -125,7 +125,7 @@ fn tell(asked: &RequestLine, current: &Current, response: &Response) {
     if ours { line!(warn) } else { line!(info) }
 }
 
-/// Whether the log takes one more refusal in this second: whoever is refused must not fill a disk.
+/// Limits logged refusals per second, so that a refused client cannot fill the disk.
 fn may_log() -> bool {
     static SECOND: AtomicU64 = AtomicU64::new(0);
     static LINES: AtomicU64 = AtomicU64::new(0);

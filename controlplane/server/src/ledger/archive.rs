@@ -78,14 +78,15 @@ impl Archive {
         Ok(())
     }
 
-    /// Whole batches, from the one that holds offset `from` and ending at `upto` at most, of about `bytes_max`.
+    /// Reads about `bytes_max` bytes of whole batches, starting with the one that holds offset `from` and ending at or
+    /// before `upto`.
     pub(crate) fn batches(
         &self,
         from: u64,
         bytes_max: usize,
         upto: u64,
     ) -> Result<Vec<Bytes>, ReadFailed> {
-        // The log comes first: whatever it drops is here by then.
+        // Try the log first. Anything that it has dropped is already in the archive.
         let refused = match self.log.read(Offset(from), bytes_max, Offset(upto)) {
             Ok(page) => return Ok(page.batches),
             Err(refused) => refused,

@@ -1,4 +1,4 @@
-//! What every ledger must do, run over every kind of them.
+//! The tests that every kind of ledger must pass.
 
 use std::sync::{Arc, Barrier};
 
@@ -8,24 +8,24 @@ use felix_meta::{BrokerId, Revision};
 
 use super::{AppendRefused, DiskReports, Ledger, ReadFailed};
 
-/// Somewhere to keep a ledger.
+/// The storage under a ledger in a test.
 pub(crate) trait Stand {
-    /// A ledger over what this stand keeps. The first call makes an empty one; later calls come while the ones before
-    /// are open where [`Stand::several`] says so, and after they are gone otherwise.
+    /// Opens a ledger on this storage. The first one is empty. Earlier ledgers may still be open only if
+    /// [`Stand::several`] is true.
     fn open(&self) -> Box<dyn Ledger>;
 
-    /// Whether several may be open at once.
+    /// Whether several ledgers may be open at once.
     fn several(&self) -> bool;
 }
 
 macro_rules! promises {
     ($($promise:ident)*) => {
-        /// Every promise, for a kind of ledger whose stand is dear: a test of all of them in turn.
+        /// Lists all contract tests, so that a ledger with expensive storage can run them in one test.
         pub(crate) fn promises() -> Vec<(&'static str, fn(&dyn Stand))> {
             vec![$((stringify!($promise), $promise as fn(&dyn Stand))),*]
         }
 
-        /// A test of each promise. The argument makes a fresh [`Stand`].
+        /// Defines one test per contract function. The argument creates a fresh [`Stand`].
         macro_rules! ledger_contract {
             ($stand:expr) => {
                 $(
@@ -44,23 +44,23 @@ promises!(
     each_record_makes_one_revision_and_reads_back_in_order
     an_append_at_another_revision_is_refused_and_adds_nothing
     an_append_of_nothing_makes_no_revision
-    a_page_holds_at_least_one_record_however_small_it_must_be
+    a_page_holds_at_least_one_record_whatever_the_limit
     pages_of_any_size_hold_every_record_once
     a_record_of_4_mib_and_any_bytes_reads_back_as_it_was
-    the_snapshot_kept_last_is_the_one_found
+    the_latest_snapshot_is_returned
     an_older_snapshot_does_not_replace_a_newer_one
     a_ledger_opened_again_holds_what_was_appended
-    a_trimmed_ledger_reads_as_before_and_goes_on
+    a_trimmed_ledger_keeps_its_records_and_accepts_appends
     a_writer_from_before_a_trim_loses_the_race
-    who_follows_is_told_of_every_revision
-    what_one_wrote_is_confirmed_and_read_by_another
-    of_two_who_append_at_one_revision_exactly_one_wins
-    writers_that_race_lose_no_record_and_double_none
+    a_follower_is_notified_of_every_revision
+    another_instance_can_confirm_and_read_an_append
+    exactly_one_of_two_competing_appends_wins
+    racing_writers_neither_lose_nor_duplicate_records
     a_heartbeat_at_one_instance_is_seen_by_another
 );
 pub(crate) use ledger_contract;
 
-/// Whether a promise is kept, and every record up to the newest revision is there afterwards.
+/// Runs a contract test, then checks that every record up to the newest revision is readable.
 pub(crate) fn keeps(stand: &dyn Stand, promise: fn(&dyn Stand)) {
     promise(stand);
     let ledger = stand.open();
@@ -104,7 +104,7 @@ pub(crate) fn an_append_at_another_revision_is_refused_and_adds_nothing(stand: &
     };
     let refused = ledger.append(Revision(0), &[Bytes::from("x")]);
     assert_eq!(refused, Err(raced));
-    // Nobody has seen revision 2, so it is a mistake of the caller or a ledger that lost records.
+    // Revision 2 does not exist, so either the caller is wrong or the ledger lost records.
     let ahead = ledger.append(Revision(2), &[Bytes::from("x")]);
     assert!(ahead.is_err(), "{ahead:?}");
     assert_eq!(read_all(&*ledger, 0), ["a"]);
@@ -116,7 +116,7 @@ pub(crate) fn an_append_of_nothing_makes_no_revision(stand: &dyn Stand) {
     assert_eq!(ledger.revision(), Revision(0));
 }
 
-pub(crate) fn a_page_holds_at_least_one_record_however_small_it_must_be(stand: &dyn Stand) {
+pub(crate) fn a_page_holds_at_least_one_record_whatever_the_limit(stand: &dyn Stand) {
     let ledger = stand.open();
     append(&*ledger, 0, &["a long record", "another"]);
     append(&*ledger, 2, &["third"]);
@@ -155,7 +155,7 @@ pub(crate) fn a_record_of_4_mib_and_any_bytes_reads_back_as_it_was(stand: &dyn S
     assert!(found == records, "a record came back changed");
 }
 
-pub(crate) fn the_snapshot_kept_last_is_the_one_found(stand: &dyn Stand) {
+pub(crate) fn the_latest_snapshot_is_returned(stand: &dyn Stand) {
     let ledger = stand.open();
     append(&*ledger, 0, &["a", "b"]);
     ledger.keep_snapshot(Revision(1), br#"{"n":1}"#).unwrap();
@@ -180,7 +180,7 @@ pub(crate) fn a_ledger_opened_again_holds_what_was_appended(stand: &dyn Stand) {
     let ledger = stand.open();
     append(&*ledger, 1, &["b", "c"]);
     ledger.keep_snapshot(Revision(3), b"{}").unwrap();
-    // As after a crash.
+    // Dropping without closing simulates a crash.
     drop(ledger);
     let ledger = stand.open();
     assert_eq!(ledger.confirm(), Ok(Revision(3)));
@@ -189,7 +189,7 @@ pub(crate) fn a_ledger_opened_again_holds_what_was_appended(stand: &dyn Stand) {
     append(&*ledger, 3, &["d"]);
 }
 
-pub(crate) fn a_trimmed_ledger_reads_as_before_and_goes_on(stand: &dyn Stand) {
+pub(crate) fn a_trimmed_ledger_keeps_its_records_and_accepts_appends(stand: &dyn Stand) {
     let all: Vec<String> = (0..5000).map(|n| format!("{n:0600}")).collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
     for (round, half) in (0..).zip(all.chunks(2500)) {
@@ -229,20 +229,20 @@ pub(crate) fn a_writer_from_before_a_trim_loses_the_race(stand: &dyn Stand) {
     append(&*other, 3001, &["c"]);
 }
 
-pub(crate) fn who_follows_is_told_of_every_revision(stand: &dyn Stand) {
+pub(crate) fn a_follower_is_notified_of_every_revision(stand: &dyn Stand) {
     let ledger = stand.open();
     let other = stand.several().then(|| stand.open());
     let follower = other.as_deref().unwrap_or(&*ledger);
     let mut moved = follower.watch();
     for at in 0..5 {
         append(&*ledger, at, &["x"]);
-        // Told by itself: nobody asks for the newest here.
+        // The notification must arrive without a call to `confirm`.
         wait(async { moved.wait_for(|seen| seen.0 > at).await.map(|_| ()) });
         assert_eq!(read_all(follower, at).len(), 1);
     }
 }
 
-pub(crate) fn what_one_wrote_is_confirmed_and_read_by_another(stand: &dyn Stand) {
+pub(crate) fn another_instance_can_confirm_and_read_an_append(stand: &dyn Stand) {
     let ledger = stand.open();
     let other = stand.several().then(|| stand.open());
     let reader = other.as_deref().unwrap_or(&*ledger);
@@ -309,7 +309,7 @@ pub(crate) fn a_heartbeat_at_one_instance_is_seen_by_another(stand: &dyn Stand) 
     );
 }
 
-pub(crate) fn of_two_who_append_at_one_revision_exactly_one_wins(stand: &dyn Stand) {
+pub(crate) fn exactly_one_of_two_competing_appends_wins(stand: &dyn Stand) {
     let one: Arc<dyn Ledger> = stand.open().into();
     let other: Arc<dyn Ledger> = match stand.several() {
         true => stand.open().into(),
@@ -321,7 +321,7 @@ pub(crate) fn of_two_who_append_at_one_revision_exactly_one_wins(stand: &dyn Sta
             let (ledger, start) = (Arc::clone(ledger), Arc::clone(&start));
             std::thread::spawn(move || {
                 start.wait();
-                // Both write the same: who won is not told by what is there.
+                // Both write the same bytes, so the ledger cannot tell the winner by content.
                 ledger.append(Revision(round), &[Bytes::from("same")])
             })
         });
@@ -333,13 +333,13 @@ pub(crate) fn of_two_who_append_at_one_revision_exactly_one_wins(stand: &dyn Sta
             found: Revision(round + 1),
         };
         assert!(outcomes.contains(&Err(raced)), "{outcomes:?}");
-        // The loser can read what came, at once.
+        // The loser sees the winner's record at once.
         assert_eq!(one.revision(), Revision(round + 1));
         assert_eq!(other.revision(), Revision(round + 1));
     }
 }
 
-pub(crate) fn writers_that_race_lose_no_record_and_double_none(stand: &dyn Stand) {
+pub(crate) fn racing_writers_neither_lose_nor_duplicate_records(stand: &dyn Stand) {
     let one: Arc<dyn Ledger> = stand.open().into();
     let other: Arc<dyn Ledger> = match stand.several() {
         true => stand.open().into(),
@@ -377,7 +377,7 @@ pub(crate) fn writers_that_race_lose_no_record_and_double_none(stand: &dyn Stand
             .collect();
         assert_eq!(own, written.iter().collect::<Vec<_>>());
     }
-    // What was appended together stays together.
+    // The records of one append stay together.
     for pair in found.chunks(2) {
         assert_eq!(format!("{}+", pair[0]), pair[1]);
     }
@@ -413,7 +413,7 @@ fn read_pages(
     }
 }
 
-/// Waits on a thread of a test, which runs no tasks.
+/// Blocks a test thread on a future, for up to 30 s.
 pub(crate) fn wait<E: std::fmt::Debug>(what: impl Future<Output = Result<(), E>>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -421,7 +421,7 @@ pub(crate) fn wait<E: std::fmt::Debug>(what: impl Future<Output = Result<(), E>>
         .unwrap();
     runtime
         .block_on(async { tokio::time::timeout(std::time::Duration::from_secs(30), what).await })
-        .expect("it comes within 30 s")
+        .expect("timed out after 30 s")
         .unwrap();
 }
 

@@ -4,7 +4,7 @@
 //!   <data_dir>/ledger/00000000000000000000.log    a log of felix-journal; revision r is the record at offset r - 1
 //!   <data_dir>/ledger.archive/                    the records that were trimmed from it
 //!   <data_dir>/ledger.snapshot                    the revision in decimal, a line end, the state; replaced as a whole
-//!   <data_dir>/ledger.lost                        there when the disk lost what was acknowledged
+//!   <data_dir>/ledger.lost                        exists if the disk lost acknowledged records
 //! ```
 
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ use super::{
 /// The directory of the log.
 const LEDGER: &str = "ledger";
 
-/// The file that says that the log lost something; see `whole`.
+/// The marker file that records data loss in the log; see `whole`.
 pub(super) const LOST: &str = "ledger.lost";
 
 /// Why the ledger could not be opened. Nothing was changed.
@@ -35,10 +35,10 @@ pub enum OpenFailed {
     /// The log is damaged, or cannot be read.
     #[error("the ledger cannot be opened: {0}")]
     Log(#[from] OpenRefused),
-    /// The disk failed beside the log.
+    /// A disk operation outside the log failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log lost what was acknowledged.
+    /// The log lost acknowledged records.
     #[error(transparent)]
     NotWhole(#[from] NotWhole),
     /// The archive cannot be listed.
@@ -46,16 +46,16 @@ pub enum OpenFailed {
     Archive(#[from] ReadFailed),
 }
 
-/// A log of felix-journal that is synced before an append returns. One process at a time has it.
+/// A ledger in a felix-journal log, synced before each append returns. Only one process can open it at a time.
 #[derive(Debug)]
 pub struct DiskLedger {
     disk: Arc<dyn Disk>,
     writing: Mutex<Writing>,
     reader: Archive,
-    /// The newest revision that was answered.
+    /// The newest acknowledged revision.
     moved: watch::Sender<Revision>,
     snapshot_file: PathBuf,
-    /// Last, so that the directory is free for others only when the log is closed.
+    /// Declared last, so that the directory is unlocked only after the log is closed.
     _dir: DataDir,
 }
 
@@ -63,7 +63,7 @@ pub struct DiskLedger {
 struct Writing {
     log: Log,
     generation: Generation,
-    /// What broke it. The log's end may then be ahead of what was answered.
+    /// The error that broke the log. After it, the log may end beyond the acknowledged revision.
     failed: Option<String>,
 }
 
@@ -79,7 +79,7 @@ impl DiskLedger {
     /// Opens the ledger of a data directory, creating it when missing.
     pub fn open(disk: Arc<dyn Disk>, data_dir: DataDir) -> Result<Self, OpenFailed> {
         let dir = data_dir.root().join(LEDGER);
-        // Every record is checked at every start: the ledger is small, and all else hangs on it.
+        // Verify every record at every start. The ledger is small, and everything else depends on it.
         let options = LogOptions {
             verify_bytes: u64::MAX,
             ..LogOptions::default()
@@ -98,7 +98,7 @@ impl DiskLedger {
         }
         let generation = match recovered.clean {
             true => recovered.last_generation,
-            // Offsets past the end may have been used for records that were never answered.
+            // Offsets past the end may have been used for records that were never acknowledged.
             false => recovered
                 .last_generation
                 .next()
@@ -162,7 +162,7 @@ impl Ledger for DiskLedger {
         self.reader.records(after.0, bytes_max, self.revision().0)
     }
 
-    /// Nobody else writes, and what was answered was shown before.
+    /// This process is the only writer, and it publishes each revision before acknowledging it.
     fn confirm(&self) -> Result<Revision, ConfirmFailed> {
         Ok(self.revision())
     }
@@ -191,7 +191,7 @@ impl Ledger for DiskLedger {
     }
 
     fn standing(&self) -> LedgerStatus {
-        // A long flush is no trouble, and nobody waits for it here.
+        // A held lock only means that a flush is running, and a probe must not wait for it.
         let failed = self
             .writing
             .try_lock()
@@ -206,7 +206,7 @@ impl Ledger for DiskLedger {
         drop(reader);
         let log = writing.into_inner().log;
         if let Err(error) = log.close() {
-            tracing::warn!(%error, "the ledger was not closed in order");
+            tracing::warn!(%error, "the ledger was not closed cleanly");
         }
     }
 
@@ -215,7 +215,7 @@ impl Ledger for DiskLedger {
     }
 }
 
-/// One batch for all records of an append, so that they are there together or not at all.
+/// Puts all records of an append into one batch, so that they are written atomically.
 fn batch_of(
     records: &[Bytes],
     base: Offset,

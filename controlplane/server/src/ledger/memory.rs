@@ -1,4 +1,4 @@
-//! A ledger that forgets everything when the process ends: for tests and for a node that keeps nothing.
+//! An in-memory ledger, for tests and for nodes without persistent state.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
 
-/// Records in a vector. Clones write and read the same ones, as instances over one store do.
+/// Holds records in a vector. Clones share them, like instances that share one database.
 #[derive(Clone, Debug)]
 pub struct MemoryLedger {
     kept: Arc<Mutex<Kept>>,

@@ -1,8 +1,8 @@
-//! Where events are kept.
+//! Stores the catalogue's events.
 //!
-//! A ledger knows nothing of the catalogue: it keeps records, one per revision, in an order that never changes, every
-//! record from the first on. Several processes may write one ledger; each append names the revision it stands on, and
-//! of two that name the same one wins. Every kind of ledger passes the same suite, `contract`.
+//! A ledger knows nothing about the catalogue. It keeps one record per revision, from the first on, in a fixed order.
+//! Several processes may write to one ledger. Each append names the revision that it expects, and only one of two
+//! competing appends wins. Every kind of ledger passes the tests in `contract`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -39,13 +39,13 @@ pub type DiskReports = BTreeMap<BrokerId, DiskSpace>;
 pub struct PooledReport {
     /// The broker.
     pub broker: BrokerId,
-    /// Differs from that of its earlier reports.
+    /// Differs from the sequence numbers of the broker's earlier reports.
     pub sequence: u64,
     /// The report.
     pub json: String,
 }
 
-/// What one instance brings to the pool of reports.
+/// One instance's contribution to the shared pool of reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportExchange {
     /// The reports that it has received since its last exchange.
@@ -54,60 +54,60 @@ pub struct ReportExchange {
     pub known: Vec<(BrokerId, u64)>,
 }
 
-/// Keeps one record per revision, durably, for any number of writers. Blocking: called from threads of their own, never
-/// from a task.
+/// Durably stores one record per revision, for any number of writers. The methods block, so call them from dedicated
+/// threads and never from an async task.
 pub trait Ledger: Send + Sync + Debug + 'static {
-    /// The revision of the newest record readable here; 0 when there is none. It never goes back.
+    /// Returns the revision of the newest record readable here, or 0 if there is none. It never decreases.
     fn revision(&self) -> Revision;
 
-    /// Follows [`Ledger::revision`]: moves when anybody has added records and they are readable here.
+    /// Subscribes to [`Ledger::revision`], which changes when any writer's records become readable here.
     fn watch(&self) -> watch::Receiver<Revision>;
 
-    /// Adds records behind `expected`, which must be the newest revision: all of them or none. When it returns, they
-    /// survive what the kind of ledger promises to survive (at least a power cut here), and they are readable here.
+    /// Atomically appends records after `expected`, which must be the newest revision. On success they are readable
+    /// here and as durable as this kind of ledger allows. They survive at least a local power cut.
     ///
     /// # Errors
-    /// [`AppendRefused`], whose variants say whether the records may nevertheless be there. After
-    /// [`AppendRefused::Raced`] the records up to the revision found are readable here.
+    /// [`AppendRefused`], whose variant says whether the records may have been stored anyway. After
+    /// [`AppendRefused::Raced`], the records up to `found` are readable here.
     fn append(&self, expected: Revision, records: &[Bytes]) -> Result<(), AppendRefused>;
 
-    /// Records after a revision, in order: at least one unless there are none, and about `bytes_max` at most.
+    /// Reads the records after a revision in order: up to about `bytes_max` bytes, and at least one if there is any.
     ///
     /// # Errors
-    /// [`ReadFailed`] when what was kept cannot be read.
+    /// [`ReadFailed`] when the records cannot be read.
     fn read_after(&self, after: Revision, bytes_max: usize) -> Result<Vec<Bytes>, ReadFailed>;
 
-    /// A revision that is at least every one acknowledged to anybody before this call, and that is readable here and
-    /// seen by [`Ledger::watch`] when this returns.
+    /// Returns a revision that covers every append acknowledged to any writer before this call. On return, that
+    /// revision is readable here and visible through [`Ledger::watch`].
     ///
     /// # Errors
-    /// [`ConfirmFailed`] when that cannot be known now.
+    /// [`ConfirmFailed`] when the newest revision cannot be determined.
     fn confirm(&self) -> Result<Revision, ConfirmFailed>;
 
-    /// Keeps the state as of a revision, so that a start need not read what came before it. It replaces an older one;
-    /// a newer one, which another writer may have kept, stays.
+    /// Saves the state at a revision, so that a start can skip the earlier records. It replaces an older snapshot, but
+    /// not a newer one from another writer.
     ///
     /// # Errors
-    /// [`ReadFailed`] when it could not be kept; the one before is still there then.
+    /// [`ReadFailed`] when it cannot be saved. The previous snapshot then remains.
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed>;
 
-    /// Moves records into a compressed archive, which a start does not read or check. [`Ledger::read_after`] still finds
-    /// them there. It is called after a snapshot was kept, and never twice at once.
+    /// Moves records into a compressed archive, which a start does not read or check. [`Ledger::read_after`] still
+    /// finds them there. It is called after a snapshot was saved, and never concurrently.
     ///
     /// # Errors
-    /// [`ReadFailed`]; every record is still in one place or the other.
+    /// [`ReadFailed`]. Every record is then still in the ledger or in its archive.
     fn trim(&self) -> Result<(), ReadFailed> {
         Ok(())
     }
 
-    /// The snapshot kept last, if any, and its revision.
+    /// Returns the latest snapshot and its revision, if there is one.
     ///
     /// # Errors
-    /// [`ReadFailed`] when there is one that cannot be read.
+    /// [`ReadFailed`] when the snapshot exists but cannot be read.
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed>;
 
-    /// Tells the other instances which brokers were heard here, and returns what all have heard; `None` when they
-    /// cannot be reached. Nothing of it is durable. A ledger of one process has nothing to pool.
+    /// Shares this instance's broker heartbeats and returns the counts of all instances, or `None` if they are
+    /// unreachable. The counts are not durable. A single-process ledger has nothing to share.
     fn pool_heartbeats(&self, _heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         Some(HeartbeatCounts::new())
     }
@@ -122,15 +122,15 @@ pub trait Ledger: Send + Sync + Debug + 'static {
         Some(Vec::new())
     }
 
-    /// How it stands now. Cheap and without waiting: asked by every probe.
+    /// Returns the current status. Every probe calls it, so it must be cheap and must not block.
     fn standing(&self) -> LedgerStatus;
 
-    /// What else an operator may watch. Cheap and without waiting.
+    /// Returns extra metrics. It must be cheap and must not block.
     fn measures(&self) -> Vec<Measure> {
         Vec::new()
     }
 
-    /// Ends in order. A ledger that is only dropped is as after a crash: correct, and slower to open.
+    /// Closes the ledger cleanly. Dropping it instead is like a crash: safe, but the next open is slower.
     fn close(self: Box<Self>);
 }
 
@@ -143,21 +143,20 @@ pub type Standing = LedgerStatus;
 pub struct LedgerStatus {
     /// `memory`, `disk`, `postgres` or `raft`.
     pub kind: &'static str,
-    /// Who this process is among those that keep the ledger; empty where they have no names.
+    /// This process's member name, or empty if the ledger has no members.
     pub member: String,
-    /// Who decides which append comes first, as far as known here; `None` where nobody of the members does, or it is
-    /// not known.
+    /// The member that orders appends, or `None` if there is none or it is unknown.
     pub leader: Option<String>,
-    /// Whether that is this process.
+    /// Whether this process is the leader.
     pub leads: bool,
     /// Whether an append would be tried now.
     pub ready: bool,
-    /// Why not, in words for an operator, without secrets.
+    /// Why the ledger is not ready, as a message for operators without secrets.
     pub why_not: Option<String>,
 }
 
 impl LedgerStatus {
-    /// A ledger that one process keeps for itself, and that works unless `why_not` says otherwise.
+    /// Builds the status of a single-process ledger, which is ready unless `why_not` is set.
     #[must_use]
     pub fn alone(kind: &'static str, why_not: Option<String>) -> Self {
         Self {
@@ -171,50 +170,50 @@ impl LedgerStatus {
     }
 }
 
-/// A number for `/metrics`.
+/// One metric for `/metrics`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measure {
     /// `gauge` or `counter`.
     pub kind: &'static str,
-    /// Its whole name.
+    /// The full metric name.
     pub name: &'static str,
-    /// What it says, in a sentence.
+    /// The help text.
     pub help: &'static str,
-    /// What it is now.
+    /// The current value.
     pub value: u64,
 }
 
 /// Why records were not added.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendRefused {
-    /// Somebody else added records. Nothing was added.
+    /// Another writer appended first. Nothing was added.
     #[error("expected revision {expected}, but the ledger is at {found}")]
     Raced {
-        /// What the caller believed.
+        /// The revision that the caller expected.
         expected: Revision,
-        /// What is.
+        /// The ledger's actual revision.
         found: Revision,
     },
-    /// The disk has no room. Nothing was added; it works again when there is room.
+    /// The disk is full. Nothing was added, and appends work again once there is space.
     #[error("the disk is full")]
     Full,
     /// The records are too large for one append. Nothing was added.
     #[error("the records do not fit: {0}")]
     Unfit(String),
-    /// Those who keep the ledger cannot be reached, or cannot agree. Nothing was added, and nothing will be; it works
-    /// again when they are back.
+    /// The ledger's servers are unreachable or have no quorum. The records were not added and never will be. Appends
+    /// work again when the servers are back.
     #[error("the ledger cannot be reached: {0}")]
     Unreachable(String),
-    /// The records were handed over and nobody could say what became of them. They may be there now, or later, or
-    /// never; the next append finds out.
+    /// The records were sent, but the outcome is unknown. They may appear now, later or never. The next append finds
+    /// out.
     #[error("the ledger did not answer: {0}")]
     Unconfirmed(String),
-    /// The disk failed. The records may or may not be there after a restart, and none can be added before.
+    /// The disk failed. The records may or may not survive a restart, and appends fail until then.
     #[error("the ledger failed: {0}")]
     Failed(String),
 }
 
-/// Why something kept could not be read, or a snapshot not be kept.
+/// Why stored data could not be read, or a snapshot could not be saved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ReadFailed(pub String);
@@ -225,7 +224,7 @@ impl ReadFailed {
     }
 }
 
-/// Why it is not known what the newest revision is.
+/// Why the newest revision could not be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the newest revision cannot be confirmed: {0}")]
 pub struct ConfirmFailed(pub String);

@@ -16,14 +16,14 @@ pub(super) fn read(
         let revision = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
         Some((Revision(revision), parts.next()?.to_vec()))
     };
-    let malformed = || ReadFailed(format!("{} is no snapshot", file.display()));
+    let malformed = || ReadFailed(format!("{} is not a snapshot", file.display()));
     let found = durable::read(disk, file).map_err(|error| ReadFailed(error.to_string()))?;
     found
         .map(|bytes| parse(bytes).ok_or_else(malformed))
         .transpose()
 }
 
-/// Keeps a newer snapshot, unless that is unreadable or lies beyond the ledger's `end`.
+/// Writes the snapshot, unless the file holds a readable newer one that is not beyond the ledger's `end`.
 pub(super) fn write(
     disk: &dyn Disk,
     file: &Path,

@@ -1,41 +1,41 @@
-//! Logs that lost what they had promised to keep.
+//! Detects logs that have lost synced data, and refuses to open them.
 //!
-//! A log whose disk lost its end opens without it, and that is said once: the end is cut off, and the next opening finds
-//! nothing wrong. Whoever supervises a process starts it again by himself, so it is written beside the log before anything is
-//! cut, and stays there until an operator has decided.
+//! The journal reports a lost tail only once: it truncates the log, and the next open finds nothing wrong. A supervisor
+//! would simply restart the process. So a marker file is written before the truncation, and it blocks every start until
+//! an operator removes it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use felix_journal::{Disk, DiskError, Log, LogOptions, OpenRefused, Recovered, durable};
 
-/// Why a log is not used.
+/// Why a log cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotWhole {
-    /// The disk lost what was durable.
+    /// The disk lost synced data.
     #[error(
-        "the disk lost {bytes} bytes of the ledger that were durable, and with them what was acknowledged. Restore a backup \
-         into an empty directory, or remove {} to go on without them",
+        "the disk lost {bytes} durable bytes of the ledger, including acknowledged changes. Restore a backup \
+         into an empty directory, or remove {} to continue without them",
         note.display()
     )]
     Lost {
-        /// How many bytes.
+        /// The number of bytes lost.
         bytes: u64,
-        /// The file that says so.
+        /// The marker file.
         note: PathBuf,
     },
     /// The log is damaged, or cannot be read.
     #[error(transparent)]
     Open(#[from] OpenRefused),
-    /// The disk failed beside the log.
+    /// A disk operation outside the log failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// Opens a log that has everything it promised to keep, now and at every opening before.
+/// Opens a log, unless this or an earlier open found that it lost synced data.
 ///
 /// # Errors
-/// [`NotWhole`]; what is missing is noted in the file `note` then.
+/// [`NotWhole`]. A loss is recorded in the marker file `note`.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -54,7 +54,7 @@ pub(crate) fn open(
     if missing > 0 {
         durable::replace(&**disk, note, format!("{missing}\n").as_bytes())?;
     }
-    // Whoever removes the note goes on with what is left, so that is made a log again.
+    // Repair the log even after a loss, so that it opens normally once the operator removes the marker.
     let opened = Log::open(Arc::clone(disk), dir, options)?;
     match missing {
         0 => Ok(opened),

@@ -9,7 +9,7 @@ use crate::http::api_router;
 use crate::ledger::MemoryLedger;
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_does_not_come_is_answered_without_it() {
+async fn a_body_that_never_arrives_gets_408() {
     let answer = post("content-length: 100\r\n\r\n{").await;
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
     assert!(answer.contains("\"code\":\"validation_error\""), "{answer}");

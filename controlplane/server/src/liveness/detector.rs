@@ -9,7 +9,7 @@ use crate::limits::{
     LIVENESS_ROUND, SILENCE_AFTER_CLOSE, SILENCE_MAX, SILENCE_OF_ALL, SILENCE_OF_ALL_MAX,
 };
 
-/// What happened since the last round.
+/// The events since the last round.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     /// Brokers that sent a heartbeat.
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_control_plane_marks_nobody_down() {
+    fn a_stalled_control_plane_marks_no_broker_down() {
         let hour = Duration::from_secs(3600);
         assert_eq!(Detector::default().judge(&LIVE, &round(&[1]), hour), []);
     }

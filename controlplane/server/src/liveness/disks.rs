@@ -8,14 +8,14 @@ use crate::authority::Authority;
 use crate::ledger::DiskReports;
 use crate::limits::DISK_ROUND;
 
-/// The latest disk space of each broker. Nothing of it is durable.
+/// The latest disk space of each broker. It is not durable.
 #[derive(Debug, Default)]
 pub(crate) struct Disks(Mutex<Reports>);
 
 #[derive(Debug, Default)]
 struct Reports {
     known: DiskReports,
-    /// What arrived here since the last round. Sharing older reports would overwrite newer ones.
+    /// Reports received here since the last round. Sharing older reports would overwrite newer ones.
     unshared: DiskReports,
 }
 

@@ -1,7 +1,7 @@
 //! Collects broker heartbeats and marks silent brokers down.
 //!
-//! A heartbeat may reach any instance. Instances pool what they hear as counters beside the ledger, and each watches
-//! those counters on its own clock. Only verdicts are written to the ledger.
+//! A heartbeat may reach any instance. Instances share heartbeat counters outside the ledger, and each watches those
+//! counters on its own clock. Only verdicts are written to the ledger.
 
 mod detector;
 mod disks;
@@ -23,10 +23,10 @@ use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;
 use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
 
-/// What the heartbeats have told this instance.
+/// The broker state that this instance has learned from heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
-    /// Those since the last round.
+    /// The heartbeats since the last round.
     round: Mutex<Round>,
     pub(crate) disks: Disks,
     pub(crate) reports: Reports,
@@ -54,7 +54,7 @@ impl Heartbeats {
         on_close.1.take();
     }
 
-    /// What decisions about the live brokers should take into account.
+    /// Returns each live broker's free space and progress, for placement decisions.
     pub(crate) fn observed(&self, authority: &Authority) -> Observed {
         let (health, mut observed) = (self.reports.health(authority), Observed::default());
         let brokers = health.catalogue().cluster().brokers();
@@ -101,7 +101,7 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
         let mut round = std::mem::take(&mut *heartbeats.round());
         let heard = round.heard.iter().copied().collect();
         let Some(pooled) = authority.pool_heartbeats(heard).await else {
-            // The other instances may have heard anything meanwhile.
+            // Other instances may have received heartbeats meanwhile, so restart the timers.
             detector = Detector::default();
             continue;
         };

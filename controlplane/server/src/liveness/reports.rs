@@ -11,7 +11,7 @@ use crate::authority::Authority;
 use crate::ledger::{PooledReport, ReportExchange};
 use crate::limits::{REPORT_AGE_MAX, REPORT_ROUND};
 
-/// The latest report of each broker. Nothing of it is durable.
+/// The latest report of each broker. Reports are not durable.
 #[derive(Debug, Default)]
 pub(crate) struct Reports(Mutex<State>);
 
@@ -42,13 +42,13 @@ impl Reports {
         self.lock().note_progress(&broker.spec.disk_id, progress);
     }
 
-    /// The highest progress counter that was heard of a broker's disk, or 0.
+    /// The highest progress counter received for a broker's disk, or 0.
     pub(crate) fn progress(&self, broker: &BrokerRecord) -> u64 {
         let known = self.lock().progress.get(&broker.spec.disk_id).copied();
         known.unwrap_or_default()
     }
 
-    /// The newest catalogue with the reports that are recent enough to be believed.
+    /// The newest catalogue with the reports that have not expired.
     pub(crate) fn health(&self, authority: &Authority) -> ClusterHealth {
         let State { health, latest, .. } = &mut *self.lock();
         health.follow(&authority.catalogue());
@@ -71,7 +71,7 @@ impl Reports {
     pub(crate) async fn share(&self, authority: &Authority) {
         let exchange = {
             let mut state = self.lock();
-            // Following often keeps short the time in which a new generation counts as not reported.
+            // Follow the catalogue often, so that a new generation is only briefly seen as unreported.
             state.health.follow(&authority.catalogue());
             let known = state
                 .latest
@@ -92,7 +92,8 @@ impl Reports {
             let record = catalogue.cluster().broker(broker);
             let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
             let mut state = self.lock();
-            // A raft member that leads again still has its old pool. A broker whose clock went back counts again later.
+            // Skip old reports, because a re-elected Raft leader still has its old pool. If a broker's clock went back,
+            // its reports count again once the latest one has expired.
             let latest = state.latest.get(&broker);
             let is_old = latest.is_some_and(|(sequence, at)| {
                 report.sequence <= *sequence && at.elapsed() <= REPORT_AGE_MAX

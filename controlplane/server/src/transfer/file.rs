@@ -1,4 +1,4 @@
-//! A file with every record of a ledger.
+//! Reads and writes backup files, which hold every record of a ledger.
 //!
 //! ```text
 //!   FELIX LEDGER 1\n
@@ -26,18 +26,18 @@ use crate::limits::{BACKUP_HEAD_BYTES_MAX, BACKUP_RECORD_BYTES_MAX, REPLAY_BYTES
 
 const MAGIC: &str = "FELIX LEDGER 1\n";
 
-/// What a file says about itself.
+/// The header of a backup file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    /// Whose records they are.
+    /// The cluster that the records belong to.
     pub(super) cluster_id: String,
-    /// The newest of them; they begin at 1.
+    /// The last record's revision. The first is 1.
     pub(super) revision: Revision,
-    /// When the file was begun, in unix ms.
+    /// When the backup started, in Unix ms.
     taken_at_ms: u64,
 }
 
-/// A file that is being written. It has its name only when it is whole.
+/// A backup file being written. It gets its final name only when it is complete.
 pub(super) struct Writing {
     file: PathBuf,
     partial: PathBuf,
@@ -61,7 +61,7 @@ impl Writing {
         revision: Revision,
     ) -> Result<Self, TransferFailed> {
         if file.exists() {
-            return Err(failed(file, &"it exists already"));
+            return Err(failed(file, &"it already exists"));
         }
         let mut name = file.as_os_str().to_owned();
         name.push(".partial");
@@ -99,7 +99,7 @@ impl Writing {
         self.put(record)
     }
 
-    /// Reads the file back as a restore does, and only then gives it its name.
+    /// Verifies the file as a restore would, and only then gives it its final name.
     pub(super) fn finish(mut self) -> Result<(), TransferFailed> {
         let digest = self.digest.clone().finalize();
         self.out
@@ -108,7 +108,7 @@ impl Writing {
             .and_then(|()| self.out.get_ref().sync_all())
             .map_err(|error| failed(&self.file, &error))?;
         Reading::check(&self.partial)?;
-        // A link, not a renaming: what has the name already is not replaced.
+        // Link instead of renaming, so that an existing file is never replaced.
         let done = fs::hard_link(&self.partial, &self.file)
             .and_then(|()| fs::remove_file(&self.partial))
             .and_then(|()| sync_dir(&self.file));
@@ -142,7 +142,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Reads a file to its end: that it is whole, and that this build understands every record.
+    /// Reads a whole file to check that it is intact and that this build can decode every record.
     pub(super) fn check(file: &Path) -> Result<Head, TransferFailed> {
         let (mut reading, head) = Self::begin(file)?;
         let mut check = record_checker();
@@ -153,11 +153,11 @@ impl Reading {
         let mut found = [0; 32];
         reading.take(&mut found)?;
         if found != *digest {
-            return Err(failed(file, &"it is damaged: its checksum is another"));
+            return Err(failed(file, &"it is damaged: checksum mismatch"));
         }
         match reading.input.fill_buf() {
             Ok([]) => Ok(head),
-            Ok(_) => Err(failed(file, &"it is damaged: it goes on after its end")),
+            Ok(_) => Err(failed(file, &"it is damaged: it has trailing data")),
             Err(error) => Err(failed(file, &error)),
         }
     }
@@ -175,7 +175,7 @@ impl Reading {
             left: 0,
         };
         if reading.line()? != MAGIC.as_bytes() {
-            return Err(failed(file, &"it is no backup of a ledger"));
+            return Err(failed(file, &"it is not a ledger backup"));
         }
         let head: Head =
             serde_json::from_slice(&reading.line()?).map_err(|error| failed(file, &error))?;
@@ -183,7 +183,7 @@ impl Reading {
         Ok((reading, head))
     }
 
-    /// Some of the records that are left, in order.
+    /// Reads the next page of records.
     pub(super) fn page(&mut self) -> Result<Vec<Bytes>, TransferFailed> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         while self.left > 0 && bytes < REPLAY_BYTES {
@@ -202,7 +202,7 @@ impl Reading {
         if length > BACKUP_RECORD_BYTES_MAX {
             return Err(failed(&self.file, &"it is damaged: a record is too large"));
         }
-        // Grows with what is really there, not with what is said to be.
+        // Do not preallocate, because the length field may be corrupt.
         let mut record = Vec::new();
         let read = self
             .input
@@ -211,7 +211,7 @@ impl Reading {
             .read_to_end(&mut record)
             .map_err(|error| failed(&self.file, &error))?;
         if read as u64 != u64::from(length) {
-            return Err(failed(&self.file, &"it is damaged: it is cut off"));
+            return Err(failed(&self.file, &"it is damaged: it is truncated"));
         }
         self.digest.update(&record);
         self.left -= 1;
@@ -232,7 +232,7 @@ impl Reading {
     fn take(&mut self, bytes: &mut [u8]) -> Result<(), TransferFailed> {
         self.input.read_exact(bytes).map_err(|error| {
             match error.kind() == io::ErrorKind::UnexpectedEof {
-                true => failed(&self.file, &"it is damaged: it is cut off"),
+                true => failed(&self.file, &"it is damaged: it is truncated"),
                 false => failed(&self.file, &error),
             }
         })

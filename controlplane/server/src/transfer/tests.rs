@@ -1,4 +1,4 @@
-//! Metadata into files and out of them.
+//! Tests backups, restores and migrations.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
     assert_eq!(mode & 0o777, 0o600);
     assert_eq!(restore(&place.config("new"), &file).unwrap(), done);
     assert_eq!(read(&place.config("new")), records);
-    // Again is no harm, and goes on where an attempt ended.
+    // Restoring again is harmless, and resumes an interrupted attempt.
     assert_eq!(restore(&place.config("new"), &file).unwrap(), done);
     let half = place.config("half");
     let ledger = storage::open(&half, StorageBackend::Disk).unwrap();
@@ -55,7 +55,7 @@ fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
 }
 
 #[test]
-fn a_ledger_that_holds_anything_else_takes_nothing() {
+fn a_restore_into_a_ledger_with_other_records_is_refused() {
     let place = Scratch::new();
     write_some(&place.config("old"));
     let file = place.file("backup");
@@ -67,7 +67,7 @@ fn a_ledger_that_holds_anything_else_takes_nothing() {
         "{refused}"
     );
     assert_eq!(read(&place.config("other")), other);
-    // Neither does one that has more.
+    // A ledger with more records than the backup is refused too.
     let authority = start(&place.config("old"));
     submit(&authority, "more");
     end(authority);
@@ -133,7 +133,7 @@ fn a_backup_replaces_no_file_and_leaves_none_when_it_fails() {
 }
 
 #[test]
-fn moving_to_where_it_is_already_is_refused() {
+fn migrating_to_the_same_backend_is_refused() {
     let place = Scratch::new();
     let refused = migrate(
         &place.config("old"),
@@ -154,7 +154,7 @@ async fn a_copy_of_a_running_ledger_is_a_data_directory_that_opens() {
         .await
         .unwrap();
     assert_eq!(done.revision, Revision(records.len() as u64));
-    // As `felixctl restore` does it: every batch is checked on the way.
+    // Restore as `felixctl restore` does, which checks every batch.
     let from = to.data_dir.join("ledger");
     let disk: std::sync::Arc<dyn felix_journal::Disk> =
         std::sync::Arc::new(felix_journal::RealDisk);
@@ -186,7 +186,7 @@ impl Scratch {
     }
 }
 
-/// Some tenants, one of them with a private key, and the records that make them.
+/// Creates some tenants, one with a private key, and returns the ledger's records.
 fn write_some(config: &Config) -> Vec<Bytes> {
     let authority = start(config);
     let key = SigningKey::generate().unwrap();
@@ -244,7 +244,7 @@ fn read(config: &Config) -> Vec<Bytes> {
 }
 
 fn block_on<T: Send>(what: impl Future<Output = T> + Send) -> T {
-    // A thread of its own, because some tests run tasks.
+    // Use a separate thread, because some tests already run in a runtime.
     std::thread::scope(|scope| {
         scope
             .spawn(|| {

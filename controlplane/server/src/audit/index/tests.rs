@@ -1,4 +1,4 @@
-//! What a request for an audit costs, and what it is answered.
+//! Tests the results and the cost of audit queries.
 
 use felix_meta::audit::verify;
 use felix_meta::{AuditRecord, Command, TenantRecord};
@@ -7,7 +7,7 @@ use felix_model::TimeMs;
 use super::*;
 use crate::ledger::MemoryLedger;
 
-/// A ledger where each line of `few` stands behind so many of `many`.
+/// Builds a ledger in which `gap` lines of tenant `many` precede each line of tenant `few`.
 async fn apart(lines: usize, gap: usize) -> Authority {
     let authority = Authority::start(Box::new(MemoryLedger::new())).unwrap();
     for name in ["few", "many"] {
@@ -43,7 +43,7 @@ fn record() -> AuditRecord {
     }
 }
 
-/// Every line of a chain that is asked for, page by page, and the end that the last page says.
+/// Reads all pages of a query. Returns their lines and the last page's head.
 async fn all(
     authority: &Authority,
     tenant: &str,
@@ -57,7 +57,7 @@ async fn all(
         items.extend(page.items);
         match page.next_after {
             Some(after) => {
-                assert!(after > asked.after, "it goes on");
+                assert!(after > asked.after, "paging makes no progress");
                 asked.after = after;
             }
             None => return (items, page.head),
@@ -74,14 +74,14 @@ async fn pages_of_any_size_hold_every_line_once_and_end_at_the_head() {
             ..AuditQuery::default()
         };
         let (items, head) = all(&authority, "few", asked).await;
-        // The line of the tenant's making is the first.
+        // The first line records the tenant's creation.
         assert_eq!(items.len(), 8, "limit {limit}");
         assert_eq!(verify(&ChainHead::default(), &items), Ok(head));
     }
 }
 
 #[tokio::test]
-async fn lines_that_are_far_apart_are_read_without_what_is_between_them() {
+async fn reading_distant_lines_skips_the_entries_between_them() {
     let gap = AUDIT_GAP_READ as usize + 1;
     let authority = apart(20, gap).await;
     let (index, tenant) = (Index::default(), "few".parse().unwrap());
@@ -103,7 +103,7 @@ async fn lines_that_are_far_apart_are_read_without_what_is_between_them() {
 }
 
 #[tokio::test]
-async fn a_head_is_that_of_the_lines_it_comes_with_while_others_write() {
+async fn the_head_matches_the_page_during_concurrent_writes() {
     let authority = apart(3, 0).await;
     let writing = tokio::spawn({
         let authority = authority.clone();

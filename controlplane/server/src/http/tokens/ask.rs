@@ -1,4 +1,4 @@
-//! What is asked of a token, from the words of a body.
+//! Parses the audience and permissions that a client requests for a token.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -10,23 +10,23 @@ use felix_meta::limits::SESSION_ITEMS_MAX;
 
 use crate::http::error::Refusal;
 
-/// What a token shall be good for. It goes with the session for life.
+/// The requested audience and permissions of a token. They stay fixed for the whole session.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct TokenScope {
     pub(super) audience: Audience,
     ask: Ask,
-    /// No grant at all: good only for opening a connection on which others' tokens act.
+    /// The token has no permissions. It can only open a connection on which other users' tokens act.
     connection_only: bool,
 }
 
-impl Wanted {
+impl TokenScope {
     /// Reads the body of an exchange.
     pub(super) fn of_exchange(spec: &ExchangeSpec) -> Result<(Self, SessionAsk), Refusal> {
         let stored = stored(spec)?;
         Ok((Self::read(spec.audience.as_deref(), &stored)?, stored))
     }
 
-    /// Reads what a session, or the body of a development token, asks for.
+    /// Parses the request stored in a session, or made for a development token.
     pub(super) fn read(audience: Option<&str>, ask: &SessionAsk) -> Result<Self, Refusal> {
         let pairs = ask.permissions.as_deref().unwrap_or_default();
         let wanted = Self {
@@ -45,7 +45,7 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// The part of what is held that is asked for.
+    /// Narrows the held permissions to the requested ones.
     pub(super) fn narrow(&self, held: &Held) -> Result<Vec<Permission>, Refusal> {
         if self.connection_only {
             let acts_for_others = held
@@ -66,7 +66,7 @@ pub(super) fn nothing_left() -> Refusal {
     Refusal::forbidden("no permissions")
 }
 
-/// The ask of an exchange in the form in which it is kept, which is also the check that its parts go together.
+/// Checks that an exchange's fields are consistent, and converts them to the form that the session stores.
 fn stored(spec: &ExchangeSpec) -> Result<SessionAsk, Refusal> {
     let resources = spec.resources.clone().unwrap_or_default();
     match (&spec.requested, &spec.permissions) {
@@ -74,7 +74,7 @@ fn stored(spec: &ExchangeSpec) -> Result<SessionAsk, Refusal> {
             let alone = requested.as_deref().is_some_and(<[_]>::is_empty) && resources.is_empty();
             if !alone {
                 return Err(Refusal::invalid(
-                    "`permissions` needs `\"requested\": []` beside it and no `resources`",
+                    "`permissions` must be sent with `\"requested\": []` and without `resources`",
                 ));
             }
             Ok(SessionAsk {
@@ -98,7 +98,7 @@ pub(super) fn read_audience(text: Option<&str>) -> Result<Audience, Refusal> {
     })
 }
 
-/// Reads a list of a body, of as many items as a session may keep: each is held against every grant.
+/// Parses a list from the body. Its length is limited, because each item is checked against every grant.
 pub(super) fn all<T: FromStr<Err: Display>>(
     field: &str,
     texts: &[String],

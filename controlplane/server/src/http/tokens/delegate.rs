@@ -1,4 +1,4 @@
-//! Delegation: a gateway acts for a person with a token that says so (RFC 8693).
+//! Issues delegated tokens, with which a gateway acts for a user (RFC 8693).
 
 use axum::extract::{Path, State};
 use felix_auth::{Action, ActorToken, Audience, Claims, Permission, Principal, Resource};
@@ -9,34 +9,37 @@ use super::ask::{all, nothing_left};
 use super::mint::sign;
 use crate::app::App;
 use crate::clock::now;
-use crate::http::body::{Raw, Unkept, name};
-use crate::http::caller::Ticket;
+use crate::http::body::{NoStore, Raw, name};
+use crate::http::caller::Credentials;
 use crate::http::error::Refusal;
 use crate::revoked::concerning;
 
-/// Mints a token with which the caller acts for somebody: the same person, never wider, never longer, one step only.
+/// Mints a token with which the caller acts for a user. It never has more permissions or a later expiry than the user's
+/// token, and it cannot be delegated again.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/delegate", tag = "tokens",
     params(("tenant_id" = String, Path)), request_body = DelegateSpec,
     responses((status = 200, body = DelegateAnswer)))]
 pub(crate) async fn delegate(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
-) -> Result<Unkept<DelegateAnswer>, Refusal> {
+) -> Result<NoStore<DelegateAnswer>, Refusal> {
     super::may_pass(&app).await?;
     let caller = app
-        .caller_of(&ticket, &tenant)
+        .caller_of(&credentials, &tenant)
         .inspect_err(|_| super::failed(&app))?;
     caller.must(Action::TokenDelegate, &Resource::Tenant(&tenant))?;
     let actor = caller.principal();
     if actor.actor.is_some() {
-        return Err(Refusal::forbidden("who is acted for cannot act for others"));
+        return Err(Refusal::forbidden(
+            "a delegated token cannot act for others",
+        ));
     }
     let tenant: TenantId = name("tenant_id", &tenant)?;
     let spec: DelegateSpec = body.read_secret()?;
     let pairs = read(&spec)?;
-    let presented = ticket.with(&spec.subject_token.0);
+    let presented = credentials.with(&spec.subject_token.0);
     let subject = app
         .principal_of(&presented, &tenant, Audience::Broker)
         .map_err(|refusal| Refusal {
@@ -45,7 +48,7 @@ pub(crate) async fn delegate(
         })?;
     must_be_for(&app, &subject, &actor.subject)?;
     let permissions = narrowed(&subject, pairs)?;
-    answer(&app, &tenant, &subject, actor, permissions).map(Unkept)
+    answer(&app, &tenant, &subject, actor, permissions).map(NoStore)
 }
 
 fn read(spec: &DelegateSpec) -> Result<Option<Vec<Permission>>, Refusal> {
@@ -65,8 +68,7 @@ fn read(spec: &DelegateSpec) -> Result<Option<Vec<Permission>>, Refusal> {
     pairs.map(|pairs| all("permissions", pairs)).transpose()
 }
 
-/// Refuses to act with a token that was not issued for this actor: a stolen one is worth nothing to who holds the right
-/// to act for others.
+/// Refuses a token that was not issued for this actor, so that another actor cannot use a stolen one.
 fn must_be_for(app: &App, subject: &Principal, actor: &str) -> Result<(), Refusal> {
     if subject.actor.is_some() {
         return Err(Refusal::forbidden("the token is delegated already"));
@@ -106,11 +108,11 @@ fn answer(
 ) -> Result<DelegateAnswer, Refusal> {
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
-    // On the very state that the new token is dated by: it comes after every revocation of it.
+    // Check again on the state that dates the new token, because that date is later than all its revocations.
     if let Some(by) = concerning(entry, subject).covers(subject) {
         return Err(Refusal::revoked(format!("`subject_token`: {by}")));
     }
-    // Likewise the right to act: what takes it away from now on covers the new token, by what `act` says of the actor's.
+    // Check the actor too. Later revocations of the actor cover the new token through its `act` claim.
     if let Some(by) = concerning(entry, actor).covers(actor) {
         return Err(Refusal::revoked(by.to_string()));
     }
@@ -118,7 +120,9 @@ fn answer(
     let left = (subject.expires_at_ms.0 / 1000).saturating_sub(at.0 / 1000);
     let life = left.min(app.config.exchange_token_ttl_seconds);
     if life == 0 {
-        return Err(Refusal::unauthorized("`subject_token`: the token ran out"));
+        return Err(Refusal::unauthorized(
+            "`subject_token`: the token has expired",
+        ));
     }
     let mut claims = Claims::new(
         tenant.clone(),

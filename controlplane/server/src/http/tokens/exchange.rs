@@ -1,7 +1,7 @@
-//! Exchange: somebody's credential from elsewhere, or a service account's key, for a Felix token.
+//! Exchanges a provider's token or a service account's key for a Felix token.
 //!
-//! What can be said of a credential without looking at a tenant is said (401). Everything else that is wrong with it
-//! gets one and the same answer (403), for a tenant that exists and for one that does not, and after the same work.
+//! Faults that show without looking at a tenant get a specific 401. Every other fault gets the same 403 after the same
+//! work, whether or not the tenant exists.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,53 +16,55 @@ use felix_meta::http::{ExchangeSpec, TOKEN_TYPE_JWT, TokenAnswer};
 use felix_meta::{Command, IssuerRecord, PrincipalRecord, SessionAsk, SessionRecord, TenantEntry};
 use felix_model::{TenantId, TimeMs};
 
-use super::ask::{Wanted, nothing_left};
+use super::ask::{TokenScope, nothing_left};
 use super::mint::{Holder, Terms, mint_again, mint_for, token_life};
-use super::{caller_place, login, newest, not_accepted};
+use super::{caller_address, login, newest, not_accepted};
 use crate::app::App;
 use crate::authority::WriteFailed;
 use crate::clock::now;
-use crate::http::body::{Raw, Unkept};
-use crate::http::caller::Ticket;
+use crate::http::body::{NoStore, Raw};
+use crate::http::caller::Credentials;
 use crate::http::error::Refusal;
 use crate::request;
 
 const GROUPS_OMITTED: &str = ": the provider left your groups out of the token because there are too many; in Entra ID, limit the \
     groups claim to \"Groups assigned to the application\", or use app roles with --groups-claim roles";
 
-/// Exchanges the bearer, a token of an identity provider or a service account's key, for a Felix token.
+/// Exchanges the bearer token for a Felix token. The bearer is a provider's token or a service account's key.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/exchange", tag = "tokens",
     params(("tenant_id" = String, Path)), request_body = ExchangeSpec,
     responses((status = 200, body = TokenAnswer)))]
 pub(crate) async fn exchange(
     State(app): State<App>,
     Path(tenant): Path<String>,
-    ticket: Ticket,
+    credentials: Credentials,
     body: Raw,
-) -> Result<Unkept<TokenAnswer>, Refusal> {
+) -> Result<NoStore<TokenAnswer>, Refusal> {
     let exchanging = async {
-        let bearer = ticket
-            .bearer()
-            .ok_or_else(|| Refusal::unauthorized("this needs a provider's token as bearer"))?;
-        let (tenant, entry, grounds) = if bearer.starts_with(SERVICE_KEY_PREFIX) {
+        let bearer = credentials.bearer().ok_or_else(|| {
+            Refusal::unauthorized("this needs a provider's token as the bearer token")
+        })?;
+        let (tenant, entry, identity) = if bearer.starts_with(SERVICE_KEY_PREFIX) {
             account(&app, &tenant, bearer).await?
         } else {
             person(&app, &tenant, bearer).await?
         };
         let spec: ExchangeSpec = body.read_or_default()?;
-        let (wanted, ask) = Wanted::of_exchange(&spec)?;
-        if let Some(installation) = &grounds.installation {
+        let (wanted, ask) = TokenScope::of_exchange(&spec)?;
+        if let Some(installation) = &identity.installation {
             if spec.actor_token.is_some() {
-                return Err(Refusal::actor_refused("nobody may act for an operator"));
+                return Err(Refusal::actor_refused(
+                    "`actor_token` cannot be used with an operator's key",
+                ));
             }
-            let operator = (&**installation, &grounds.holder);
-            let life = token_life(&app, grounds.key_expiry);
+            let operator = (&**installation, &identity.holder);
+            let life = token_life(&app, identity.key_expiry);
             return super::operator::token(&app, (&tenant, &entry), operator, &wanted, life);
         }
-        let may_act = actor(&app, &ticket, &tenant, &spec)?;
-        let groups_omitted = grounds.groups_omitted;
+        let may_act = actor(&app, &credentials, &tenant, &spec)?;
+        let groups_omitted = identity.groups_omitted;
         let opening = Opening {
-            grounds,
+            identity,
             ask,
             may_act,
         };
@@ -74,26 +76,26 @@ pub(crate) async fn exchange(
             refusal
         })
     };
-    login(&app, &tenant, exchanging).await.map(Unkept)
+    login(&app, &tenant, exchanging).await.map(NoStore)
 }
 
-/// On what grounds somebody is believed.
+/// The identity that a verified credential proves.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Grounds {
+pub(super) struct Identity {
     pub(super) holder: Holder,
     pub(super) service_account: Option<String>,
     pub(super) key_expiry: Option<TimeMs>,
-    /// To be remembered, for display.
+    /// Stored for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
     /// The installation's tenant, if the account is there and the token is for another tenant.
     pub(super) installation: Option<Arc<TenantEntry>>,
 }
 
-type Believed = (TenantId, Arc<TenantEntry>, Grounds);
+type Authenticated = (TenantId, Arc<TenantEntry>, Identity);
 
-/// Somebody a provider vouches for.
-async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refusal> {
+/// Authenticates a user by an identity provider's token.
+async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
     let token = UpstreamToken::read(bearer, now()).map_err(|refused| {
         app.stats.auth_rejected(refused.code());
         Refusal::unauthorized(refused.to_string())
@@ -104,7 +106,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         .and_then(|entry| entry.issuers.get(token.issuer()));
     let (Some(entry), Some(issuer), Ok(tenant)) = (&entry, issuer, tenant.parse::<TenantId>())
     else {
-        return Err(stranger(app, &token).await);
+        return Err(refuse_untrusted(app, &token).await);
     };
     let vouched = vouch(app, &token, issuer).await?;
     leave_groups(app, (&tenant, entry), &vouched).await?;
@@ -114,7 +116,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         subject: vouched.subject.clone(),
         first_seen_ms: now(),
     };
-    let grounds = Grounds {
+    let identity = Identity {
         groups_omitted: !vouched.groups_are_told,
         holder: holder(vouched),
         service_account: None,
@@ -122,7 +124,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         principal: Some(principal),
         installation: None,
     };
-    Ok((tenant, Arc::clone(entry), grounds))
+    Ok((tenant, Arc::clone(entry), identity))
 }
 
 fn holder(vouched: Vouched) -> Holder {
@@ -133,16 +135,15 @@ fn holder(vouched: Vouched) -> Holder {
     }
 }
 
-/// His groups as rules name them.
+/// Returns the user's groups in the form that rules use.
 fn groups_of(vouched: &Vouched) -> Vec<String> {
     let issuer = &vouched.issuer;
     let names = vouched.groups.iter();
     names.map(|name| format!("group:{issuer}#{name}")).collect()
 }
 
-/// Ends the sessions of somebody that rest on a group in which he is no longer, so that what his provider says now counts
-/// everywhere and not only where he signs in. It counts from when the provider said it: an older token, which a page may
-/// still hold, is no news of a session that began after it.
+/// Ends the user's sessions that include a group which the user has left, so that the change applies to all devices.
+/// Sessions created after the provider issued this token are kept, because a browser may still hold an old token.
 async fn leave_groups(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
@@ -171,7 +172,7 @@ async fn leave_groups(
             now_ms: now(),
         };
         match app.authority.submit(command).await {
-            // It is gone already, which is as good.
+            // The session has already ended.
             Ok(_) | Err(WriteFailed::Refused(_)) => {}
             Err(failed) => return Err(failed.into()),
         }
@@ -203,16 +204,15 @@ async fn vouch(
         }
         VerifyFailed::Unavailable(why) => {
             app.stats.auth_rejected("upstream_unavailable");
-            tracing::warn!(issuer = issuer.issuer, %why, "a provider's keys cannot be had");
+            tracing::warn!(issuer = issuer.issuer, %why, "cannot fetch a provider's keys");
             Refusal::unavailable("the identity provider cannot be reached now; try again later")
         }
     })
 }
 
-/// Refuses a token of an issuer that the tenant does not trust, or for a tenant that does not exist. If any tenant
-/// trusts the issuer, the token is held against its keys all the same, so that neither the answer nor the time it takes
-/// tells whose tenants those are.
-async fn stranger(app: &App, token: &UpstreamToken) -> Refusal {
+/// Refuses a token whose issuer the tenant does not trust, or whose tenant does not exist. If any tenant trusts the
+/// issuer, the token is still verified. So neither the response nor its timing reveals which tenants trust it.
+async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
     app.stats.auth_rejected("upstream_untrusted");
     let catalogue = app.authority.catalogue();
     let trusted_by_another = catalogue
@@ -228,9 +228,9 @@ async fn stranger(app: &App, token: &UpstreamToken) -> Refusal {
     }
 }
 
-/// A program with a key of a service account. A key of the installation works for every tenant, whichever tenant its
-/// text names: hosts had theirs before the installation had a tenant.
-async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refusal> {
+/// Authenticates a service account by its key. An installation key works for every tenant, whichever tenant the key
+/// names, because hosts got their keys before the installation had a tenant.
+async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");
         Refusal::unauthorized("not a service account key")
@@ -242,7 +242,7 @@ async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refu
     let is_operator = of_operator.is_some();
     let found = of_operator.or(own);
     let digest = found.as_ref().map(|found| found.secret_sha256.as_str());
-    // All of it is looked at before any of it decides.
+    // Run every check before deciding, so that timing does not reveal which one failed.
     let fits = credential.secret.fits(digest);
     let is_for_this_tenant = is_operator || credential.tenant.as_ref() == tenant;
     match (entry.as_ref(), found, tenant.parse()) {
@@ -250,7 +250,7 @@ async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refu
             if fits && is_for_this_tenant && found.is_good(now()) =>
         {
             let is_visitor = is_operator && !catalogue.is_installation(tenant);
-            let grounds = Grounds {
+            let identity = Identity {
                 holder: Holder {
                     principal_id: felix_meta::service_principal(&found.account),
                     ..Holder::default()
@@ -258,9 +258,9 @@ async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refu
                 service_account: Some(found.account),
                 key_expiry: found.expires_at_ms,
                 installation: catalogue.installation().filter(|_| is_visitor).cloned(),
-                ..Grounds::default()
+                ..Identity::default()
             };
-            Ok((id, Arc::clone(entry), grounds))
+            Ok((id, Arc::clone(entry), identity))
         }
         _ => {
             app.stats.auth_rejected("service_key");
@@ -292,10 +292,11 @@ fn find_key(entry: &TenantEntry, key_id: &str) -> Option<FoundKey> {
     })
 }
 
-/// Who alone may act with the token: whoever's token the body brings, if he may act for others in his own right.
+/// Verifies the body's `actor_token` and returns its subject, the only principal that may act with the new token. The
+/// actor needs `token.delegate` and must not be delegated itself.
 fn actor(
     app: &App,
-    ticket: &Ticket,
+    credentials: &Credentials,
     tenant: &TenantId,
     spec: &ExchangeSpec,
 ) -> Result<Option<String>, Refusal> {
@@ -310,7 +311,7 @@ fn actor(
         let message = format!("`actor_token_type` must be {TOKEN_TYPE_JWT}");
         return Err(Refusal::invalid(message));
     }
-    let presented = ticket.with(&token.0);
+    let presented = credentials.with(&token.0);
     let verified = app.principal_of(&presented, tenant, Audience::ControlPlane);
     let acts = |principal: &felix_auth::Principal| {
         principal.actor.is_none()
@@ -322,9 +323,9 @@ fn actor(
     }
 }
 
-/// What a session begins with.
+/// The inputs for opening a session.
 pub(super) struct Opening {
-    pub(super) grounds: Grounds,
+    pub(super) identity: Identity,
     pub(super) ask: SessionAsk,
     pub(super) may_act: Option<String>,
 }
@@ -333,44 +334,44 @@ pub(super) struct Opening {
 pub(super) async fn open_session(
     app: &App,
     (tenant, entry): (&TenantId, &Arc<TenantEntry>),
-    wanted: &Wanted,
+    wanted: &TokenScope,
     opening: Opening,
 ) -> Result<TokenAnswer, Refusal> {
     let Opening {
-        grounds,
+        identity,
         ask,
         may_act,
     } = opening;
     let refresh = first_refresh_token().map_err(|error| {
-        tracing::error!(%error, "no session can be opened");
+        tracing::error!(%error, "cannot generate a refresh token");
         Refusal::internal()
     })?;
-    let life = token_life(app, grounds.key_expiry);
+    let life = token_life(app, identity.key_expiry);
     let terms = Terms {
         session: Some(&refresh.session_id),
         may_act: may_act.as_deref(),
         life,
         loopback_only: false,
     };
-    let felix_token = mint_for(app, (tenant, entry), &grounds.holder, wanted, &terms)?;
-    let holder = grounds.holder.clone();
+    let felix_token = mint_for(app, (tenant, entry), &identity.holder, wanted, &terms)?;
+    let holder = identity.holder.clone();
     let at = now();
     let longest = app.config.refresh_token_ttl_seconds;
-    let session_life = match grounds.holder.issuer {
+    let session_life = match identity.holder.issuer {
         Some(_) => longest.min(app.config.sign_in_max_age_seconds),
         None => longest,
     };
     request::identify_as(
-        &grounds.holder.principal_id,
+        &identity.holder.principal_id,
         tenant,
         Some(&refresh.session_id),
     );
     let session = SessionRecord {
         session_id: refresh.session_id.clone(),
-        principal_id: grounds.holder.principal_id,
-        issuer: grounds.holder.issuer,
-        service_account: grounds.service_account,
-        groups: grounds.holder.groups,
+        principal_id: identity.holder.principal_id,
+        issuer: identity.holder.issuer,
+        service_account: identity.service_account,
+        groups: identity.holder.groups,
         audience: wanted.audience.name().to_owned(),
         ask,
         may_act: may_act.clone(),
@@ -379,12 +380,12 @@ pub(super) async fn open_session(
         expires_at_ms: TimeMs(at.0.saturating_add(session_life.saturating_mul(1000))),
         generation: refresh.generation,
         secret_sha256: refresh.secret.digest(),
-        from: caller_place(),
+        from: caller_address(),
     };
     let command = Command::OpenSession {
         tenant_id: tenant.clone(),
         session,
-        principal: grounds.principal,
+        principal: identity.principal,
     };
     super::submitted(app, command).await?;
     let minted = (entry.as_ref(), felix_token);

@@ -1,13 +1,13 @@
-//! Making tenants and tokens without an identity provider. The bootstrap listener and a process that embeds the control
-//! plane both end here.
+//! Initialises tenants and mints tokens without an identity provider, for the bootstrap listener and for processes that
+//! embed the control plane.
 
 use felix_auth::{SigningKey, TENANT_ADMIN_ROLE, tenant_admin_policies};
 use felix_meta::http::{DevTokenSpec, InitializeAnswer, InitializeSpec, TokenAnswer};
 use felix_meta::{Command, Grouping, Policy, SessionAsk, TenantRecord, VerifyingKey};
 use felix_model::TenantId;
 
-use super::ask::{Wanted, nothing_left};
-use super::exchange::{Grounds, Opening, open_session};
+use super::ask::{TokenScope, nothing_left};
+use super::exchange::{Identity, Opening, open_session};
 use super::mint::{Holder, Terms, mint_for};
 use crate::app::App;
 use crate::http::error::Refusal;
@@ -34,7 +34,7 @@ pub(crate) async fn initialize(
         }
     }
     let key = SigningKey::generate().map_err(|error| {
-        tracing::error!(%error, "no signing key could be made");
+        tracing::error!(%error, "cannot generate a signing key");
         Refusal::internal()
     })?;
     let seed = tenant_admin_policies(tenant.as_ref())
@@ -73,7 +73,7 @@ pub(crate) async fn initialize(
     })
 }
 
-/// Mints a token of a principal with what his roles give him, narrowed to what is asked for. It has no session.
+/// Mints a token without a session. It has the principal's permissions, narrowed to the request.
 pub(crate) fn dev_token(
     app: &App,
     tenant: &TenantId,
@@ -98,8 +98,8 @@ pub(crate) fn dev_token(
     })
 }
 
-/// As [`dev_token`], with a session that can be refreshed. A token with a life of its own has none: what its session
-/// minted would be good elsewhere, or longer.
+/// As [`dev_token`], with a session that can be refreshed. A token with `ttl_seconds` gets no session, because
+/// refreshed tokens would lose its lifetime and its loopback restriction.
 pub(crate) async fn dev_session(
     app: &App,
     tenant: &TenantId,
@@ -112,9 +112,9 @@ pub(crate) async fn dev_session(
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
     let opening = Opening {
-        grounds: Grounds {
+        identity: Identity {
             holder: holder(spec),
-            ..Grounds::default()
+            ..Identity::default()
         },
         ask,
         may_act: None,
@@ -122,7 +122,7 @@ pub(crate) async fn dev_session(
     open_session(app, (tenant, entry), &wanted, opening).await
 }
 
-fn read(spec: &DevTokenSpec) -> Result<(Wanted, SessionAsk), Refusal> {
+fn read(spec: &DevTokenSpec) -> Result<(TokenScope, SessionAsk), Refusal> {
     if spec.principal.is_empty() {
         return Err(Refusal::invalid("`principal` is empty"));
     }
@@ -131,7 +131,7 @@ fn read(spec: &DevTokenSpec) -> Result<(Wanted, SessionAsk), Refusal> {
         resources: spec.resources.clone(),
         permissions: (!spec.permissions.is_empty()).then(|| spec.permissions.clone()),
     };
-    Ok((Wanted::read(spec.audience.as_deref(), &ask)?, ask))
+    Ok((TokenScope::read(spec.audience.as_deref(), &ask)?, ask))
 }
 
 fn life(app: &App, spec: &DevTokenSpec) -> Result<u64, Refusal> {

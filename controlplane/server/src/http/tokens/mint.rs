@@ -1,4 +1,4 @@
-//! From somebody who was believed to a token of his.
+//! Mints tokens for authenticated principals.
 
 use std::sync::Arc;
 
@@ -8,39 +8,39 @@ use felix_auth::{
 use felix_meta::TenantEntry;
 use felix_model::{TenantId, TimeMs};
 
-use super::ask::{Wanted, nothing_left};
+use super::ask::{TokenScope, nothing_left};
 use crate::app::App;
 use crate::clock::now;
 use crate::http::error::Refusal;
 use crate::revoked::concerning;
 
-/// Who a token is for, as far as he was believed.
+/// The authenticated principal that a token is for.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holder {
     pub(super) principal_id: String,
-    /// As rules name them.
+    /// In the form that rules use.
     pub(super) groups: Vec<String>,
-    /// The provider that vouched.
+    /// The identity provider that authenticated the principal.
     pub(super) issuer: Option<String>,
 }
 
-/// What else is in the token.
+/// A token's other claims.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Terms<'a> {
     pub(super) session: Option<&'a str>,
     pub(super) may_act: Option<&'a str>,
-    /// Seconds.
+    /// The lifetime in seconds.
     pub(super) life: u64,
     pub(super) loopback_only: bool,
 }
 
-/// How many seconds a new token lasts. It ends with the key that it was issued for.
+/// Returns a new token's lifetime in seconds. A token does not outlive the key that it was issued for.
 pub(super) fn token_life(app: &App, key_expiry: Option<TimeMs>) -> u64 {
     let left = key_expiry.map_or(u64::MAX, |expiry| expiry.0.saturating_sub(now().0));
     (left / 1000).clamp(1, app.config.exchange_token_ttl_seconds.max(1))
 }
 
-/// Everything a holder has by the rules as they are now.
+/// Returns the holder's permissions and roles under the current rules.
 pub(super) fn held(entry: &TenantEntry, holder: &Holder) -> Held {
     held_by(
         &holder.principal_id,
@@ -57,12 +57,12 @@ pub(super) fn held(entry: &TenantEntry, holder: &Holder) -> Held {
     )
 }
 
-/// Mints a token of what the holder has, narrowed to what is wanted.
+/// Mints a token with the holder's permissions, narrowed to the request.
 pub(super) fn mint_for(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
     holder: &Holder,
-    wanted: &Wanted,
+    wanted: &TokenScope,
     terms: &Terms<'_>,
 ) -> Result<String, Refusal> {
     let held = held(entry, holder);
@@ -85,14 +85,14 @@ pub(super) fn mint_for(
     sign(app, entry, claims)
 }
 
-/// The token as it is to be now that its session is in the ledger: the same one, unless rules or revocations came in
-/// between. An instance that was behind would otherwise hand out what was taken away, dated after it was.
+/// Mints the token again if rules, revocations or the key changed while its session was written. Otherwise a lagging
+/// instance could grant a removed permission in a token dated after the removal.
 pub(super) fn mint_again(
     app: &App,
     tenant: &TenantId,
     (known, minted): (&TenantEntry, String),
     holder: &Holder,
-    wanted: &Wanted,
+    wanted: &TokenScope,
     terms: &Terms<'_>,
 ) -> Result<String, Refusal> {
     let catalogue = app.authority.catalogue();
@@ -107,22 +107,22 @@ pub(super) fn mint_again(
     }
 }
 
-/// Gives a token its id and its time, and signs it. What was revoked until now does not cover it: it is dated after that,
-/// within what verifiers allow clocks to differ.
+/// Sets a token's id and issue time, and signs it. The time is moved past existing revocations so that they do not
+/// cover it, but only within the clock skew that verifiers allow.
 pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result<String, Refusal> {
     let key = app
         .authority
         .signing_key(&claims.tenant)
         .ok_or_else(nothing_left)?;
     claims.token_id = Some(random_id().map_err(|error| {
-        tracing::error!(%error, "no token can be minted");
+        tracing::error!(%error, "cannot generate a token id");
         Refusal::internal()
     })?);
     let good_from = concerning(entry, &claims).good_from(&claims);
     let ahead_ms = good_from.0.saturating_sub(claims.issued_at_ms.0);
     if ahead_ms > 0 {
         if ahead_ms > LEEWAY_SECONDS * 1000 || good_from.0 / 1000 >= claims.expires_at {
-            // Another instance's clock is ahead. That says nothing of who asks, so it must not end his session.
+            // Another instance's clock is ahead. That is not the caller's fault, so it must not end the session.
             let message = format!("revoked; tokens are issued again in {ahead_ms} ms");
             return Err(Refusal::unavailable(message));
         }

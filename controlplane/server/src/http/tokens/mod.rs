@@ -1,4 +1,4 @@
-//! Tokens: how they are come by, continued, and used for others.
+//! Routes that issue, refresh, revoke and delegate tokens.
 
 mod ask;
 mod delegate;
@@ -23,36 +23,35 @@ use crate::http::error::Refusal;
 use crate::request;
 use crate::throttle::TurnedAway;
 
-// The routes are named with their documentation, which is beside them.
+// `routes!` needs each handler's generated `__path_` type next to it.
 pub(crate) use delegate::{__path_delegate, delegate};
 pub(crate) use exchange::{__path_exchange, exchange};
 pub(crate) use local::{dev_session, dev_token, initialize};
 pub(crate) use node::node_credential;
 pub(crate) use refresh::{__path_refresh, __path_revoke, refresh, revoke};
 
-/// The one answer to every credential that may be good for something else.
+/// The single refusal for all well-formed credentials, so that it does not reveal the reason.
 fn not_accepted() -> Refusal {
     Refusal::forbidden("the credential is not accepted for this tenant")
 }
 
-/// The address the request came from, as it is written down.
-fn caller_place() -> String {
+/// Returns the request's source address in the form that the ledger stores.
+fn caller_address() -> String {
     request::current().map_or_else(String::new, |current| current.from())
 }
 
-/// The tenant, if it is initialised, as of everything that was acknowledged anywhere: what was just made at another
-/// instance must work at this one. That is asked for every credential, whether what it names is known here or not, so
-/// that the time an answer takes tells nobody whether a tenant, an account or a session exists.
+/// Returns the tenant, if it is initialised, from the newest state. So a credential just created at another instance
+/// works here. Every login makes this call, so that timing does not reveal whether a tenant, account or session exists.
 async fn newest(app: &App, tenant: &str) -> Result<Option<Arc<TenantEntry>>, Refusal> {
     let confirmed = app.authority.confirmed().await.map_err(|failed| {
-        tracing::warn!(%failed, "what others wrote cannot be known");
+        tracing::warn!(%failed, "cannot confirm the newest revision for a login");
         Refusal::unavailable("the control plane's ledger cannot be reached now")
     })?;
     let initialized = |entry: &&Arc<TenantEntry>| entry.initialized;
     Ok(confirmed.tenant(tenant).filter(initialized).map(Arc::clone))
 }
 
-/// Carries out what a login needs. That somebody is gone who was there a moment ago is no news for the caller.
+/// Executes a login's command. If the tenant or account was just deleted, the caller gets the generic refusal.
 async fn submitted(app: &App, command: Command) -> Result<(), Refusal> {
     match app.authority.submit(command).await {
         Ok(_) => Ok(()),
@@ -61,7 +60,7 @@ async fn submitted(app: &App, command: Command) -> Result<(), Refusal> {
     }
 }
 
-/// Waits, if this place has failed too often.
+/// Delays or refuses the request if its address has failed too often.
 pub(super) async fn may_pass(app: &App) -> Result<(), Refusal> {
     let Some(from) = request::current().and_then(|current| current.ip()) else {
         return Ok(());
@@ -72,14 +71,14 @@ pub(super) async fn may_pass(app: &App) -> Result<(), Refusal> {
     })
 }
 
-/// Counts a failure of this place.
+/// Counts a failed attempt from the request's address.
 pub(super) fn failed(app: &App) {
     if let Some(from) = request::current().and_then(|current| current.ip()) {
         app.throttle.failed(from);
     }
 }
 
-/// Does what makes somebody known, and remembers that it was done or failed.
+/// Runs a login under the throttle. Audits a success, and counts a failure against the address.
 async fn login(
     app: &App,
     tenant: &str,
@@ -90,7 +89,7 @@ async fn login(
     match &outcome {
         Ok(answer) => {
             let tenant = tenant.parse().ok();
-            app.notebook.note(Note {
+            app.audit_buffer.note(Note {
                 tenant: tenant.as_ref(),
                 what: "login",
                 reason: match answer.refresh_token {
@@ -105,8 +104,8 @@ async fn login(
     outcome
 }
 
-/// Whether a refused login did not show who somebody is. One that did, and may do nothing here, makes nobody else at his
-/// address wait: behind a gateway everybody has the same.
+/// Whether a refused login failed to prove an identity. A valid user without permissions does not count against the
+/// address, because all users behind a gateway share it.
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,

@@ -39,7 +39,7 @@ pub(crate) async fn node_credential(
     open(app, &tenant, principal).await
 }
 
-/// Continues a broker's session of `tenant` in the installation's tenant, if its rules were moved there and it has no
+/// Moves a broker's session from `tenant` to the installation's tenant, if its rules are already there and it has no
 /// session there yet. Its sessions in `tenant` end, so only one holder of an old credential gets a new one.
 pub(super) async fn move_session(
     app: &App,
@@ -66,7 +66,7 @@ pub(super) async fn move_session(
         reason: "the broker moved to the installation's tenant".into(),
         now_ms,
     };
-    // The broker must get its credential even so. The old sessions end anyway once their rules are gone.
+    // The broker must still get its credential. The old sessions end anyway once their rules are gone.
     if let Err(error) = app.authority.submit(revoke).await {
         tracing::warn!(%error, principal, "the broker's old sessions were not ended");
     }

@@ -1,7 +1,7 @@
 //! Gives an operator of the installation a token for an application's tenant.
 //!
-//! The token has the operator's rights on the cluster. With `tenant.manage` on the cluster, it also administers that
-//! tenant. It has no session, so the tenant stores nothing that could lead to the installation.
+//! The token has the operator's permissions on the cluster. With `tenant.manage` on the cluster, it also administers
+//! that tenant. It has no session, so the tenant stores nothing that could lead to the installation.
 
 use felix_auth::{Action, Claims, Held, Object, tenant_admin_policies};
 use felix_meta::TenantEntry;
@@ -9,7 +9,7 @@ use felix_meta::http::TokenAnswer;
 use felix_meta::installation::OPERATOR_PREFIX;
 use felix_model::TenantId;
 
-use super::ask::Wanted;
+use super::ask::TokenScope;
 use super::mint::{Holder, held, sign};
 use crate::app::App;
 use crate::clock::now;
@@ -20,7 +20,7 @@ pub(super) fn token(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
     (installation, operator): (&TenantEntry, &Holder),
-    wanted: &Wanted,
+    wanted: &TokenScope,
     life: u64,
 ) -> Result<TokenAnswer, Refusal> {
     let Held {

@@ -1,7 +1,7 @@
-//! Refresh: a session goes on with the next token, once for each.
+//! Refreshes sessions. Each refresh token works once.
 //!
-//! A refresh token that is used twice was stolen, or its thief was faster. Nobody can tell which, so the session ends
-//! for both. Every refusal is the same.
+//! A refresh token that is used twice was stolen. The server cannot tell the owner from the thief, so the session ends
+//! for both. All refusals look the same.
 
 use std::sync::Arc;
 
@@ -12,30 +12,30 @@ use felix_meta::http::{RefreshSpec, RevokeTokenSpec, TokenAnswer};
 use felix_meta::{Command, Event, ServiceKey, SessionRecord, TenantEntry, installation};
 use felix_model::{TenantId, TimeMs};
 
-use super::ask::{Wanted, read_audience};
+use super::ask::{TokenScope, read_audience};
 use super::mint::{Holder, Terms, mint_again, mint_for, token_life};
 use super::{login, newest};
 use crate::app::App;
 use crate::authority::WriteFailed;
 use crate::clock::now;
-use crate::http::body::{Raw, Unkept};
+use crate::http::body::{NoStore, Raw};
 use crate::http::error::Refusal;
 use crate::request;
 
 fn ended() -> Refusal {
-    Refusal::sign_in_again("the refresh token is not good; sign in again")
+    Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
 
-/// Past which moment a session does not go on, however often it is refreshed. What a provider said of somebody is not
-/// believed for longer than this; who signed in with a key of ours is looked at anew at every refresh.
+/// Returns the time after which a provider's session cannot be refreshed, because its groups may be stale. A service
+/// account's session has no such limit, because every refresh checks the account again.
 fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
     let longest = app.config.sign_in_max_age_seconds.saturating_mul(1000);
     let ends = session.created_at_ms.0.saturating_add(longest);
     session.issuer.is_some().then_some(TimeMs(ends))
 }
 
-/// Continues a session. The refresh token in the body is the credential, and is spent; the answer holds the next one.
-/// What the session's owner may do is looked up anew; how the session was narrowed, and its audience, stay.
+/// Refreshes a session. The refresh token in the body is the credential. It works once, and the response holds the next
+/// one. Permissions are looked up again, but the session keeps its audience and narrowing.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/refresh", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RefreshSpec,
     responses((status = 200, body = TokenAnswer)))]
@@ -43,7 +43,7 @@ pub(crate) async fn refresh(
     State(app): State<App>,
     Path(tenant): Path<String>,
     body: Raw,
-) -> Result<Unkept<TokenAnswer>, Refusal> {
+) -> Result<NoStore<TokenAnswer>, Refusal> {
     let refreshing = async {
         let spec: RefreshSpec = body.read_secret()?;
         let audience = spec.audience.as_deref();
@@ -54,13 +54,12 @@ pub(crate) async fn refresh(
             let message = format!("the session is for {}", found.session.audience);
             return Err(Refusal::invalid(message));
         }
-        go_on(&app, &found).await
+        rotate(&app, &found).await
     };
-    login(&app, &tenant, refreshing).await.map(Unkept)
+    login(&app, &tenant, refreshing).await.map(NoStore)
 }
 
-/// Ends a session by its refresh token, as signing out does. A token that is not good ends nothing, and is answered
-/// alike.
+/// Signs out by ending the refresh token's session. An invalid token gets the same response.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/revoke", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RevokeTokenSpec,
     responses((status = 204)))]
@@ -79,17 +78,17 @@ pub(crate) async fn revoke(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// A session and the token that continues it.
-struct Found {
+/// The session that a refresh token belongs to, with its tenant.
+struct FoundSession {
     tenant: TenantId,
     entry: Arc<TenantEntry>,
     session: Arc<SessionRecord>,
 }
 
-/// Finds the session that a refresh token continues, and ends the one it was stolen from.
-async fn find(app: &App, tenant: &str, text: &str) -> Result<Found, Refusal> {
+/// Finds a refresh token's session. Ends the session if the token was already used or has the wrong secret.
+async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refusal> {
     let token = RefreshToken::from_text(text).ok();
-    // An instance that is a moment behind must not take a token it has not heard of for a stolen one.
+    // Read the newest state, or a lagging instance would mistake a new token for a stolen one.
     let mut entry = newest(app, tenant).await?;
     // A broker whose session was moved keeps asking under its old tenant.
     let (catalogue, mut tenant) = (app.authority.catalogue(), tenant);
@@ -112,7 +111,7 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<Found, Refusal> {
         app.stats.auth_rejected("refresh_unknown");
         return Err(ended());
     };
-    let found = Found {
+    let found = FoundSession {
         tenant,
         entry: Arc::clone(entry),
         session: Arc::clone(session),
@@ -128,7 +127,7 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<Found, Refusal> {
                 app.stats.auth_rejected("refresh_expired");
                 return Err(ended());
             }
-            // The operator may have shortened it since.
+            // The operator may have lowered `sign_in_max_age_seconds` since the last refresh.
             if ends_at(app, session).is_some_and(|ends| ends <= now()) {
                 app.stats.auth_rejected("refresh_too_old");
                 return Err(ended());
@@ -145,8 +144,8 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<Found, Refusal> {
     Err(ended())
 }
 
-async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
-    let Found {
+async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal> {
+    let FoundSession {
         tenant,
         entry,
         session,
@@ -164,7 +163,7 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
         groups: session.groups.clone(),
         issuer: session.issuer.clone(),
     };
-    let wanted = Wanted::read(Some(&session.audience), &session.ask)?;
+    let wanted = TokenScope::read(Some(&session.audience), &session.ask)?;
     let life = token_life(app, last_key_expiry(entry, session));
     let terms = Terms {
         session: Some(&session.session_id),
@@ -184,7 +183,7 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
         session_id: session.session_id.clone(),
         generation: session.generation.saturating_add(1),
         secret: Secret::generate().map_err(|error| {
-            tracing::error!(%error, "no session can go on");
+            tracing::error!(%error, "cannot generate the next refresh token");
             Refusal::internal()
         })?,
     };
@@ -199,7 +198,7 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
     let until = match app.authority.submit(command).await {
         Ok(Some(Event::SessionRefreshed { expires_at_ms, .. })) => expires_at_ms,
         Ok(_) => session.expires_at_ms,
-        // Somebody was faster with the same token.
+        // Another request used the same token first.
         Err(WriteFailed::Refused(_)) => {
             app.stats.auth_rejected("refresh_replayed");
             end(app, found, "a refresh token was used twice").await?;
@@ -219,8 +218,8 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
     })
 }
 
-/// Whether who vouched when the session began would still do so. An account whose keys have all run out has nobody who
-/// could sign in as it, so what was begun with them does not go on either.
+/// Whether the session's issuer is still trusted, or its account can still sign in. An account that is disabled or has
+/// only expired keys cannot refresh its sessions.
 fn is_vouched_for(entry: &TenantEntry, session: &SessionRecord, now: TimeMs) -> bool {
     let issuer = session
         .issuer
@@ -245,7 +244,7 @@ fn last_key_expiry(entry: &TenantEntry, session: &SessionRecord) -> Option<TimeM
     expiries?.into_iter().max()
 }
 
-async fn end(app: &App, found: &Found, reason: &str) -> Result<(), Refusal> {
+async fn end(app: &App, found: &FoundSession, reason: &str) -> Result<(), Refusal> {
     let command = Command::EndSession {
         tenant_id: found.tenant.clone(),
         session_id: found.session.session_id.clone(),
@@ -253,7 +252,7 @@ async fn end(app: &App, found: &Found, reason: &str) -> Result<(), Refusal> {
         now_ms: now(),
     };
     match app.authority.submit(command).await {
-        // It is gone already, which is as good.
+        // The session has already ended.
         Ok(_) | Err(WriteFailed::Refused(_)) => Ok(()),
         Err(failed) => Err(failed.into()),
     }

@@ -1,4 +1,4 @@
-//! The contract on a disk, and what a disk does beside it.
+//! Runs the contract on a disk ledger, and tests disk failures.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ impl Stand for Directory {
 ledger_contract!(Directory(tempfile::tempdir().unwrap()));
 
 #[test]
-fn a_power_cut_takes_nothing_that_an_append_returned() {
+fn acknowledged_appends_survive_a_power_cut() {
     for seed in 0..50 {
         let disk = Arc::new(SimDisk::new(seed));
         let dir = Path::new("/data");
@@ -67,7 +67,7 @@ fn a_trim_empties_the_log_and_a_failure_at_any_step_of_it_loses_nothing() {
     }
 }
 
-/// A ledger whose last record was acknowledged and has rotted since.
+/// Builds a ledger whose last acknowledged record is corrupt.
 fn rotten(dir: &Path) -> Arc<SimDisk> {
     let disk = Arc::new(SimDisk::new(1));
     let ledger = open(Arc::clone(&disk) as _, dir);
@@ -79,7 +79,7 @@ fn rotten(dir: &Path) -> Arc<SimDisk> {
 }
 
 #[test]
-fn an_end_that_rotted_is_missed_at_every_start_until_somebody_decides() {
+fn a_corrupt_tail_blocks_every_start_until_the_marker_is_removed() {
     let dir = Path::new("/data");
     let disk = rotten(dir);
     let start = || {
@@ -97,10 +97,10 @@ fn an_end_that_rotted_is_missed_at_every_start_until_somebody_decides() {
 }
 
 #[test]
-fn an_end_that_rotted_is_noted_before_it_is_cut_off() {
+fn a_corrupt_tail_is_recorded_before_it_is_truncated() {
     let dir = Path::new("/data");
     let disk = rotten(dir);
-    // Whichever call fails, the next start has not forgotten.
+    // Whichever disk call fails, the next start still reports the loss.
     let calls = disk.calls();
     let start = |disk: &Arc<SimDisk>| {
         let (cluster, node) = ("test".parse().unwrap(), "node".parse().unwrap());
@@ -114,7 +114,7 @@ fn an_end_that_rotted_is_noted_before_it_is_cut_off() {
         disk.fail(last, Fault::Io);
         assert!(start(&disk).is_err());
         if disk.calls() <= last {
-            assert!(last > calls, "it changed nothing");
+            assert!(last > calls, "the start made no disk call");
             return;
         }
         disk.heal();
@@ -163,7 +163,7 @@ fn a_failed_sync_ends_all_appends_until_the_ledger_is_opened_again() {
 }
 
 #[test]
-fn a_full_disk_refuses_with_its_own_word_and_recovers_by_itself() {
+fn a_full_disk_refuses_appends_as_full_and_recovers() {
     let disk = Arc::new(SimDisk::new(1));
     let ledger = open(Arc::clone(&disk) as _, Path::new("/data"));
     append(&ledger, 0, &["a"]);

@@ -1,4 +1,4 @@
-//! Where the servers are: a URL with a secret in it, which is never shown.
+//! Parses the PostgreSQL URL. It may hold a password, so it is never shown.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use crate::config::Secret;
 use crate::limits::POSTGRES_HOSTS_MAX;
 
-/// Parameters of the URL that are understood. Others would be ignored, among them misspelt ones.
+/// The supported URL parameters. Others are refused, because the driver would silently ignore a misspelt one.
 const PARAMETERS: &[&str] = &[
     "sslmode",
     "sslrootcert",
@@ -24,21 +24,21 @@ const PARAMETERS: &[&str] = &[
     "options",
 ];
 
-/// Why a URL is of no use. It does not repeat the URL.
+/// Why a URL is refused. The message never includes the URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressRefused {
-    /// It is no URL of PostgreSQL.
+    /// It is not a PostgreSQL URL.
     #[error("the PostgreSQL URL must be like postgres://user:password@host:5432/database")]
     Malformed,
-    /// A parameter that nobody knows.
-    #[error("the PostgreSQL URL has a parameter `{0}`, which is not known")]
+    /// It has an unknown parameter.
+    #[error("the PostgreSQL URL has an unknown parameter `{0}`")]
     Parameter(String),
     /// Too many hosts, or none.
-    #[error("the PostgreSQL URL names {0} hosts; from 1 to {max} are possible", max = POSTGRES_HOSTS_MAX)]
+    #[error("the PostgreSQL URL names {0} hosts, but must name from 1 to {max}", max = POSTGRES_HOSTS_MAX)]
     Hosts(usize),
 }
 
-/// One or more servers, of which one takes writes.
+/// One or more servers, of which one accepts writes.
 #[derive(Clone)]
 pub struct Address {
     hosts: Vec<PgConnectOptions>,
@@ -52,8 +52,8 @@ impl fmt::Debug for Address {
 }
 
 impl Address {
-    /// Reads `postgres://user:password@host:port,host:port/database?sslmode=verify-full&sslrootcert=FILE`. Of several
-    /// hosts the first is used that takes writes.
+    /// Reads `postgres://user:password@host:port,host:port/database?sslmode=verify-full&sslrootcert=FILE`. The ledger
+    /// uses the first host that accepts writes.
     pub fn parse(url: &Secret) -> Result<Self, AddressRefused> {
         let text = url.0.trim();
         let (scheme, rest) = text.split_once("://").ok_or(AddressRefused::Malformed)?;
@@ -82,7 +82,7 @@ impl Address {
                 if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
                     options = options.ssl_mode(PgSslMode::VerifyCa);
                 }
-                Ok(settled(options))
+                Ok(with_defaults(options))
             })
             .collect::<Result<_, _>>()?;
         Ok(Self { hosts })
@@ -93,13 +93,13 @@ impl Address {
     }
 }
 
-/// The parameters that all connections have.
-fn settled(options: PgConnectOptions) -> PgConnectOptions {
+/// Applies the options that all connections share.
+fn with_defaults(options: PgConnectOptions) -> PgConnectOptions {
     let named = options.get_application_name().is_some();
     let options = options
         // PgBouncer refuses startup parameters that it does not track.
         .extra_float_digits(None)
-        // Values are records, and records hold private keys.
+        // Statement parameters include records, which hold private keys.
         .disable_statement_logging();
     match named {
         true => options,
@@ -107,7 +107,7 @@ fn settled(options: PgConnectOptions) -> PgConnectOptions {
     }
 }
 
-/// A host as it may be shown.
+/// Formats a host for messages, without credentials.
 pub(super) fn name(options: &PgConnectOptions) -> String {
     match options.get_socket() {
         Some(socket) => socket.display().to_string(),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_is_in_no_debug_text_and_no_refusal() {
+    fn the_password_never_appears_in_debug_output_or_errors() {
         let address = parse("postgres://user:hush@db/felix").unwrap();
         assert_eq!(format!("{address:?}"), r#"Address(["db:5432"])"#);
         for url in [

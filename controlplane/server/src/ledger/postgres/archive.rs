@@ -15,7 +15,7 @@ pub(super) async fn move_chunk(
     last: Revision,
 ) -> Result<bool, Error> {
     let mut transaction = connection.begin().await?;
-    // Of several instances, one trims at a time.
+    // The lock lets only one instance trim at a time.
     sqlx::query("SELECT pg_advisory_xact_lock($1), set_config('felix.archiving', 'on', true)")
         .bind(super::schema::LOCK)
         .execute(&mut *transaction)
@@ -63,7 +63,7 @@ pub(super) async fn read_after(
     Ok(page(unpack(&packed)?.into_iter().skip(skip), bytes_max))
 }
 
-/// The chain of an archived record.
+/// Returns the chain digest of an archived record.
 pub(super) async fn chain(
     connection: &mut PgConnection,
     revision: Revision,
@@ -79,7 +79,7 @@ pub(super) async fn chain(
     }))
 }
 
-/// The revision's place in the chunk that would hold it, and a column of that chunk.
+/// Finds the chunk that would hold a revision. Returns the revision's index in it and the queried column.
 async fn find(
     connection: &mut PgConnection,
     query: &'static str,

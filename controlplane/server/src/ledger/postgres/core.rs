@@ -1,4 +1,4 @@
-//! What a ledger in a database knows, shared by who writes, who reads and who follows.
+//! The state that a PostgreSQL ledger's writer, reader and follower share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,7 +18,7 @@ use super::{late, schema};
 use crate::ledger::Measure;
 use crate::limits::POSTGRES_CONNECT_TIME;
 
-/// Digest over all records up to one: SHA-256 of the digest before and the record.
+/// A running digest of the ledger: the SHA-256 of the previous digest and the record.
 pub(super) type Chain = [u8; 32];
 
 /// The end of the ledger.
@@ -33,7 +33,7 @@ pub(super) struct Core {
     address: Address,
     cluster: ClusterId,
     tip: Mutex<Tip>,
-    /// Moves with the tip.
+    /// Publishes the tip's revision.
     moved: watch::Sender<Revision>,
     trouble: Mutex<Trouble>,
     counts: Counts,
@@ -41,9 +41,9 @@ pub(super) struct Core {
 
 #[derive(Debug, Default)]
 struct Trouble {
-    /// Why the database cannot be followed now.
+    /// Why the database is currently unavailable.
     down: Option<String>,
-    /// Why it never can be again by this process.
+    /// Why this process can never use the database again.
     lost: Option<String>,
 }
 
@@ -82,7 +82,7 @@ impl Core {
         self.moved.subscribe()
     }
 
-    /// Goes on to a later end; an earlier one is old news.
+    /// Moves the tip forward, and ignores an older one.
     pub(super) fn advance(&self, to: Tip) -> Tip {
         let mut tip = self.tip.lock();
         if to.revision > tip.revision {
@@ -92,10 +92,11 @@ impl Core {
         tip.clone()
     }
 
-    /// Takes what the database said when `known` was the end here.
+    /// Checks the database's state against `known`, the tip when the query was sent, and advances the tip.
     ///
     /// # Errors
-    /// When it has not, or not any more, what was known: in words for an operator.
+    /// A message for operators if the database lacks the known record, belongs to another cluster or has a newer
+    /// schema.
     pub(super) fn see(&self, known: &Tip, seen: Seen) -> Result<Tip, String> {
         if let Some(lost) = self.lost() {
             return Err(lost);
@@ -113,7 +114,8 @@ impl Core {
         if seen.version > schema::VERSION {
             let (found, own) = (seen.version, schema::VERSION);
             return Err(format!(
-                "a newer build changed the ledger's tables to version {found}, this one knows up to {own}"
+                "a newer build upgraded the ledger's tables to version {found}, but this build supports only \
+                 up to {own}"
             ));
         }
         match seen.newest {
@@ -122,17 +124,16 @@ impl Core {
         }
     }
 
-    /// Gives up: a revision that was durable is not there. Going on would make two histories of one.
+    /// Stops using the database because a durable revision is missing. Continuing would fork the history.
     pub(super) fn lose(&self, revision: Revision) -> String {
         self.lose_with(format!(
-            "the database does not have record {revision} as it was known here: it was restored, or failed over to a \
-             standby that lagged; when that is meant to be so, restart this process, and it goes on with what the \
-             database has"
+            "the database has lost or changed record {revision}: it was restored, or failed over to a standby \
+             that lagged; if that is intended, restart this process to continue with the database's records"
         ))
     }
 
     fn lose_with(&self, why: String) -> String {
-        tracing::error!(%why, "the ledger is not written any more");
+        tracing::error!(%why, "stopped writing to the ledger");
         self.trouble().lost.get_or_insert(why).clone()
     }
 
@@ -140,15 +141,15 @@ impl Core {
         self.trouble().lost.clone()
     }
 
-    /// Says that the database is followed, or why not.
+    /// Records whether the follower can reach the database, and logs changes.
     pub(super) fn followed(&self, outcome: Result<(), String>) {
         let down = outcome.err();
         let before = std::mem::replace(&mut self.trouble().down, down.clone());
         match (before, down) {
-            (None, Some(why)) => tracing::warn!(%why, "the ledger's database is not followed"),
+            (None, Some(why)) => tracing::warn!(%why, "cannot follow the ledger's database"),
             (Some(_), None) => {
                 self.count(|counts| &counts.reconnects);
-                tracing::info!("the ledger's database is followed again");
+                tracing::info!("reconnected to the ledger's database");
             }
             (None, None) | (Some(_), Some(_)) => {}
         }
@@ -171,10 +172,10 @@ impl Core {
         self.counts.measures()
     }
 
-    /// A connection to the server that takes writes.
+    /// Connects to the first server that accepts writes.
     ///
     /// # Errors
-    /// In words for an operator, of every host.
+    /// A message for operators with each host's error.
     pub(super) async fn connect(&self) -> Result<PgConnection, String> {
         let mut refused = Vec::new();
         for host in self.address.hosts() {

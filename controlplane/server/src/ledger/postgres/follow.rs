@@ -1,4 +1,4 @@
-//! The task that hears of what others append.
+//! Listens for other instances' appends.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::core::Core;
 use super::{late, rows};
 use crate::limits::{POSTGRES_CONNECT_TIME, POSTGRES_PAUSE, POSTGRES_POLL, POSTGRES_READ_TIME};
 
-/// Follows for ever, through outages.
+/// Follows the ledger for ever, and reconnects after outages.
 pub(super) async fn follow(core: Arc<Core>) {
     let (first, longest) = POSTGRES_PAUSE;
     let mut pause = first;
@@ -45,7 +45,8 @@ async fn session(core: &Core) -> Result<Infallible, Failed> {
     }
 }
 
-/// Looks where the ledger ends, then waits for a word, or a while: a word may be lost with a connection that looks alive.
+/// Reads the tip, then waits for a notification or the poll interval. Polling is needed because a connection can look
+/// alive and still lose notifications.
 async fn turn(core: &Core, listener: &mut PgListener) -> Result<(), String> {
     let known = core.tip();
     let newest = async {
@@ -94,14 +95,14 @@ async fn listen_at(host: &PgConnectOptions) -> Result<PgListener, String> {
     let mut listener = PgListener::connect_with(&pool)
         .await
         .map_err(|error| error.to_string())?;
-    // Which host to go on with is for us to say.
+    // `listen` chooses the next host, so the driver must not reconnect by itself.
     listener.eager_reconnect(false);
     let standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
         .fetch_one(&mut listener)
         .await
         .map_err(|error| error.to_string())?;
     if standby {
-        return Err("it is a standby, which takes no writes".into());
+        return Err("it is a standby, which does not accept writes".into());
     }
     listener
         .listen(rows::CHANNEL)

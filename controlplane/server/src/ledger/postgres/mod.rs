@@ -1,11 +1,11 @@
-//! A ledger in a PostgreSQL database, written by any number of processes that keep nothing themselves.
+//! A ledger in a PostgreSQL database, shared by any number of stateless processes.
 //!
-//! The revision is the primary key of the table of records, so that of two who append at one revision the database
-//! refuses one. A record also carries a digest over everything up to it: an append names the digest that it stands on,
-//! and a server that lost records at a fail-over is noticed instead of being written to.
+//! The revision is the primary key of the records table, so the database refuses one of two competing appends. Each
+//! record also carries a digest of all records up to it, and an append names the digest that it builds on. So a server
+//! that lost records in a failover is detected instead of written to.
 //!
-//! An append whose answer was lost is made again, with the same random id: either it succeeds now, or the records that
-//! are in its place say by their id whose they are.
+//! An append whose reply was lost is retried with the same random id. Either the retry succeeds, or the id of the
+//! stored records shows whether the first attempt did.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,52 +46,52 @@ use self::core::{Core, Tip};
 pub use address::{Address, AddressRefused};
 use rows::{Batch, Inserted};
 
-/// Why the ledger could not be opened. Nothing was changed but, perhaps, the tables made.
+/// Why the ledger could not be opened. Nothing was changed, except that the tables may have been created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PostgresRefused {
     /// No server answers.
-    #[error("no PostgreSQL server takes connections for the ledger: {0}")]
+    #[error("cannot connect to any PostgreSQL server for the ledger: {0}")]
     Unreachable(String),
     /// A server answered with an error.
     #[error("the ledger's tables cannot be used: {0}")]
     Server(String),
-    /// The tables were made by a newer build.
+    /// A newer build created the tables.
     #[error(
-        "the ledger's tables are of version {found}, this build knows up to {known}; upgrade it"
+        "the ledger's tables have version {found}, but this build supports only up to {known}; upgrade it"
     )]
     Newer {
-        /// Their version.
+        /// The tables' version.
         found: i32,
-        /// The newest one known here.
+        /// The newest version that this build supports.
         known: i32,
     },
     /// The tables are another cluster's.
     #[error("the ledger's tables belong to cluster `{found}`, not to `{expected}`")]
     OtherCluster {
-        /// Whose they are.
+        /// The cluster that owns the tables.
         found: String,
-        /// Who asked.
+        /// This process's cluster.
         expected: ClusterId,
     },
-    /// There is no thread for it.
-    #[error("no thread for the ledger: {0}")]
+    /// The ledger's thread could not be started.
+    #[error("cannot start a ledger thread: {0}")]
     Thread(String),
 }
 
-/// Records in tables. Several in one process, or in many, write and read the same ones.
+/// A ledger in PostgreSQL tables. Any number of instances can share them, in one process or many.
 #[derive(Debug)]
 pub struct PostgresLedger {
     core: Arc<Core>,
-    /// Connections are made when they are needed, and dropped when anything about them is in doubt.
+    /// Connections are opened on demand, and dropped after any error or timeout.
     writing: Mutex<Option<PgConnection>>,
     reading: Mutex<Option<PgConnection>>,
-    /// Taken when it is dropped.
+    /// `Drop` takes it.
     runtime: Option<Runtime>,
 }
 
 impl Drop for PostgresLedger {
     fn drop(&mut self) {
-        // It may be dropped by a task, which must not wait for others.
+        // An async task may drop the ledger, and must not block.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -99,7 +99,7 @@ impl Drop for PostgresLedger {
 }
 
 impl PostgresLedger {
-    /// Opens the ledger of a database, making its tables when they are missing or older. Waits up to 30 s for a server.
+    /// Opens the ledger of a database, creating or migrating its tables if needed. Waits up to 30 s for a server.
     /// Blocking.
     pub fn open(address: Address, cluster: &ClusterId) -> Result<Self, PostgresRefused> {
         let runtime = Builder::new_multi_thread()
@@ -143,7 +143,7 @@ impl PostgresLedger {
         let batch = Batch::new(&tip, records).map_err(AppendRefused::Unfit)?;
         if batch.bytes() > POSTGRES_APPEND_BYTES_MAX {
             let (bytes, max) = (batch.bytes(), POSTGRES_APPEND_BYTES_MAX);
-            let unfit = format!("{bytes} bytes in one append; {max} at most");
+            let unfit = format!("an append of {bytes} bytes exceeds the limit of {max}");
             return Err(AppendRefused::Unfit(unfit));
         }
         let inserted = match self.insert(&mut writing, &batch, true).await {
@@ -156,14 +156,14 @@ impl PostgresLedger {
                 self.core.advance(batch.tip());
                 Ok(())
             }
-            Inserted::Elsewhere => {
+            Inserted::Raced => {
                 self.core.count(|counts| &counts.races);
                 let unreachable = |error: ConfirmFailed| AppendRefused::Unreachable(error.0);
                 let found = self.newest().await.map_err(unreachable)?.revision;
                 Err(AppendRefused::Raced { expected, found })
             }
-            Inserted::Groundless => {
-                // Others may have written so much since, that what it stands on is in the archive.
+            Inserted::BaseMissing => {
+                // The base record may be missing only because other writers moved ahead and archived it.
                 match self.newest().await {
                     Ok(tip) if tip.revision > expected => {
                         return Err(AppendRefused::Raced {
@@ -182,7 +182,7 @@ impl PostgresLedger {
         }
     }
 
-    /// Tries once. `fresh` says that this is the first try: then an error of the server says that nothing was added.
+    /// Tries the insert once. Only on the first attempt (`fresh`) does a server error prove that nothing was added.
     async fn insert(
         &self,
         writing: &mut MutexGuard<'_, Option<PgConnection>>,
@@ -211,14 +211,14 @@ impl PostgresLedger {
         }
     }
 
-    /// Finds out what became of an append that nobody answered, by making it again.
+    /// Retries an unanswered append to learn its outcome.
     async fn settle(
         &self,
         writing: &mut MutexGuard<'_, Option<PgConnection>>,
         batch: &Batch,
         mut why: String,
     ) -> Result<Inserted, AppendRefused> {
-        tracing::warn!(%why, revision = batch.tip().revision.0, "the database did not answer an append; asking again");
+        tracing::warn!(%why, revision = batch.tip().revision.0, "the database did not answer an append; retrying");
         self.core.count(|counts| &counts.settled);
         let deadline = Instant::now() + POSTGRES_SETTLE_TIME;
         loop {
@@ -247,7 +247,7 @@ impl PostgresLedger {
         self.core.see(&known, seen).map_err(ConfirmFailed)
     }
 
-    /// Runs a query that is safe to repeat, once more when the connection turns out to be of no use.
+    /// Runs an idempotent query, and retries once if it fails on a cached connection.
     async fn read<T>(
         &self,
         ask: impl AsyncFn(&mut PgConnection) -> Result<T, Error>,
@@ -275,7 +275,7 @@ impl PostgresLedger {
     }
 }
 
-/// What became of a try.
+/// The outcome of one insert attempt.
 enum Tried {
     Done(Inserted),
     /// Nothing was added, and nothing will be.
@@ -283,7 +283,7 @@ enum Tried {
     Unknown(String),
 }
 
-/// Connects, makes the tables, and learns where the ledger ends.
+/// Connects, migrates the tables and reads the tip.
 async fn begin(core: &Core) -> Result<PgConnection, PostgresRefused> {
     let deadline = Instant::now() + POSTGRES_START_TIME;
     let mut connection = loop {
@@ -311,15 +311,15 @@ fn late(after: Duration) -> String {
     format!("no answer within {} s", after.as_secs())
 }
 
-/// What an error of the server means for an append that was tried once; `None` when it does not say that nothing was
-/// added. Codes: appendix A of PostgreSQL's manual.
+/// Maps a server error on an append's first attempt to a refusal. Returns `None` if the records may have been added.
+/// The codes are in appendix A of the PostgreSQL manual.
 fn refusal(error: &Error) -> Option<AppendRefused> {
     let error = error.as_database_error()?;
     let code = error.code()?;
     let text = error.to_string();
     match &*code {
         "53100" => Some(AppendRefused::Full),
-        // Read only: a standby, or a primary that became one. And cancelled: the time for one statement ran out.
+        // 25006: the server is a read-only standby. 57014: the statement timed out.
         "25006" | "57014" => Some(AppendRefused::Unreachable(text)),
         code => match code.get(..2)? {
             "54" => Some(AppendRefused::Unfit(text)),

@@ -1,4 +1,4 @@
-//! What is asked of the database.
+//! The SQL queries of the PostgreSQL ledger.
 
 use bytes::Bytes;
 use felix_meta::Revision;
@@ -9,13 +9,13 @@ use sqlx::{Error, PgConnection, Row};
 use super::core::{Chain, Tip};
 use crate::limits::{POSTGRES_PAGE_RECORDS, POSTGRES_STATEMENT_MS};
 
-/// The channel on which every append is told.
+/// The `NOTIFY` channel that announces every append.
 pub(super) const CHANNEL: &str = "felix_ledger";
 
-/// Records that go in together.
+/// The records of one append.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// What they stand on.
+    /// The tip that the records build on.
     base: Tip,
     id: [u8; 16],
     revisions: Vec<i64>,
@@ -24,31 +24,31 @@ pub(super) struct Batch {
     tip: Tip,
 }
 
-/// What became of them.
+/// The outcome of an insert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Inserted {
-    /// They are there.
+    /// The records are stored.
     All,
-    /// Others are in their place.
-    Elsewhere,
-    /// What they stand on is not there.
-    Groundless,
+    /// Another append has taken their revisions.
+    Raced,
+    /// The base record is missing or has another digest.
+    BaseMissing,
 }
 
-/// What the database says about itself.
+/// The state that the database reports.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub(super) version: i32,
     pub(super) cluster: String,
     /// The end of the ledger, if it has any records.
     pub(super) newest: Option<Tip>,
-    /// The digest at the revision that was asked about.
+    /// The digest at the queried revision.
     pub(super) known: Option<Chain>,
 }
 
 impl Batch {
     /// # Errors
-    /// In words, when there is no randomness or the revisions are used up.
+    /// A message if no random id can be generated or the revision overflows.
     pub(super) fn new(base: &Tip, records: &[Bytes]) -> Result<Self, String> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
@@ -74,7 +74,7 @@ impl Batch {
         Ok(batch)
     }
 
-    /// The same records, of somebody else.
+    /// Gives the batch a new id, as if another writer had built it.
     #[cfg(test)]
     pub(super) fn renew(&mut self) {
         getrandom::fill(&mut self.id).unwrap();
@@ -84,23 +84,23 @@ impl Batch {
         self.records.iter().map(Vec::len).sum()
     }
 
-    /// The end of the ledger once they are there.
+    /// Returns the ledger's tip after this batch.
     pub(super) fn tip(&self) -> Tip {
         self.tip.clone()
     }
 }
 
-/// Makes sure that a new connection is to a server that takes writes, and keeps what it says it keeps.
+/// Checks that the server accepts writes, and sets timeouts and durable commits on a new connection.
 ///
 /// # Errors
-/// In words for an operator.
+/// A message for operators.
 pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String> {
     let standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
         .fetch_one(&mut *connection)
         .await
         .map_err(|error| error.to_string())?;
     if standby {
-        return Err("it is a standby, which takes no writes".into());
+        return Err("it is a standby, which does not accept writes".into());
     }
     sqlx::query(
         "SELECT set_config('statement_timeout', $1, false), \
@@ -111,7 +111,8 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String>
     .execute(&mut *connection)
     .await
     .map_err(|error| error.to_string())?;
-    // What is weaker than `on` would answer what a crash or a fail-over can take back; what is stronger stays.
+    // A setting below `on` acknowledges commits that a crash or failover can lose. `remote_apply` is stronger and
+    // stays.
     sqlx::query(
         "SELECT set_config('synchronous_commit', 'on', false) \
          WHERE current_setting('synchronous_commit') <> 'remote_apply'",
@@ -152,7 +153,7 @@ pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Re
     })
 }
 
-/// Adds records where they belong, all or none, and tells who listens.
+/// Inserts a batch atomically and notifies the listeners.
 ///
 /// The primary key refuses a revision only while its row is in the table. So the statement locks the row that it
 /// builds on, or the first row, and a trim cannot archive the rows from there on until the statement ends.
@@ -180,31 +181,31 @@ pub(super) async fn insert(
     .fetch_one(&mut *connection)
     .await;
     match added {
-        Ok(0) => Ok(Inserted::Groundless),
+        Ok(0) => Ok(Inserted::BaseMissing),
         Ok(_) => Ok(Inserted::All),
-        Err(error) if is_duplicate(&error) => whose(connection, batch).await,
+        Err(error) if is_duplicate(&error) => check_owner(connection, batch).await,
         Err(error) => Err(error),
     }
 }
 
-/// Whose records are in the place of some.
-async fn whose(connection: &mut PgConnection, batch: &Batch) -> Result<Inserted, Error> {
+/// Checks whether the records at the batch's revisions are its own or another writer's.
+async fn check_owner(connection: &mut PgConnection, batch: &Batch) -> Result<Inserted, Error> {
     let id: Vec<u8> =
         sqlx::query_scalar("SELECT append_id FROM felix_ledger_record WHERE revision = $1")
             .bind(signed(batch.base.revision.next()))
             .fetch_one(&mut *connection)
             .await?;
     if id != batch.id {
-        return Ok(Inserted::Elsewhere);
+        return Ok(Inserted::Raced);
     }
-    standbys_have_it(connection).await?;
+    wait_for_standbys(connection).await?;
     Ok(Inserted::All)
 }
 
-/// Waits until what can be seen is where commits are waited for. A commit whose connection was cut while it waited for a
-/// standby can be seen although no standby has it, and a fail-over would lose it. Whatever is committed later is behind it
-/// in the log of the database.
-async fn standbys_have_it(connection: &mut PgConnection) -> Result<(), Error> {
+/// Waits until the synchronous standbys have all visible commits. A commit whose connection broke while it waited for a
+/// standby is visible but could be lost in a failover. This dummy update comes later in the WAL, so waiting for it
+/// covers that commit.
+async fn wait_for_standbys(connection: &mut PgConnection) -> Result<(), Error> {
     sqlx::query("UPDATE felix_ledger SET version = version")
         .execute(connection)
         .await?;
@@ -223,7 +224,7 @@ pub(super) async fn read_after(
     bytes_max: usize,
 ) -> Result<Vec<(u64, Bytes)>, Error> {
     let bytes_max = i64::try_from(bytes_max).unwrap_or(i64::MAX).max(1);
-    // Sizes are summed before any record is fetched, so that the database sends no more than is wanted.
+    // Sum the sizes before fetching any record, so that the database sends only the requested bytes.
     let rows = sqlx::query(
         "SELECT page.revision, record.record FROM ( \
              SELECT revision, sum(size) OVER (ORDER BY revision) - size AS before FROM ( \
@@ -272,7 +273,7 @@ pub(super) async fn snapshot(
         .transpose()
 }
 
-/// Revisions are counted up one by one, so they never pass what a signed number holds.
+/// Converts a revision to `bigint`. Revisions rise by one, so they never overflow it.
 pub(super) fn signed(revision: Revision) -> i64 {
     i64::try_from(revision.0).unwrap_or(i64::MAX)
 }
@@ -286,7 +287,7 @@ fn revision(row: &PgRow, column: usize) -> Result<Revision, Error> {
 
 fn chain(row: &PgRow, column: usize) -> Result<Option<Chain>, Error> {
     let bytes: Option<Vec<u8>> = row.try_get(column)?;
-    let malformed = |_| Error::Decode("a digest has not 32 bytes".into());
+    let malformed = |_| Error::Decode("a digest is not 32 bytes long".into());
     bytes
         .map(|bytes| Chain::try_from(bytes).map_err(malformed))
         .transpose()

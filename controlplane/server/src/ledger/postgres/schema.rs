@@ -1,35 +1,35 @@
-//! The tables, and how those of an older build become ours.
+//! Creates and migrates the ledger's tables.
 
 use felix_model::ClusterId;
 use sqlx::{Connection, Error, PgConnection};
 
 use super::PostgresRefused;
 
-/// Each step by which the tables of one version become those of the next. Steps are only ever added.
+/// One migration per schema version. Only append to this list.
 const MIGRATIONS: &[&str] = &[include_str!("0001_ledger.sql")];
 
-/// The version that all steps lead to.
+/// The schema version after all migrations.
 pub(super) const VERSION: i32 = MIGRATIONS.len() as i32;
 
-/// Of all who start at once, one makes the tables. An arbitrary number that is only ours.
+/// The advisory lock that lets only one instance migrate or trim at a time. The number is arbitrary.
 pub(super) const LOCK: i64 = 0x0066_656c_6978_0001;
 
-/// Makes the tables, or brings them up to this build's version, and makes sure that they are this cluster's.
+/// Creates or upgrades the tables, and checks that they belong to this cluster.
 pub(super) async fn migrate(
     connection: &mut PgConnection,
     cluster: &ClusterId,
 ) -> Result<(), PostgresRefused> {
     let refused = |error: Error| PostgresRefused::Server(error.to_string());
-    // Looked at without the lock first: usually there is nothing to do, and nothing to wait for.
-    let (mut version, mut owner) = look(connection).await.map_err(refused)?;
+    // Check without the lock first, because usually there is nothing to migrate.
+    let (mut version, mut owner) = read_version(connection).await.map_err(refused)?;
     if version < VERSION {
-        // Locked before the transaction begins, which then sees the tables that another has just made. Should anything
-        // fail from here on, the connection is dropped, and the lock with it.
+        // Lock before the transaction begins, so that it sees tables that another instance has just created. On any
+        // error the connection is dropped, which releases the lock.
         lock(connection, "SELECT pg_advisory_lock($1)")
             .await
             .map_err(refused)?;
         let mut transaction = connection.begin().await.map_err(refused)?;
-        (version, owner) = look(&mut transaction).await.map_err(refused)?;
+        (version, owner) = read_version(&mut transaction).await.map_err(refused)?;
         let done = usize::try_from(version).unwrap_or(MIGRATIONS.len());
         for step in MIGRATIONS.iter().skip(done) {
             sqlx::raw_sql(*step)
@@ -47,7 +47,11 @@ pub(super) async fn migrate(
             .execute(&mut *transaction)
             .await
             .map_err(refused)?;
-            tracing::info!(from = version, to = VERSION, "made the ledger's tables");
+            tracing::info!(
+                from = version,
+                to = VERSION,
+                "created or upgraded the ledger's tables"
+            );
         }
         transaction.commit().await.map_err(refused)?;
         lock(connection, "SELECT pg_advisory_unlock($1)")
@@ -79,8 +83,8 @@ async fn lock(connection: &mut PgConnection, statement: &'static str) -> Result<
     Ok(())
 }
 
-/// The version of the tables, 0 when there are none, and whose they are.
-async fn look(connection: &mut PgConnection) -> Result<(i32, Option<String>), Error> {
+/// Returns the tables' version, or 0 if there are none, and the cluster that owns them.
+async fn read_version(connection: &mut PgConnection) -> Result<(i32, Option<String>), Error> {
     let there: bool = sqlx::query_scalar("SELECT to_regclass('felix_ledger') IS NOT NULL")
         .fetch_one(&mut *connection)
         .await?;

@@ -1,4 +1,4 @@
-//! What a ledger in a database counts.
+//! The metrics of the PostgreSQL ledger.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,13 +6,13 @@ use crate::ledger::Measure;
 
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    /// Appends that others were quicker than.
+    /// Appends that lost a race.
     pub(super) races: AtomicU64,
-    /// Appends that had to be asked about.
+    /// Appends that were retried because their reply was lost.
     pub(super) settled: AtomicU64,
-    /// Those of them about which nobody could say anything.
+    /// Retried appends whose outcome stayed unknown.
     pub(super) unconfirmed: AtomicU64,
-    /// Times that following began anew.
+    /// Reconnections of the follower.
     pub(super) reconnects: AtomicU64,
 }
 
@@ -22,25 +22,25 @@ impl Counts {
             measure(
                 "counter",
                 "felix_controlplane_postgres_races_total",
-                "Appends to the ledger that another process was quicker than.",
+                "Ledger appends that lost a race with another process.",
                 &self.races,
             ),
             measure(
                 "counter",
                 "felix_controlplane_postgres_settled_total",
-                "Appends to the ledger whose answer was lost and that were asked about.",
+                "Ledger appends that were retried because their reply was lost.",
                 &self.settled,
             ),
             measure(
                 "counter",
                 "felix_controlplane_postgres_unconfirmed_total",
-                "Appends to the ledger about which nothing could be found out.",
+                "Ledger appends whose outcome stayed unknown.",
                 &self.unconfirmed,
             ),
             measure(
                 "counter",
                 "felix_controlplane_postgres_reconnects_total",
-                "Times that the database was followed again after an outage.",
+                "Reconnections to the database after an outage.",
                 &self.reconnects,
             ),
         ]

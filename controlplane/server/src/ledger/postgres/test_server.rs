@@ -1,5 +1,5 @@
-//! A PostgreSQL server for one test: of this machine's Debian package, in a directory of its own, on a socket of its
-//! own, as a user that it accepts. It ends with the test, also with one that is killed.
+//! Runs a PostgreSQL server from the Debian package for one test, with its own directory and socket. The server ends
+//! with the test, even if the test is killed.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -8,24 +8,24 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-/// How often a server that is starting is asked whether it is there.
+/// The maximum number of polls while waiting for a server.
 const ASKS: usize = 1200;
 
 /// A server, running or killed.
 #[derive(Debug)]
 pub(crate) struct TestServer {
-    /// Ends the server when its input ends, which it also does when this process is killed.
+    /// Stops the server when its stdin closes, which also happens when this process is killed.
     keeper: Option<Child>,
     dir: TempDir,
     programs: PathBuf,
-    /// Who runs it, when it must not be us.
+    /// The user that runs the server if the test runs as root.
     user: Option<u32>,
-    /// Where it listens beside its socket.
+    /// The TCP address on which it listens in addition to its socket.
     address: String,
 }
 
 impl TestServer {
-    /// Starts a server, or says loudly that this machine has none.
+    /// Starts a server, or prints `SKIPPED` if PostgreSQL is not installed.
     pub(crate) fn start() -> Option<Self> {
         let Some(programs) = programs() else {
             eprintln!(
@@ -46,7 +46,7 @@ impl TestServer {
     fn new(programs: PathBuf) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let user = (number("-u", None) == 0).then(|| number("-u", Some("postgres")));
-        // Clients of any user reach the socket.
+        // Let clients of any user reach the socket.
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
         chown(dir.path(), user, None).unwrap();
         Self {
@@ -62,13 +62,13 @@ impl TestServer {
         self.dir.path().join("data")
     }
 
-    /// The host as it stands in a URL.
+    /// Returns the host, escaped for a URL.
     pub(crate) fn host(&self) -> String {
         let path = self.dir.path().to_str().unwrap();
         path.replace('/', "%2F")
     }
 
-    /// The URL of a database of that name, which is made.
+    /// Creates a database and returns its URL.
     pub(crate) fn database(&self, name: &str) -> String {
         self.sql("postgres", &format!("CREATE DATABASE {name}"));
         self.url(name)
@@ -79,7 +79,7 @@ impl TestServer {
         format!("postgres://felix@{}/{name}", self.host())
     }
 
-    /// Runs statements, and returns what they say.
+    /// Runs statements and returns their output.
     pub(crate) fn sql(&self, database: &str, statements: &str) -> String {
         let mut psql = self.program("psql");
         psql.args(["-qtAX", "-v", "ON_ERROR_STOP=1", "-U", "felix", "-h"]);
@@ -88,12 +88,12 @@ impl TestServer {
         must(&mut psql)
     }
 
-    /// `kill -9`, as far as the server goes: nothing of it is written down in order.
+    /// Kills the server with `SIGKILL`, so that it cannot shut down cleanly.
     pub(crate) fn kill(&mut self) {
         let text = std::fs::read_to_string(self.data().join("postmaster.pid")).unwrap();
         let server = text.lines().next().unwrap();
-        // Who serves a connection would go on for a moment without it, and answer. It is stopped first, so that it starts
-        // nobody anew.
+        // Backends would keep answering briefly without the postmaster, so kill them too. Stop the postmaster first, so
+        // that it starts no new ones.
         signal("-STOP", &[server]);
         // Until the signal takes effect, the server still starts and reaps children.
         wait_until(|| state(server) == Some('T'));
@@ -108,7 +108,7 @@ impl TestServer {
         }
     }
 
-    /// Starts it (again), and waits until it takes connections.
+    /// Starts or restarts the server, and waits until it accepts connections.
     pub(crate) fn resume(&mut self) {
         let mut keeper = Command::new("sh");
         keeper.args(["-c", KEEPER, "keeper"]);
@@ -143,7 +143,7 @@ impl TestServer {
         assert!(ready, "the server did not start: {log:?}");
     }
 
-    /// A standby that has all that this server has, and gets what it will have.
+    /// Starts a streaming standby of this server.
     pub(crate) fn standby(&self) -> Self {
         let mut standby = Self::new(self.programs.clone());
         let mut copy = standby.program("pg_basebackup");
@@ -187,7 +187,7 @@ impl TestServer {
         Some(pooler)
     }
 
-    /// Starts it again, now with connections by TCP as well, which must be encrypted.
+    /// Restarts the server so that it also accepts TCP connections, with TLS only.
     pub(crate) fn encrypt(&mut self, address: &str, certificate: &str, key: &str) {
         self.gone();
         let rules = "local all all trust\nhostssl all all 127.0.0.0/8 trust\n";
@@ -207,7 +207,7 @@ impl TestServer {
         self.resume();
     }
 
-    /// Commits are answered only when a standby has them, too.
+    /// Makes commits wait for a synchronous standby.
     pub(crate) fn wait_for_standbys(&self) {
         self.sql(
             "postgres",
@@ -220,12 +220,12 @@ impl TestServer {
         self.sql("postgres", "CHECKPOINT; CHECKPOINT");
     }
 
-    /// Makes a standby the server that takes writes.
+    /// Promotes a standby to primary.
     pub(crate) fn promote(&self) {
         self.sql("postgres", "SELECT pg_promote(true, 60)");
     }
 
-    /// Waits until every process of the server has gone, after which its files are nobody's.
+    /// Stops the server and waits until it has exited, so that its files are free.
     fn gone(&mut self) {
         if let Some(mut keeper) = self.keeper.take() {
             drop(keeper.stdin.take());
@@ -253,7 +253,7 @@ impl Drop for TestServer {
     }
 }
 
-/// Runs a program that does not fail, and returns what it says.
+/// Runs a program, asserts that it succeeds, and returns its output.
 fn must(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
@@ -279,7 +279,7 @@ fn wait_until(condition: impl Fn() -> bool) {
     assert!((0..ASKS).any(|_| condition() || pause()), "timed out");
 }
 
-/// Runs a server until it ends or the input does, and ends only when the server has.
+/// A shell script that runs a server, stops it when stdin closes, and exits after the server does.
 const KEEPER: &str = r#"
 exec 3<&0
 "$@" </dev/null 3<&- &
@@ -305,14 +305,14 @@ fn version(programs: &Path) -> u32 {
     number.unwrap_or(0)
 }
 
-/// The number of a user, ours or that of a name.
+/// Returns the user or group id of a named user, or of the current one.
 fn number(kind: &str, user: Option<&str>) -> u32 {
     let output = Command::new("id").arg(kind).args(user).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     text.trim().parse().unwrap()
 }
 
-/// A moment, after which nothing is there yet.
+/// Sleeps briefly and returns `false`, for use in polling loops.
 fn pause() -> bool {
     std::thread::sleep(std::time::Duration::from_millis(25));
     false

@@ -1,4 +1,4 @@
-//! The contract on a real server, and what a server does beside it.
+//! Runs the contract on a real PostgreSQL server, and tests outages and failovers.
 
 use std::cell::Cell;
 
@@ -7,7 +7,7 @@ use super::test_server::TestServer;
 use super::*;
 use crate::config::Secret;
 
-/// A database of a server that several tests share.
+/// One database on a server that several tests share.
 struct Database<'a> {
     server: &'a TestServer,
     name: String,
@@ -28,7 +28,7 @@ impl Stand for Database<'_> {
 }
 
 #[test]
-fn every_promise_is_kept() {
+fn the_postgres_ledger_passes_the_contract() {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -46,7 +46,7 @@ fn every_promise_is_kept() {
 }
 
 #[test]
-fn a_server_that_is_killed_and_comes_back_lost_nothing_that_was_answered() {
+fn acknowledged_appends_survive_a_server_crash() {
     let Some(mut server) = TestServer::start() else {
         return;
     };
@@ -65,7 +65,7 @@ fn a_server_that_is_killed_and_comes_back_lost_nothing_that_was_answered() {
     until(&ledger, |standing| !standing.ready);
     server.resume();
     until(&ledger, |standing| standing.ready);
-    // Whether it was added was not known, and now it is.
+    // The append's outcome may have been unknown. Confirming shows that it was not stored.
     let found = ledger.confirm().unwrap();
     assert_eq!(found, Revision(2));
     append(&ledger, 2, &["c"]);
@@ -81,7 +81,7 @@ fn an_append_during_an_outage_is_answered_once_the_server_is_back() {
     append(&*ledger, 0, &["a"]);
     server.kill();
     let writer = Arc::clone(&ledger);
-    // The kept connection is dead, which only the answer that does not come tells.
+    // The cached connection is dead, which the writer notices only when no reply comes.
     let writing = std::thread::spawn(move || writer.append(Revision(1), &[Bytes::from("b")]));
     server.resume();
     assert_eq!(writing.join().unwrap(), Ok(()));
@@ -89,7 +89,7 @@ fn an_append_during_an_outage_is_answered_once_the_server_is_back() {
 }
 
 #[test]
-fn an_append_whose_answer_was_lost_is_there_once_and_known_to_be() {
+fn an_append_whose_reply_was_lost_is_stored_once_and_confirmed() {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -100,7 +100,7 @@ fn an_append_whose_answer_was_lost_is_there_once_and_known_to_be() {
     let settled = ledger
         .block_on(async {
             let mut writing = ledger.writing.lock().await;
-            // It is committed, and whoever asked for it never hears of it.
+            // Commit the batch behind the ledger's back, as if its reply had been lost.
             let mut connection = ledger.core.connect().await.unwrap();
             let inserted = rows::insert(&mut connection, &batch).await.unwrap();
             assert_eq!(inserted, Inserted::All);
@@ -112,7 +112,7 @@ fn an_append_whose_answer_was_lost_is_there_once_and_known_to_be() {
     assert_eq!(settled, Ok(Inserted::All));
     let other = open(&url);
     assert_eq!(read_all(&other, 0), ["a", "b"]);
-    // The same records of somebody else are somebody else's.
+    // The same records with another id count as another writer's.
     let mut stranger = batch;
     stranger.renew();
     let settled = ledger.block_on(async {
@@ -121,11 +121,11 @@ fn an_append_whose_answer_was_lost_is_there_once_and_known_to_be() {
             .settle(&mut writing, &stranger, "the answer was lost".into())
             .await
     });
-    assert_eq!(settled, Some(Ok(Inserted::Elsewhere)));
+    assert_eq!(settled, Some(Ok(Inserted::Raced)));
 }
 
 #[test]
-fn an_append_that_no_standby_has_is_not_answered_although_it_can_be_seen() {
+fn a_visible_append_is_not_acknowledged_until_a_standby_has_it() {
     assert_waits_for_a_standby_after("pg_terminate_backend");
 }
 
@@ -141,7 +141,7 @@ fn assert_waits_for_a_standby_after(interrupt: &str) {
     let url = server.database("felix");
     let (ledger, other) = (Arc::new(open(&url)), open(&url));
     append(&*ledger, 0, &["a"]);
-    // A standby that is not there.
+    // Require a standby that does not exist.
     server.wait_for_standbys();
     let waiting = || {
         let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
@@ -153,11 +153,11 @@ fn assert_waits_for_a_standby_after(interrupt: &str) {
     let cut = format!("SELECT {interrupt}({})", waiting());
     assert_eq!(server.sql("postgres", &cut), "t");
     while other.confirm() != Ok(Revision(2)) {}
-    // It is there for everybody to see. Whoever asks again waits again.
+    // The record is visible, but the retry must wait for a standby again.
     while waiting().is_empty() {
         assert!(
             !writing.is_finished(),
-            "it was answered, and no standby has it"
+            "the append was acknowledged although no standby has it"
         );
     }
     server.sql("postgres", "ALTER SYSTEM RESET synchronous_standby_names");
@@ -167,7 +167,7 @@ fn assert_waits_for_a_standby_after(interrupt: &str) {
 }
 
 #[test]
-fn commits_are_durable_however_weakly_the_database_is_set() {
+fn commits_are_synchronous_whatever_the_database_default() {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -194,7 +194,7 @@ fn commits_are_durable_however_weakly_the_database_is_set() {
 }
 
 #[test]
-fn a_promoted_standby_goes_on_where_the_primary_was_killed() {
+fn the_ledger_continues_on_a_promoted_standby() {
     let Some(mut primary) = TestServer::start() else {
         return;
     };
@@ -212,7 +212,7 @@ fn a_promoted_standby_goes_on_where_the_primary_was_killed() {
     until(&ledger, |standing| standing.ready);
     until(&other, |standing| standing.ready);
     let mut at = ledger.confirm().unwrap();
-    assert_eq!(at, Revision(10), "nothing that was answered is lost");
+    assert_eq!(at, Revision(10), "an acknowledged record was lost");
     for writer in [&other, &ledger] {
         assert_eq!(writer.confirm(), Ok(at));
         append(writer, at.0, &["y"]);
@@ -230,17 +230,17 @@ fn a_server_that_lost_records_is_not_written_to() {
     let (ledger, idle) = (open(&url), open(&url));
     append(&ledger, 0, &["a", "b"]);
     idle.confirm().unwrap();
-    // As when a standby that lagged is promoted.
+    // Simulate the promotion of a lagging standby.
     server.sql(
         "felix",
         "SET session_replication_role = replica; DELETE FROM felix_ledger_record WHERE revision = 2",
     );
     let refused = ledger.append(Revision(2), &[Bytes::from("c")]);
     let words = refused.unwrap_err().to_string();
-    assert!(words.contains("does not have record 2"), "{words}");
+    assert!(words.contains("has lost or changed record 2"), "{words}");
     assert!(!ledger.standing().ready);
     assert!(idle.confirm().is_err());
-    // One that starts now knows of nothing else.
+    // A new instance never saw the lost record, so it can write.
     let fresh = open(&url);
     append(&fresh, 1, &["another"]);
     let refused = idle.append(Revision(2), &[Bytes::from("c")]);
@@ -271,7 +271,7 @@ fn tables_of_a_newer_build_and_of_another_cluster_are_refused_and_left_alone() {
 }
 
 #[test]
-fn many_that_start_at_once_make_the_tables_once() {
+fn concurrent_starts_create_the_tables_once() {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -288,12 +288,12 @@ fn many_that_start_at_once_make_the_tables_once() {
 }
 
 #[test]
-fn a_server_is_believed_only_with_a_certificate_that_was_said_to_be_good() {
+fn a_server_is_accepted_only_with_a_trusted_certificate() {
     let Some(mut server) = TestServer::start() else {
         return;
     };
     server.database("felix");
-    // An address of this test's own, so that the port is free.
+    // Use a loopback address unique to this test, so that the port is free.
     let id = std::process::id();
     let host = format!(
         "127.{}.{}.{}",
@@ -368,7 +368,7 @@ fn cluster() -> ClusterId {
     "test".parse().unwrap()
 }
 
-/// Waits until the ledger says so, looking again and again.
+/// Polls until the ledger's status satisfies `says`.
 fn until(ledger: &PostgresLedger, says: impl Fn(&LedgerStatus) -> bool) {
     wait::<()>(async {
         while !says(&ledger.standing()) {

@@ -1,4 +1,4 @@
-//! Turns a warning of the server into an error.
+//! Turns a PostgreSQL warning into an error.
 //!
 //! When its wait for a synchronous standby is cancelled, PostgreSQL reports a successful commit and only warns that no standby
 //! may have it. The text depends on the server's language, so every warning counts. sqlx passes warnings on only as log events.

@@ -1,5 +1,5 @@
-//! Taking over the ledger that one process kept on its disk before: every record is read, appended to the raft ledger,
-//! read back and compared; then the old directory gets another name. Whatever interrupts that, the next start goes on.
+//! Migrates a disk ledger into a Raft ledger. Every record is appended, read back and compared, and then the old
+//! directory is renamed. If the migration is interrupted, the next start resumes it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,44 +12,44 @@ use crate::ledger::archive::Archive;
 use crate::ledger::disk::LOST;
 use crate::ledger::{AppendRefused, Ledger, NotWhole, ReadFailed, whole};
 
-/// The directory of a disk ledger, and its name once it was taken over.
+/// The disk ledger's directory, before and after the migration.
 const OLD: &str = "ledger";
 const ADOPTED: &str = "ledger.adopted";
 
-/// Bytes of records taken over at a time.
+/// Bytes of records copied at a time.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// Why a ledger was not taken over. It is as it was.
+/// Why a disk ledger was not migrated. It is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptFailed {
-    /// The old one cannot be opened.
-    #[error("the ledger to take over cannot be opened: {0}")]
+    /// The disk ledger cannot be opened.
+    #[error("cannot open the disk ledger to migrate it to raft: {0}")]
     Open(#[from] OpenRefused),
-    /// The old one cannot be read.
-    #[error("the ledger to take over cannot be read: {0}")]
+    /// The disk ledger cannot be read.
+    #[error("cannot read the disk ledger to migrate it to raft: {0}")]
     Old(ReadFailed),
-    /// It lost what was acknowledged.
-    #[error("the ledger to take over: {0}")]
+    /// The disk ledger lost acknowledged records.
+    #[error("cannot migrate the disk ledger to raft: {0}")]
     NotWhole(#[from] NotWhole),
     /// The raft ledger cannot be read.
     #[error("the raft ledger cannot be read: {0}")]
     New(#[from] ReadFailed),
-    /// The raft ledger does not take the records.
-    #[error("the raft ledger does not take the records: {0}")]
+    /// The Raft ledger refused the records.
+    #[error("the raft ledger refused the records: {0}")]
     Append(#[from] AppendRefused),
-    /// The raft ledger holds something else.
+    /// The Raft ledger holds different records.
     #[error(
-        "both a ledger of one process and a raft ledger are in this data directory, and they differ at record {revision}; \
-         keep the one that counts and move the other away"
+        "this data directory holds both a disk ledger and a raft ledger, and they differ at record \
+         {revision}; keep the correct one and move the other away"
     )]
     Differs {
-        /// Where.
+        /// The first revision that differs.
         revision: u64,
     },
-    /// Several members cannot take it over together.
+    /// Only a single member can migrate a disk ledger.
     #[error(
-        "this data directory holds a ledger of one process: start it once without raft_peers, so that it is taken over, and \
-         add the other members then"
+        "this data directory holds a disk ledger; start once without raft_peers to migrate it, then add the \
+         other members"
     )]
     Several,
     /// The disk failed.
@@ -57,13 +57,13 @@ pub enum AdoptFailed {
     Disk(#[from] DiskError),
 }
 
-/// Whether there is a ledger to take over.
+/// Whether the data directory holds a disk ledger.
 pub(crate) fn is_there(disk: &dyn Disk, root: &Path) -> bool {
     disk.list(&root.join(OLD))
         .is_ok_and(|entries| !entries.is_empty())
 }
 
-/// Takes over the disk ledger of a data directory. Blocking.
+/// Migrates a data directory's disk ledger into `ledger`. Blocking.
 pub(crate) fn adopt(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -80,7 +80,7 @@ pub(crate) fn adopt(
         })?;
     let reader = Archive::open(Arc::clone(disk), &root.join(OLD), log.reader(), log.start());
     let (reader, end) = (reader.map_err(AdoptFailed::Old)?, log.end().0);
-    tracing::info!(records = end, "taking over the ledger of one process");
+    tracing::info!(records = end, "migrating the disk ledger to raft");
     let mut at = 0;
     while at < end {
         let page = reader
@@ -99,7 +99,7 @@ pub(crate) fn adopt(
     }
     drop(reader);
     drop(log);
-    // Only the name changes: the records are kept twice until an operator removes them.
+    // Only rename the directory. The old copy stays until an operator removes it.
     let (old, adopted) = (root.join(OLD), root.join(ADOPTED));
     durable::rename(&**disk, &old, &adopted)?;
     if disk.list(&Archive::dir(&old)).is_ok() {
@@ -108,7 +108,7 @@ pub(crate) fn adopt(
     Ok(())
 }
 
-/// Whether the raft ledger has just these records behind a revision.
+/// Checks that the Raft ledger holds exactly these records after a revision.
 fn compare(ledger: &dyn Ledger, after: u64, records: &[Bytes]) -> Result<(), AdoptFailed> {
     let mut compared = 0;
     while compared < records.len() {

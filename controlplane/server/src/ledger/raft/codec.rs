@@ -1,4 +1,4 @@
-//! Entries and proposals as bytes: in the log, and between members.
+//! Encodes Raft entries and proposals for the log and for the network.
 //!
 //! ```text
 //!   entry      version u8 = 1 | kind u8 | term u64 | leader u64 | index u64 | body
@@ -6,7 +6,7 @@
 //!     kind 1   a proposal
 //!     kind 2   a membership, JSON
 //!   proposal   id u64 u64 | expected u64 | count u32 | count times: length u32, bytes
-//!   list       of anything: length u32, bytes, again and again
+//!   list       for each item: length u32, bytes
 //! ```
 //!
 //! Numbers are big-endian.
@@ -24,31 +24,31 @@ const MEMBERSHIP: u8 = 2;
 /// Bytes before an entry's body.
 const HEAD: usize = 2 + 3 * 8;
 
-/// Why bytes are not what they should be.
+/// Why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// They end too early, or a length in them is too large.
-    #[error("{what} ends after {bytes} bytes")]
+    /// The input is truncated, or a length in it is too large.
+    #[error("{what} is truncated after {bytes} bytes")]
     Short {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// How many bytes there were.
+        /// The length of the input.
         bytes: usize,
     },
-    /// A newer build wrote them.
-    #[error("{what} of kind {found}, which this build does not know")]
+    /// A newer build wrote the input.
+    #[error("{what} has kind {found}, which this build does not support")]
     Unknown {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// What it says it is.
+        /// The unknown version or kind.
         found: u8,
     },
-    /// The JSON in them is not what it should be.
+    /// The JSON is invalid.
     #[error("{what}: {why}")]
     Json {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// What the reader says.
+        /// The parser's error.
         why: String,
     },
 }
@@ -68,7 +68,7 @@ pub(crate) fn get_log_id(from: &mut impl Buf) -> Option<LogId> {
     Some(LogId::new(CommittedLeaderId::new(term, leader), index))
 }
 
-/// An entry as it is kept and sent.
+/// Encodes an entry for storage and for the network.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     let mut out = BytesMut::with_capacity(256);
     out.put_u8(VERSION);
@@ -92,7 +92,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     Ok(out.freeze())
 }
 
-/// The entry that [`encode_entry`] wrote. Records share its bytes.
+/// Decodes the output of [`encode_entry`], without copying the records.
 pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, Malformed> {
     let length = bytes.len();
     let short = || Malformed::Short {
@@ -165,7 +165,7 @@ pub(crate) fn get_proposal(from: &mut Bytes) -> Result<Proposal, Malformed> {
     })
 }
 
-/// Writes a list: each with its length before it.
+/// Writes a list of length-prefixed items.
 pub(crate) fn put_list(out: &mut BytesMut, items: &[Bytes]) {
     out.reserve(items.iter().map(|item| item.len() + 4).sum());
     for item in items {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_cut_anywhere_is_refused_and_never_another_one() {
+    fn an_entry_truncated_anywhere_is_refused() {
         for entry in entries() {
             let bytes = encode_entry(&entry).unwrap();
             for end in 0..bytes.len() {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_promise_more_than_there_is_are_refused() {
+    fn a_length_beyond_the_input_is_refused() {
         let mut claimed = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 1, 2]);
         assert!(get_list(&mut claimed).is_err());
         let mut torn = Bytes::from_static(&[0, 0]);

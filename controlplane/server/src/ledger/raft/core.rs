@@ -1,4 +1,4 @@
-//! One member: openraft over our log, our records and our messages, and what the rest of the process may ask of it.
+//! One Raft member. It connects openraft to our log, records and transport, and reports the member's status.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,22 +26,22 @@ use super::types::{Member, StorageId, Types};
 
 pub(crate) type Metrics = RaftMetrics<u64, Member>;
 
-/// Who a member is, and whom it knows.
+/// A member's identity, peers and settings.
 #[derive(Clone)]
 pub struct MemberOptions {
     /// The cluster.
     pub cluster: ClusterId,
     /// This member's number.
     pub member: u64,
-    /// Peer addresses of the members, this one's among them; empty for a voter that is alone.
+    /// The peer addresses of all members, including this one. Empty for a single voter.
     pub peers: BTreeMap<u64, String>,
-    /// Forms a new cluster with those peers once all of them are there, each on an empty disk.
+    /// Whether to form a new cluster once all peers are running with empty disks.
     pub forms: bool,
-    /// How it keeps time.
+    /// The timeouts.
     pub timing: Timing,
-    /// How its logs are laid out.
+    /// The log sizes.
     pub layout: Layout,
-    /// Where everything random comes from.
+    /// The source of random numbers.
     pub draw: Draw,
 }
 
@@ -56,14 +56,14 @@ impl std::fmt::Debug for MemberOptions {
     }
 }
 
-/// How members keep time. All of it is measured by a clock that only runs forward, and none of it is needed for safety.
+/// A member's timeouts. They use a monotonic clock, and safety does not depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader is heard. A call of the protocol waits this long for its answer.
+    /// The interval between a leader's heartbeats, which is also the timeout of a Raft RPC.
     pub heartbeat: Duration,
-    /// Shortest time without a leader before a member asks for votes.
+    /// The shortest election timeout.
     pub election_min: Duration,
-    /// Longest such time (exclusive); each start draws one in between.
+    /// The longest election timeout (exclusive). Each start picks a random value in the range.
     pub election_max: Duration,
     /// How long an append or a confirmation may take.
     pub answer: Duration,
@@ -83,14 +83,14 @@ impl Default for Timing {
     }
 }
 
-/// How a member's logs are laid out.
+/// The sizes of a member's logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// Size in bytes at which a file of the raft log or of the records is finished.
+    /// The segment size of the Raft log and the record log, in bytes.
     pub segment_bytes: u64,
-    /// Entries after which the records are written down, so that the raft log may let go.
+    /// Entries between checkpoints of the record log. The Raft log can be purged up to a checkpoint.
     pub snapshot_entries: u64,
-    /// Applied entries that the raft log keeps nevertheless, for members that are a little behind.
+    /// Applied entries that the Raft log still keeps for members that lag slightly.
     pub keep_entries: u64,
 }
 
@@ -108,7 +108,7 @@ impl Layout {
     fn options(self) -> LogOptions {
         LogOptions {
             segment_bytes: self.segment_bytes,
-            // Everything is checked at every start: the ledger is small, and all else hangs on it.
+            // Verify everything at every start. The ledger is small, and everything else depends on it.
             verify_bytes: u64::MAX,
         }
     }
@@ -117,22 +117,22 @@ impl Layout {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberFailed {
-    /// Its directory is not used.
+    /// Its directory cannot be used.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
-    /// Its raft log is not used.
+    /// Its Raft log cannot be used.
     #[error(transparent)]
     Log(#[from] LogFailed),
-    /// Its records are not used.
+    /// Its record log cannot be used.
     #[error(transparent)]
     Records(#[from] RecordsFailed),
-    /// A snapshot could not be finished.
+    /// An interrupted snapshot could not be installed.
     #[error(transparent)]
     Snapshot(#[from] InstallFailed),
-    /// The protocol did not start.
+    /// openraft failed to start.
     #[error("the raft member cannot start: {0}")]
     Raft(String),
-    /// The options do not fit together.
+    /// The options are inconsistent.
     #[error("the raft member cannot start: {0}")]
     Options(String),
 }
@@ -143,7 +143,7 @@ impl From<Fatal<u64>> for MemberFailed {
     }
 }
 
-/// A member that runs.
+/// A running member.
 pub struct Core {
     pub(crate) identity: Identity,
     pub(crate) options: MemberOptions,
@@ -152,18 +152,18 @@ pub struct Core {
     pub(crate) records: Arc<RecordLog>,
     pub(crate) caller: Caller,
     pub(crate) raft_dir: RaftDir,
-    /// The snapshot that is coming in. Held while one is installed.
+    /// The snapshot being received. The lock is held while a snapshot is installed.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
     pub(crate) counts: Counts,
     /// Broker heartbeats, pooled here while this member leads.
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
-    /// The same for the brokers' disk space.
+    /// The brokers' disk space, pooled in the same way.
     pub(crate) disks: Mutex<crate::ledger::DiskReports>,
-    /// The same for their reports on shards.
+    /// The brokers' shard reports, pooled in the same way.
     pub(crate) reports: Mutex<Vec<crate::ledger::PooledReport>>,
-    /// When openraft last answered. One that waits for its disk answers nothing, and what it said before is no news.
-    pulse: Mutex<Instant>,
-    /// When this member last took a leader's heartbeat or entries.
+    /// When openraft last responded. While it is blocked on the disk, it does not respond and its metrics are stale.
+    responded_at: Mutex<Instant>,
+    /// When this member last accepted a leader's heartbeat or entries.
     pub(crate) followed_at: Mutex<Option<Instant>>,
     pub(crate) stopping: CancellationToken,
 }
@@ -178,11 +178,11 @@ impl std::fmt::Debug for Core {
 }
 
 impl Core {
-    /// Opens the member's directory inside `data_dir`, creating it when it is empty, and begins to take part. Runs on the
-    /// tokio runtime it is called on; what it does on the disk blocks the worker that does it.
+    /// Opens or creates the member's directory inside `data_dir`, and starts the member. It runs on the calling tokio
+    /// runtime, and its disk IO blocks that runtime's workers.
     ///
     /// # Errors
-    /// [`MemberFailed`]; nothing runs on then.
+    /// [`MemberFailed`]. Nothing is left running.
     pub async fn start(
         disk: Arc<dyn Disk>,
         data_dir: &Path,
@@ -222,17 +222,17 @@ impl Core {
             heartbeats: Mutex::default(),
             disks: Mutex::default(),
             reports: Mutex::default(),
-            pulse: Mutex::new(Instant::now()),
+            responded_at: Mutex::new(Instant::now()),
             followed_at: Mutex::default(),
             stopping: CancellationToken::new(),
         });
         core.begin().await?;
-        tokio::spawn(Arc::clone(&core).keep());
-        tokio::spawn(Arc::clone(&core).feel_pulse());
+        tokio::spawn(Arc::clone(&core).maintain());
+        tokio::spawn(Arc::clone(&core).probe_raft());
         Ok(core)
     }
 
-    /// A voter that is alone need not wait for anybody.
+    /// Lets a single voter form its cluster, or start an election, without waiting.
     async fn begin(&self) -> Result<(), MemberFailed> {
         if self.options.peers.is_empty() && self.log.is_blank() {
             return self
@@ -251,8 +251,8 @@ impl Core {
         Ok(())
     }
 
-    /// Notes that openraft answers, as long as it does.
-    async fn feel_pulse(self: Arc<Self>) {
+    /// Probes openraft once per heartbeat and records when it responds.
+    async fn probe_raft(self: Arc<Self>) {
         loop {
             tokio::select! {
                 biased;
@@ -264,18 +264,18 @@ impl Core {
                 timeout(self.options.timing.election_max, answered).await,
                 Ok(Ok(()))
             ) {
-                *self.pulse.lock() = Instant::now();
+                *self.responded_at.lock() = Instant::now();
             }
         }
     }
 
-    /// Whether openraft answered lately.
-    fn is_awake(&self) -> bool {
-        let pulse = *self.pulse.lock();
-        pulse.elapsed() <= self.options.timing.election_max
+    /// Whether openraft responded recently.
+    fn is_responsive(&self) -> bool {
+        let responded_at = *self.responded_at.lock();
+        responded_at.elapsed() <= self.options.timing.election_max
     }
 
-    /// This member as it belongs into the membership.
+    /// Builds this member's entry for the membership.
     pub(crate) fn own_record(&self) -> Member {
         let address = self.options.peers.get(&self.options.member);
         Member {
@@ -285,7 +285,7 @@ impl Core {
         }
     }
 
-    /// The voters, as far as known here.
+    /// Returns the voters in this member's current membership.
     pub(crate) fn voters(&self) -> Vec<u64> {
         self.metrics().membership_config.voter_ids().collect()
     }
@@ -300,22 +300,22 @@ impl Core {
         self.options.member
     }
 
-    /// The disk it is on.
+    /// The id of this member's disk.
     #[must_use]
     pub fn storage(&self) -> StorageId {
         self.identity.storage
     }
 
-    /// How far its records go.
+    /// How far this member has applied the log.
     #[must_use]
     pub fn reach(&self) -> Reach {
         self.records.reach()
     }
 
-    /// Records after a revision; at least one unless there are none, and about `bytes_max` at most. Blocking.
+    /// Reads the records after a revision: up to about `bytes_max` bytes, and at least one if there is any. Blocking.
     ///
     /// # Errors
-    /// [`RecordsFailed`] when what was kept cannot be read.
+    /// [`RecordsFailed`] when the records cannot be read.
     pub fn read_after(
         &self,
         after: u64,
@@ -324,7 +324,7 @@ impl Core {
         self.records.read_after(after, bytes_max)
     }
 
-    /// Who leads, as far as known here.
+    /// Returns the leader, if this member knows one.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let metrics = self.metrics();
@@ -332,7 +332,7 @@ impl Core {
         metrics.current_leader
     }
 
-    /// Where a member is reached: as the membership has it, or as it was configured.
+    /// Returns a member's address from the membership, or else from the configuration.
     pub(crate) fn peer(&self, member: u64) -> Option<Peer> {
         let metrics = self.metrics();
         let known = metrics.membership_config.membership().get_node(&member);
@@ -343,7 +343,7 @@ impl Core {
         Some(Peer { member, address })
     }
 
-    /// Whether this member leads, and a majority said so lately: one that is cut off says no.
+    /// Whether this member leads and a majority has confirmed it recently. An isolated leader returns `false`.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leads_by(&self.metrics())
@@ -352,7 +352,7 @@ impl Core {
     pub(crate) fn leads_by(&self, metrics: &Metrics) -> bool {
         metrics.running_state.is_ok()
             && metrics.state == ServerState::Leader
-            && self.is_awake()
+            && self.is_responsive()
             && (metrics
                 .membership_config
                 .voter_ids()
@@ -362,28 +362,28 @@ impl Core {
                 }))
     }
 
-    /// Why it takes part in nothing any more; none while it does.
+    /// Returns the fatal error that stopped this member, if any.
     #[must_use]
     pub fn has_stopped(&self) -> Option<String> {
         let running = self.metrics().running_state;
         running.err().map(|fatal| fatal.to_string())
     }
 
-    /// Why this member would not take an append now, in words; none when it would.
+    /// Returns why this member cannot accept an append now, or `None` if it can.
     #[must_use]
     pub fn why_not(&self) -> Option<String> {
         let metrics = self.metrics();
         if let Err(fatal) = &metrics.running_state {
             return Some(format!("this member has stopped: {fatal}"));
         }
-        if !self.is_awake() {
-            return Some("this member stands still; its disk may be full or very slow".into());
+        if !self.is_responsive() {
+            return Some("this member is stalled; its disk may be full or very slow".into());
         }
         let Some(leader) = metrics.current_leader else {
             return Some("no leader is known".into());
         };
         if leader == self.options.member && !self.leads_by(&metrics) {
-            return Some("this member led, and a majority of the others cannot be reached".into());
+            return Some("this member was the leader but cannot reach a majority".into());
         }
         let behind = metrics.last_log_index.map_or(0, |last| last + 1);
         let behind = behind.saturating_sub(self.reach().next_index());
@@ -393,22 +393,22 @@ impl Core {
         None
     }
 
-    /// Ends in order. The member takes part in nothing any more when this returns.
+    /// Shuts the member down cleanly and checkpoints its records.
     pub async fn stop(&self) {
         self.stopping.cancel();
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the raft member did not end in order");
+            tracing::warn!(%error, "the raft member did not shut down cleanly");
         }
-        if let Err(error) = self.records.held().write_down() {
-            tracing::warn!(%error, "the records were not written down at the end");
+        if let Err(error) = self.records.held().checkpoint() {
+            tracing::warn!(%error, "cannot checkpoint the records at shutdown");
         }
     }
 }
 
-/// Entries that may wait to be applied in a member that counts as ready.
+/// The most unapplied entries that a ready member may have.
 const LAG_MAX: u64 = 1000;
 
-/// Makes an empty directory this member's, on a disk of a new name.
+/// Initialises an empty directory for this member, with a new storage id.
 fn create(
     raft_dir: &RaftDir,
     layout: LogOptions,
@@ -417,7 +417,7 @@ fn create(
     let storage = StorageId((options.draw)());
     LogStore::create(raft_dir, layout, storage)?;
     let identity = raft_dir.claim(&options.cluster, options.member, storage)?;
-    tracing::info!(member = options.member, %storage, "a new raft ledger");
+    tracing::info!(member = options.member, %storage, "created a new raft ledger");
     Ok(identity)
 }
 
@@ -425,8 +425,8 @@ fn config(options: &MemberOptions) -> Result<openraft::Config, MemberFailed> {
     let timing = options.timing;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (millis(timing.election_min), millis(timing.election_max));
-    // openraft draws a number between two bounds once, at the start. It is drawn here instead, so that a member is as
-    // deterministic as what it draws from.
+    // openraft picks a random election timeout once, at the start. Pick it here instead, so that `draw` is the member's
+    // only source of randomness and simulations are deterministic.
     let election = min + (options.draw)() % max.saturating_sub(min).max(1);
     let config = openraft::Config {
         cluster_name: options.cluster.to_string(),

@@ -1,4 +1,4 @@
-//! The blocking ledger over a member.
+//! Implements the blocking `Ledger` trait on top of a Raft member.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,13 +21,13 @@ use crate::ledger::{
     PooledReport, ReadFailed, ReportExchange, snapshot_file,
 };
 
-/// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
+/// Worker threads of a member's runtime. The log, the records and RPCs may each block one.
 const THREADS: usize = 4;
 
-/// How long opening waits for a voter that is alone to have applied what it holds.
+/// How long opening waits for a single voter to apply its log.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
-/// How long calls under way may take to end.
+/// How long shutdown waits for the member to stop.
 const END_MAX: Duration = Duration::from_secs(5);
 
 /// Why a raft ledger was not opened.
@@ -36,44 +36,44 @@ pub enum RaftRefused {
     /// The member did not start.
     #[error(transparent)]
     Member(#[from] MemberFailed),
-    /// The others cannot be served.
+    /// The peer listener cannot be started.
     #[error(transparent)]
     Serve(#[from] ServeFailed),
-    /// The others cannot be called.
+    /// The TLS files for calling other members cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
-    /// The ledger that was there before was not taken over.
+    /// The existing disk ledger could not be migrated.
     #[error(transparent)]
     Adopt(#[from] AdoptFailed),
 }
 
-/// How a member meets the others.
+/// The settings for talking to other members.
 #[derive(Clone, Debug)]
 pub struct PeerOptions {
-    /// Where the peer listener listens.
+    /// The address of the peer listener.
     pub bind: SocketAddr,
-    /// How members know each other.
+    /// How members authenticate each other.
     pub security: PeerSecurity,
 }
 
-/// A ledger kept by this member and the others.
+/// A ledger that is replicated with Raft.
 #[derive(Debug)]
 pub struct RaftLedger {
     core: Arc<Core>,
-    /// None once it was ended.
+    /// `None` after shutdown.
     runtime: Option<Runtime>,
     disk: Arc<dyn Disk>,
     snapshot_file: PathBuf,
-    /// Last, so that the directory is free for others only when the member has stopped.
+    /// Declared last, so that the directory is unlocked only after the member has stopped.
     _dir: Option<DataDir>,
 }
 
 impl RaftLedger {
-    /// Opens the raft ledger of a data directory, creating it when missing, and taking over what a disk ledger left there.
-    /// Without `peers` it meets nobody. Blocking.
+    /// Opens or creates the Raft ledger of a data directory, and migrates a disk ledger found there. Without `peers`,
+    /// it talks to no other member. Blocking.
     ///
     /// # Errors
-    /// [`RaftRefused`]; nothing runs on then.
+    /// [`RaftRefused`]. Nothing is left running.
     pub fn open(
         disk: Arc<dyn Disk>,
         data_dir: DataDir,
@@ -138,7 +138,7 @@ impl RaftLedger {
         Ok(ledger)
     }
 
-    /// Over any disk and any way to the others, for tests.
+    /// Opens a ledger on any disk and transport, for tests.
     #[cfg(test)]
     pub(crate) fn open_in(
         disk: Arc<dyn Disk>,
@@ -150,7 +150,7 @@ impl RaftLedger {
         Self::start(runtime()?, disk, root, data_dir, options, transport)
     }
 
-    /// A voter that is alone knows everything there is; it applies it before anybody reads.
+    /// Lets a single voter apply its whole log before the first read.
     fn catch_up_alone(&self) {
         if !self.core.options.peers.is_empty() {
             return;
@@ -164,7 +164,7 @@ impl RaftLedger {
         }
     }
 
-    /// The member, for whoever speaks to others or changes them.
+    /// Returns the Raft member, for calling other members or changing the membership.
     #[must_use]
     pub fn core(&self) -> &Arc<Core> {
         &self.core
@@ -176,7 +176,7 @@ impl RaftLedger {
     {
         match &self.runtime {
             Some(runtime) => wait(runtime.handle(), future),
-            None => unreachable!("a ledger that was ended is gone"),
+            None => unreachable!("the ledger was used after shutdown"),
         }
     }
 
@@ -200,15 +200,15 @@ fn runtime() -> Result<Runtime, MemberFailed> {
         .thread_name("felix-raft")
         .enable_all()
         .build()
-        .map_err(|error| MemberFailed::Options(format!("no runtime: {error}")))
+        .map_err(|error| MemberFailed::Options(format!("cannot create a runtime: {error}")))
 }
 
-/// Waits on this thread for what runs on that runtime.
+/// Blocks this thread until the future has completed on the given runtime.
 fn wait<F: Future + Send>(handle: &Handle, future: F) -> F::Output
 where
     F::Output: Send,
 {
-    // Whoever calls from inside a runtime, which tests do, needs a thread that is not its own.
+    // `block_on` panics inside a runtime, so callers there, such as tests, need another thread.
     if Handle::try_current().is_ok() {
         return std::thread::scope(|scope| {
             let waiting = scope.spawn(|| handle.block_on(future));

@@ -5,7 +5,7 @@ use felix_meta::limits::BROKERS_MAX;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::core::Core;
-use super::message::{Ask, Refused, Said};
+use super::message::{Ask, Refused, Reply};
 use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 impl Core {
@@ -13,7 +13,8 @@ impl Core {
         if let Ok(counts) = self.pool_heartbeats_here(heard) {
             return Some(counts);
         }
-        let Said::Heartbeats(counts) = self.ask_pool(Ask::Heartbeats(heard.to_vec())).await? else {
+        let Reply::Heartbeats(counts) = self.ask_pool(Ask::Heartbeats(heard.to_vec())).await?
+        else {
             return None;
         };
         Some(counts)
@@ -23,7 +24,7 @@ impl Core {
         if let Ok(pooled) = self.pool_disks_here(reports) {
             return Some(pooled);
         }
-        let Said::Disks(pooled) = self.ask_pool(Ask::Disks(reports.clone())).await? else {
+        let Reply::Disks(pooled) = self.ask_pool(Ask::Disks(reports.clone())).await? else {
             return None;
         };
         Some(pooled)
@@ -36,7 +37,7 @@ impl Core {
         if let Ok(pooled) = self.pool_reports_here(exchange) {
             return Some(pooled);
         }
-        let Said::Reports(pooled) = self.ask_pool(Ask::Reports(exchange.clone())).await? else {
+        let Reply::Reports(pooled) = self.ask_pool(Ask::Reports(exchange.clone())).await? else {
             return None;
         };
         Some(pooled)
@@ -85,7 +86,7 @@ impl Core {
     }
 
     /// Asks the leader, if that is another member.
-    async fn ask_pool(&self, ask: Ask) -> Option<Said> {
+    async fn ask_pool(&self, ask: Ask) -> Option<Reply> {
         let leader = self.leader().filter(|id| *id != self.options.member)?;
         let (peer, wait) = (self.peer(leader)?, self.options.timing.election_min);
         self.caller.ask(&peer, None, ask, &[], wait).await.ok()

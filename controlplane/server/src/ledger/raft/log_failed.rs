@@ -1,4 +1,4 @@
-//! What can go wrong with the raft log.
+//! The errors of the Raft log.
 
 use felix_journal::{AppendFailed, OpenRefused, ReadRefused, SyncFailed, TruncateRefused};
 use felix_model::batch::BuildRefused;
@@ -22,10 +22,10 @@ pub enum LogFailed {
     /// It could not be made durable.
     #[error("the raft log cannot be synced: {0}")]
     Sync(#[from] SyncFailed),
-    /// It could not be cut.
-    #[error("the raft log cannot be cut: {0}")]
+    /// It could not be truncated.
+    #[error("the raft log cannot be truncated: {0}")]
     Truncate(#[from] TruncateRefused),
-    /// A file beside it failed.
+    /// A metadata file could not be read or written.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
     /// The disk failed.
@@ -36,33 +36,33 @@ pub enum LogFailed {
     Unfit {
         /// Its index.
         index: u64,
-        /// Why.
+        /// The reason.
         why: BuildRefused,
     },
-    /// A batch or an entry is not what was written.
+    /// A batch or an entry is corrupt.
     #[error("entry {index}: {why}")]
     Entry {
         /// Its index.
         index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         why: String,
     },
-    /// An entry does not follow the one before.
-    #[error("entry {found} does not follow the log, which ends before {expected}")]
+    /// An entry is out of sequence.
+    #[error("entry {found} is out of sequence; the log expects {expected}")]
     Gap {
         /// The next index.
         expected: u64,
-        /// The entry's.
+        /// The entry's index.
         found: u64,
     },
-    /// The medium lost what it had promised to keep.
+    /// The disk lost synced data.
     #[error(
-        "the disk lost {bytes} bytes of the raft log that were durable: this member has forgotten what it promised. \
-         Where there are others, remove its raft directory, and it is counted in again as an empty one; where it is alone, \
-         restore a backup into an empty directory"
+        "the disk lost {bytes} durable bytes of the raft log, so this member has lost entries that it \
+         acknowledged. If there are other members, remove its raft directory and it will rejoin as an empty \
+         member. If it is the only member, restore a backup into an empty directory"
     )]
     Lost {
-        /// How many bytes.
+        /// The number of bytes lost.
         bytes: u64,
     },
 }
@@ -70,7 +70,7 @@ pub enum LogFailed {
 impl LogFailed {
     #[expect(
         clippy::needless_pass_by_value,
-        reason = "errors are handed over as they come"
+        reason = "callers pass errors by value"
     )]
     pub(super) fn entry(index: u64, why: impl ToString) -> Self {
         let why = why.to_string();

@@ -1,8 +1,8 @@
-//! The raft log, the vote and the purge point, on a disk.
+//! Stores the Raft log, the vote and the purge point on disk.
 //!
-//! One entry is one batch of the journal, so that the log can be cut between any two. Entry `base + n` lies at offset n
-//! of the directory that `log.json` names. A purge past the end begins a new directory: what comes next does not follow
-//! what was there.
+//! Each entry is its own journal batch, so that the log can be truncated between any two. Entry `base + n` is at offset
+//! n in the directory that `log.json` names. A purge past the end starts a new directory, because the next entry no
+//! longer follows the old ones.
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -28,8 +28,7 @@ const VOTE: &str = "vote.json";
 const LOG: &str = "log.json";
 const LOST: &str = "lost";
 
-/// Bytes of entries read at once for a member that is behind. One call between members carries at most this much, or
-/// one entry.
+/// Bytes of entries read at once for a lagging member. One RPC carries at most this much, or a single larger entry.
 const READ_BYTES: usize = 1024 * 1024;
 
 /// `vote.json`.
@@ -47,7 +46,7 @@ struct LogFile {
     directory: u64,
     /// Index of the entry at offset 0.
     base: u64,
-    /// Everything up to here was applied and let go.
+    /// Entries up to this one were applied and purged.
     purged: Option<LogId>,
 }
 
@@ -69,7 +68,7 @@ struct StoreState {
 }
 
 impl LogStore {
-    /// Creates an empty log; what an interrupted creation left behind goes.
+    /// Creates an empty log, and removes any leftovers of an interrupted creation.
     pub(crate) fn create(
         raft_dir: &RaftDir,
         options: LogOptions,
@@ -96,10 +95,10 @@ impl LogStore {
         Ok(raft_dir.write(LOG, &file)?)
     }
 
-    /// Opens the log of a disk.
+    /// Opens an existing log.
     ///
     /// # Errors
-    /// [`LogFailed`]; `Partial` when something of it is missing.
+    /// [`LogFailed`], with `Partial` when one of its files is missing.
     pub(crate) fn open(
         raft_dir: RaftDir,
         options: LogOptions,
@@ -155,14 +154,14 @@ impl LogStore {
         self.held.lock()
     }
 
-    /// Whether nothing was ever promised or written here.
+    /// Whether this member has never voted or stored an entry.
     pub(crate) fn is_blank(&self) -> bool {
         let held = self.held();
         held.vote.is_none() && held.last.is_none()
     }
 
-    /// Makes the log agree with what was applied: an applied entry was committed, so a log that holds another one in its
-    /// place holds nothing that counts.
+    /// Restarts the log after the last applied entry, unless the log holds that entry. An applied entry is committed,
+    /// so a log that disagrees with it holds nothing of value.
     pub(crate) fn agree_with(&self, applied: Option<LogId>) -> Result<(), LogFailed> {
         let Some(applied) = applied else {
             return Ok(());
@@ -180,7 +179,7 @@ impl LogStore {
             _ => {
                 tracing::warn!(
                     index = applied.index,
-                    "the raft log begins anew behind what was applied"
+                    "restarting the raft log after the last applied entry"
                 );
                 held.begin_at(applied)
             }
@@ -203,7 +202,7 @@ impl StoreState {
         Ok(self.read(index, index + 1, 1)?.pop())
     }
 
-    /// Entries from an index on, before another (exclusive): about so many bytes, and at least one if there is one.
+    /// Reads entries in `from..until`: up to about `bytes_max` bytes, and at least one if there is any.
     fn read(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Entry>, LogFailed> {
         let mut from = from.max(self.first());
         let until = until.min(self.next());
@@ -226,8 +225,7 @@ impl StoreState {
         Ok(entries)
     }
 
-    /// Appends entries and makes them durable. Those that are there already, of an attempt that found the disk full, are
-    /// passed over.
+    /// Appends entries and syncs them. Skips those already written by an earlier attempt that hit a full disk.
     fn append(&mut self, from: u64, entries: &[Entry]) -> Result<(), LogFailed> {
         let mut batches = Vec::with_capacity(entries.len());
         let next = self.next();
@@ -246,7 +244,7 @@ impl StoreState {
         Ok(())
     }
 
-    /// Cuts the log so that it ends before an index.
+    /// Removes the entries from `index` on.
     fn truncate(&mut self, index: u64) -> Result<(), LogFailed> {
         if index < self.first() {
             return Err(LogFailed::Gap {
@@ -276,7 +274,7 @@ impl StoreState {
         if upto.index >= self.next() {
             return self.begin_at(upto);
         }
-        // The mark first: entries below it may go from now on, and are not asked for any more.
+        // Write the purge point first, so that entries below it are never read again and can be deleted.
         let file = LogFile {
             purged: Some(upto),
             ..self.file.clone()
@@ -286,13 +284,13 @@ impl StoreState {
 
         let end = Offset(upto.index + 1 - self.file.base);
         if let Err(error) = self.log.forget_before(end) {
-            // They are not readable any more, and the next purge removes them.
+            // The entries are already unreachable, and the next purge removes them.
             tracing::warn!(%error, "purged entries were not removed");
         }
         Ok(())
     }
 
-    /// Begins a new log behind an entry.
+    /// Starts a new, empty log after an entry.
     fn begin_at(&mut self, purged: LogId) -> Result<(), LogFailed> {
         let file = LogFile {
             directory: self.file.directory + 1,
@@ -327,9 +325,11 @@ impl StoreState {
     }
 }
 
-/// The vote with which a member starts. One that led when it stopped does not lead when it starts: openraft would let it,
-/// and it would confirm reads from what it had applied, although it has acknowledged more before it stopped. As a candidate
-/// that has voted for itself it needs a new term, and learns from the first entry of that what was committed.
+/// Downgrades a stored leader's vote to a candidate's, so that a restarted member does not resume leading.
+///
+/// openraft would let it lead. It would then confirm reads from its applied state, which may lack writes that it
+/// acknowledged before it stopped. As a candidate it must win a new term, and that term's first entry tells it the
+/// commit index.
 fn without_leadership(vote: Vote, member: u64) -> Vote {
     match vote.is_committed() && vote.leader_id().node_id == member {
         true => Vote::new(vote.leader_id().term, member),
@@ -341,7 +341,7 @@ fn directory(raft_dir: &RaftDir, number: u64) -> PathBuf {
     raft_dir.file(&format!("log-{number}"))
 }
 
-/// Removes log directories but the one that counts.
+/// Removes all log directories except number `but`.
 fn remove_directories(raft_dir: &RaftDir, but: Option<u64>) -> Result<(), LogFailed> {
     let entries = match raft_dir.disk.list(&raft_dir.root) {
         Ok(entries) => entries,
@@ -384,7 +384,10 @@ fn entry_of(batch: &Bytes, index: u64) -> Result<Entry, LogFailed> {
     let entry = decoded.map_err(|why: Malformed| LogFailed::entry(index, why))?;
     if entry.log_id.index != index {
         let found = entry.log_id.index;
-        return Err(LogFailed::entry(index, format!("says it is {found}")));
+        return Err(LogFailed::entry(
+            index,
+            format!("has the wrong index, {found}"),
+        ));
     }
     Ok(entry)
 }
@@ -455,7 +458,7 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        // A gap is found against the log as it is before the first attempt, not after one that was half done.
+        // Take the next index before the first attempt, so that a half-finished attempt does not look like a gap.
         let from = self.held().next();
         let appended = when_there_is_room(|| self.held().append(from, &entries)).await;
         match appended {

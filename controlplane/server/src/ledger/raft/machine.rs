@@ -1,7 +1,7 @@
-//! What committed entries do, as openraft asks for it: proposals become records, memberships are kept.
+//! The openraft state machine. It turns committed proposals into records and stores memberships.
 //!
-//! A snapshot is not a file: it is the record log up to a revision, which every member has a part of already. What openraft
-//! carries about is only a description; the records themselves are sent by `snapshot.rs`.
+//! A snapshot is not a separate file. It is the record log up to a revision, and every member already has a prefix of
+//! it. openraft only passes a description around, and `snapshot.rs` transfers the records.
 
 use std::io::Cursor;
 use std::path::PathBuf;
@@ -25,16 +25,16 @@ pub(crate) type Meta = SnapshotMeta<u64, Member>;
 
 const INSTALLING: &str = "installing.json";
 
-/// What openraft carries about for a snapshot.
+/// The description that openraft treats as a snapshot's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Description {
-    /// Records in it, from the first.
+    /// The number of records in the snapshot.
     pub(crate) revision: u64,
-    /// Where the missing ones were received; none where the snapshot was made.
+    /// The staged file with the missing records, or `None` on the member that built the snapshot.
     pub(crate) staged: Option<Staged>,
 }
 
-/// `installing.json`: a snapshot that is complete. Whoever finds it goes on installing it.
+/// `installing.json`: a fully received snapshot. A start that finds this file finishes the installation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Installing {
     meta: Meta,
@@ -44,17 +44,17 @@ struct Installing {
 /// Why a snapshot was not installed.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallFailed {
-    /// The records failed.
+    /// The record log failed.
     #[error(transparent)]
     Records(#[from] RecordsFailed),
-    /// A file beside them failed.
+    /// A metadata file could not be read or written.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
-    /// What was received is not whole.
+    /// The received data is incomplete or corrupt.
     #[error(transparent)]
     Staged(#[from] StageFailed),
-    /// The description is not ours.
-    #[error("a snapshot whose description cannot be read: {0}")]
+    /// The description cannot be decoded.
+    #[error("cannot read the snapshot's description: {0}")]
     Description(String),
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Over records that are open, after finishing a snapshot whose installation was interrupted.
+    /// Builds the state machine on an open record log, and finishes any interrupted snapshot installation.
     pub(crate) fn open(records: Arc<RecordLog>) -> Result<Self, InstallFailed> {
         let mut held = records.held();
         let unfinished: Option<Installing> = held.raft_dir.read(INSTALLING)?;
@@ -81,7 +81,7 @@ impl Machine {
             snapshot::clear(&held.raft_dir)?;
         }
         drop(held);
-        records.tell();
+        records.publish();
         Ok(Self {
             records,
             current: Arc::default(),
@@ -100,7 +100,7 @@ impl Machine {
         description
     }
 
-    /// Applies one entry; nothing of it was done when it fails for want of room.
+    /// Applies one entry. If the disk is full, it changes nothing and can be retried.
     fn apply_one(&self, entry: &Entry) -> Result<Answer, RecordsFailed> {
         let mut held = self.records.held();
         let answer = match &entry.payload {
@@ -110,7 +110,7 @@ impl Machine {
                 let before = (held.membership.clone(), held.applied);
                 held.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 held.applied = Some(entry.log_id);
-                if let Err(failed) = held.write_down() {
+                if let Err(failed) = held.checkpoint() {
                     (held.membership, held.applied) = before;
                     return Err(failed);
                 }
@@ -122,7 +122,7 @@ impl Machine {
     }
 }
 
-/// Installs a snapshot that is complete; does nothing over again when it was interrupted.
+/// Installs a fully received snapshot. It is safe to repeat after an interruption.
 fn install(
     held: &mut RecordState,
     meta: &Meta,
@@ -139,12 +139,12 @@ fn install(
         let expected = description.revision;
         return Err(RecordsFailed::Missing { expected, found }.into());
     }
-    // One that is older than what was applied takes nothing back.
+    // A snapshot older than the applied state must not move it back.
     if meta.last_log_id >= held.applied {
         held.applied = meta.last_log_id;
         held.membership = meta.last_membership.clone();
     }
-    held.write_down()?;
+    held.checkpoint()?;
     raft_dir.remove(INSTALLING)?;
     snapshot::clear(&raft_dir)?;
     Ok(())
@@ -158,13 +158,13 @@ fn describe(meta: Meta, description: &Description) -> Snapshot<Types> {
     }
 }
 
-/// Reads what a snapshot carries.
+/// Decodes a snapshot's description.
 pub(crate) fn description_of(snapshot: &Cursor<Vec<u8>>) -> Result<Description, InstallFailed> {
     serde_json::from_slice(snapshot.get_ref())
         .map_err(|error| InstallFailed::Description(error.to_string()))
 }
 
-/// The description of a snapshot that was received, as openraft wants it.
+/// Wraps a received snapshot's description for openraft.
 pub(crate) fn received(meta: Meta, revision: u64, staged: Staged) -> Snapshot<Types> {
     let staged = Some(staged);
     describe(meta, &Description { revision, staged })
@@ -199,7 +199,7 @@ impl RaftStateMachine<Types> for Machine {
                 .map_err(|why| failed(ErrorSubject::StateMachine, ErrorVerb::Write, &why))?;
             answers.push(answer);
         }
-        self.records.tell();
+        self.records.publish();
         Ok(answers)
     }
 
@@ -232,7 +232,7 @@ impl RaftStateMachine<Types> for Machine {
                 .await
             }
         };
-        self.records.tell();
+        self.records.publish();
         match installed {
             Ok(Description { revision, .. }) => {
                 self.remember(meta, revision);
@@ -252,7 +252,7 @@ impl RaftStateMachine<Types> for Machine {
 
 impl RaftSnapshotBuilder<Types> for Machine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
-        let applied = when_there_is_room(|| self.records.held().write_down())
+        let applied = when_there_is_room(|| self.records.held().checkpoint())
             .await
             .map_err(|why| failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, &why))?;
         let at = applied.log_id.unwrap_or_default();
@@ -266,7 +266,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     }
 }
 
-/// Where a received snapshot lies.
+/// The path of the file that stages a received snapshot.
 pub(crate) fn staging_file(raft_dir: &RaftDir) -> PathBuf {
     raft_dir.file(snapshot::INCOMING)
 }

@@ -1,9 +1,9 @@
-//! Who belongs to the cluster: forming it, changing it, and taking in a member whose disk is another one.
+//! Manages the Raft membership: forms the cluster, adds and removes members, and readmits those with a new disk.
 //!
-//! A voter counts as the disk that the membership names. One that comes back empty has forgotten for whom it voted and what
-//! it holds, so it is let go by a change of the membership, which a majority of the others commits, and then taken in like
-//! a new one: as a learner first, and as a voter once it holds everything that was committed when the leader first heard
-//! it. That it is to come back is written beside the leader's own record before, so that the next leader goes on.
+//! The membership ties each voter to a storage id. A voter that returns with an empty disk has lost its vote and its
+//! log, so a majority of the others removes it. It then rejoins as a learner, and becomes a voter once it holds
+//! everything that was committed when the leader first saw it. Before the removal, the leader notes the member under
+//! `expects` in its own membership entry, so that the next leader can finish the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::core::{Core, Metrics};
-use super::message::{Ask, Change, Here, Refused, Said};
+use super::message::{Ask, Change, Here, Refused, Reply};
 use super::network::PeerFailed;
 use super::transport::Peer;
 use super::types::{Member, StorageId};
 
 type Changes = ChangeMembers<u64, Member>;
 
-/// Longest a change of the membership may take before it is looked at again.
+/// How long to wait for a membership change to commit.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a member has to say who it is.
+/// How long to wait for the reply to a hello.
 const HELLO_MAX: Duration = Duration::from_secs(1);
 
-/// Bytes of records after which they are written down.
+/// Bytes of new records that trigger a checkpoint.
 const UNWRITTEN_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A member in a listing.
@@ -36,26 +36,26 @@ const UNWRITTEN_BYTES: u64 = 32 * 1024 * 1024;
 pub struct Listed {
     /// Its number.
     pub member: u64,
-    /// Its peer address; empty for a voter that is alone.
+    /// Its peer address, or empty for a single voter.
     pub address: String,
-    /// Its disk; none for one that is expected and was not heard.
+    /// Its storage id, or `None` for an expected member that has not answered yet.
     pub storage: Option<StorageId>,
     /// `voter`, `learner`, or `expected`.
     pub role: &'static str,
-    /// Whether it leads, as far as known here.
+    /// Whether this member believes that it is the leader.
     pub leads: bool,
-    /// Entries of the raft log it holds; known only where the leader is asked.
+    /// The number of Raft log entries that it holds. Only the leader knows this.
     pub holds: Option<u64>,
 }
 
-/// What a leader remembers between two looks.
+/// The leader's state between two membership checks.
 #[derive(Debug, Default)]
-struct Heard {
-    /// Learners, and the first entry not committed when each was first seen.
+struct LeaderState {
+    /// For each learner, the first uncommitted index at the time the leader first saw it.
     learners: BTreeMap<u64, u64>,
 }
 
-/// The state of a member as its log last described it.
+/// The member's state as last written to the process log.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Logged {
     leader: Option<u64>,
@@ -64,9 +64,9 @@ struct Logged {
 }
 
 impl Core {
-    /// Looks after the members until this one stops.
-    pub(crate) async fn keep(self: Arc<Self>) {
-        let (mut heard, mut logged) = (Heard::default(), Logged::default());
+    /// Maintains the membership until this member stops.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        let (mut state, mut logged) = (LeaderState::default(), Logged::default());
         let every = self.options.timing.heartbeat * 2;
         loop {
             tokio::select! {
@@ -75,18 +75,18 @@ impl Core {
                 () = sleep(every) => {}
             }
             self.log_changes(&mut logged);
-            self.write_down_in_time().await;
+            self.checkpoint_if_due().await;
             if self.voters().is_empty() {
                 self.form().await;
                 continue;
             }
             if !self.leads() {
-                heard = Heard::default();
-                self.caller.take_strangers();
+                state = LeaderState::default();
+                self.caller.take_new_disks();
                 continue;
             }
-            if let Err(error) = self.look_after(&mut heard).await {
-                tracing::warn!(%error, "the members could not be changed; it is tried again");
+            if let Err(error) = self.check_membership(&mut state).await {
+                tracing::warn!(%error, "cannot change the membership; retrying");
             }
         }
     }
@@ -102,7 +102,7 @@ impl Core {
             _ if now == *logged => return,
             (Some(error), ..) => tracing::error!(
                 error,
-                "the raft member has stopped; mend the cause and restart it"
+                "the raft member has stopped; fix the cause and restart it"
             ),
             (None, Some(_), None) => {
                 tracing::warn!("the control plane has lost its leader and is electing one")
@@ -115,16 +115,16 @@ impl Core {
         *logged = now;
     }
 
-    /// Has it written down how far the records go when much was added, however few entries that were. After a crash
-    /// everything behind that is applied again, and openraft reads it at once.
-    async fn write_down_in_time(&self) {
+    /// Triggers a checkpoint once many bytes were added, however few entries they were. After a crash, openraft reads
+    /// all entries since the checkpoint into memory at once.
+    async fn checkpoint_if_due(&self) {
         let much = self.records.held().unwritten >= UNWRITTEN_BYTES;
         if much && let Err(error) = self.raft.trigger().snapshot().await {
-            tracing::debug!(%error, "the records were not written down");
+            tracing::debug!(%error, "cannot trigger a checkpoint of the records");
         }
     }
 
-    /// Makes the first membership.
+    /// Writes the initial membership.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), String> {
         self.raft
             .initialize(members)
@@ -132,8 +132,8 @@ impl Core {
             .map_err(|error| error.to_string())
     }
 
-    /// Forms a new cluster, if this member is told to, is the first of those that would, and all of them are there, each on
-    /// a disk on which nothing was promised yet.
+    /// Forms a new cluster if this member is configured to, has the lowest number, and finds all peers running with
+    /// blank disks.
     async fn form(&self) {
         let peers = &self.options.peers;
         let first = peers.keys().next() == Some(&self.options.member);
@@ -159,7 +159,8 @@ impl Core {
             if !here.blank || here.forms.as_ref() != Some(peers) {
                 tracing::warn!(
                     member,
-                    "a member is not new, or was told of other members: no cluster is formed"
+                    "cannot form a cluster: a member is not empty, or its raft_peers or \
+                     raft_initial_cluster_state differ"
                 );
                 return;
             }
@@ -178,15 +179,15 @@ impl Core {
 
     pub(crate) async fn hello(&self, peer: &Peer) -> Result<Here, PeerFailed> {
         let asked = self.caller.ask(peer, None, Ask::Hello, &[], HELLO_MAX);
-        let said = asked.await?;
-        if let Said::Here(here) = said {
+        let reply = asked.await?;
+        if let Reply::Here(here) = reply {
             return Ok(here);
         }
-        Err(super::network::nonsense(peer.member, &said))
+        Err(super::network::bad_reply(peer.member, &reply))
     }
 
-    /// One look of a leader: the first thing that is to be done is done.
-    async fn look_after(&self, heard: &mut Heard) -> Result<(), Refused> {
+    /// Runs one membership check on the leader, and takes the first step that is due.
+    async fn check_membership(&self, state: &mut LeaderState) -> Result<(), Refused> {
         let metrics = self.metrics();
         let stored = &metrics.membership_config;
         let reach = self.reach();
@@ -195,7 +196,7 @@ impl Core {
         }
         let membership = stored.membership();
         if let [_, goal] = membership.get_joint_config().as_slice() {
-            // The leader that began this change did not come to its end.
+            // The leader that began this change did not finish it.
             return self
                 .change(ChangeMembers::ReplaceAllVoters(goal.clone()))
                 .await;
@@ -220,10 +221,10 @@ impl Core {
             .values()
             .flat_map(|node| node.expects.clone())
             .collect();
-        let strangers = self.caller.take_strangers();
-        for (member, found) in strangers {
+        let new_disks = self.caller.take_new_disks();
+        for (member, found) in new_disks {
             if nodes.get(&member).is_some_and(|node| node.storage != found) {
-                return self.let_go(member, &nodes, &voters, &expected, own).await;
+                return self.evict(member, &nodes, &voters, &expected, own).await;
             }
         }
         for (member, address) in &expected {
@@ -231,21 +232,21 @@ impl Core {
                 return self.forget_expected(*member, &nodes).await;
             }
             if nodes.contains_key(member) {
-                if self.holds_enough(*member, &metrics, heard) {
+                if self.has_caught_up(*member, &metrics, state) {
                     let voter = BTreeSet::from([*member]);
                     return self.change(ChangeMembers::AddVoterIds(voter)).await;
                 }
                 continue;
             }
-            heard.learners.remove(member);
-            self.take_in(*member, address).await?;
+            state.learners.remove(member);
+            self.add_learner(*member, address).await?;
         }
         Ok(())
     }
 
-    /// Whether a learner holds everything that was committed when it was first seen by this leader.
-    fn holds_enough(&self, member: u64, metrics: &Metrics, heard: &mut Heard) -> bool {
-        let upto = *heard
+    /// Whether a learner holds everything that was committed when this leader first saw it.
+    fn has_caught_up(&self, member: u64, metrics: &Metrics, state: &mut LeaderState) -> bool {
+        let upto = *state
             .learners
             .entry(member)
             .or_insert_with(|| self.reach().next_index());
@@ -256,8 +257,8 @@ impl Core {
         holds.is_some_and(|holds| holds.is_some_and(|last| last.index + 1 >= upto))
     }
 
-    /// Lets a member go whose disk is another one, after writing down that it is to come back.
-    async fn let_go(
+    /// Removes a member whose storage id has changed, after recording that it is expected back.
+    async fn evict(
         &self,
         member: u64,
         nodes: &BTreeMap<u64, Member>,
@@ -267,7 +268,7 @@ impl Core {
     ) -> Result<(), Refused> {
         tracing::warn!(
             member,
-            "a member is on another disk; it does not count until it is taken in again"
+            "a member has a new disk; it cannot vote until it has rejoined"
         );
         let Some(node) = nodes.get(&member) else {
             return Ok(());
@@ -285,8 +286,8 @@ impl Core {
         .await
     }
 
-    /// Makes an expected member a learner, on the disk that it is on now.
-    async fn take_in(&self, member: u64, address: &str) -> Result<(), Refused> {
+    /// Adds an expected member as a learner, with its current storage id.
+    async fn add_learner(&self, member: u64, address: &str) -> Result<(), Refused> {
         let peer = Peer {
             member,
             address: address.to_owned(),
@@ -294,7 +295,7 @@ impl Core {
         let here = match self.hello(&peer).await {
             Ok(here) => here,
             Err(error) => {
-                tracing::debug!(%error, "an expected member is not there yet");
+                tracing::debug!(%error, "an expected member is not reachable yet");
                 return Ok(());
             }
         };
@@ -307,7 +308,7 @@ impl Core {
             .await
     }
 
-    /// Strikes a member that is here from what is expected.
+    /// Removes a member from every `expects` list.
     async fn forget_expected(
         &self,
         member: u64,
@@ -333,7 +334,7 @@ impl Core {
         self.change(ChangeMembers::SetNodes(own)).await
     }
 
-    /// Changes the membership, by way of a joint one where voters change, and waits until that is committed.
+    /// Changes the membership and waits for the commit. A change of voters goes through joint consensus.
     async fn change(&self, changes: Changes) -> Result<(), Refused> {
         match timeout(CHANGE_MAX, self.raft.change_membership(changes, false)).await {
             Ok(Ok(_)) => Ok(()),
@@ -354,7 +355,7 @@ impl Core {
         }
     }
 
-    /// Changes the members as the leader, if this is it. One change at a time.
+    /// Changes the membership if this member leads. Only one change runs at a time.
     pub(crate) async fn change_here(&self, change: Change) -> Result<(), Refused> {
         let leader = self.leader();
         if leader != Some(self.options.member) {
@@ -365,7 +366,7 @@ impl Core {
         if membership.get_joint_config().len() > 1 || self.reach().applied < *stored.log_id() {
             return Err(Refused::not(
                 "busy",
-                "another change of the members is under way",
+                "another membership change is in progress",
             ));
         }
         let nodes: BTreeMap<u64, Member> = membership
@@ -403,7 +404,7 @@ impl Core {
             if node.storage != here.storage {
                 return Err(Refused::not(
                     "unknown_member",
-                    format!("member {member} is there already, on another disk; remove it first"),
+                    format!("member {member} already exists with another disk; remove it first"),
                 ));
             }
             let record = Member {
@@ -418,7 +419,7 @@ impl Core {
             return Err(Refused::not(
                 "not_empty",
                 format!(
-                    "member {member} has a ledger already; empty its directory before it is taken in"
+                    "member {member} already has a ledger; empty its directory before adding it"
                 ),
             ));
         }
@@ -448,7 +449,7 @@ impl Core {
                 format!("there is no member {member}"),
             ));
         }
-        // What it expects must not go with it.
+        // Hand its `expects` list to another voter, so that the list is not lost.
         if let Some(expects) = nodes.get(&member).map(|node| node.expects.clone())
             && let Some((heir, node)) = nodes
                 .iter()
@@ -473,10 +474,10 @@ impl Core {
         }
     }
 
-    /// Changes the members, wherever the leader is.
+    /// Changes the membership, forwarding the request to the leader if needed.
     ///
     /// # Errors
-    /// [`Refused`]; only `Unknown` leaves open whether it was done.
+    /// [`Refused`]. The change may have happened only after `Unknown`.
     pub async fn change_members(&self, change: Change) -> Result<(), Refused> {
         let leader = self.leader().ok_or(Refused::NotLeader { leader: None })?;
         if leader == self.options.member {
@@ -491,14 +492,14 @@ impl Core {
             .ask(&peer, None, Ask::Change(change), &[], wait)
             .await
         {
-            Ok(Said::Changed) => Ok(()),
-            Ok(said) => Err(Refused::unknown(super::network::nonsense(leader, &said))),
+            Ok(Reply::Changed) => Ok(()),
+            Ok(reply) => Err(Refused::unknown(super::network::bad_reply(leader, &reply))),
             Err(PeerFailed::Refused(refused)) => Err(refused),
             Err(error) => Err(Refused::unknown(error)),
         }
     }
 
-    /// The members, as this one knows them.
+    /// Lists the members that this member knows of.
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
         let metrics = self.metrics();

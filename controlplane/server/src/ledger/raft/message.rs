@@ -1,7 +1,7 @@
-//! What members say to each other.
+//! The messages between Raft members.
 //!
-//! A message is a head in JSON and a body of bytes: `length of the head u32 | head | body`. Every call says who calls whom,
-//! in which cluster; calls of the protocol itself also say on which disk the caller believes the other to be.
+//! A message is a JSON head and a binary body: `length of the head u32 | head | body`. Every call names the cluster,
+//! the sender and the receiver. Raft RPCs also name the storage id that the sender expects the receiver to have.
 
 use std::collections::BTreeMap;
 
@@ -23,156 +23,156 @@ pub(crate) struct Call {
     pub(crate) cluster: ClusterId,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The disk that is meant; none for calls that any disk may answer.
+    /// The receiver's expected storage id, or `None` if any disk may answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) storage: Option<StorageId>,
     pub(crate) ask: Ask,
 }
 
-/// What is asked.
+/// The request in a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ask {
-    /// The protocol: entries follow in the body, as a list.
+    /// Raft: appends the list of entries in the body.
     Append {
         vote: Vote,
         prev: Option<LogId>,
         commit: Option<LogId>,
     },
-    /// The protocol: a vote.
+    /// Raft: requests a vote.
     Vote(VoteRequest<u64>),
-    /// The protocol: a snapshot follows. Answered by [`Said::Have`].
+    /// Raft: starts a snapshot transfer. The reply is [`Reply::Have`].
     SnapshotBegin { vote: Vote, id: String },
-    /// The protocol: batches of it, in the body.
+    /// Raft: carries a snapshot's next batches in the body.
     SnapshotChunk { id: String, after: u64, sum: u32 },
-    /// The protocol: that was all.
+    /// Raft: ends a snapshot transfer.
     SnapshotEnd {
         vote: Vote,
         meta: Meta,
         revision: u64,
         sum: String,
     },
-    /// A proposal, in the body, for the leader.
+    /// Forwards the proposal in the body to the leader.
     Propose { wait_ms: u64 },
-    /// Up to where must be applied to have everything acknowledged; for the leader.
+    /// Asks the leader for the log index that covers every acknowledged write.
     ReadIndex,
-    /// Who is there?
+    /// Asks a member to identify itself.
     Hello,
-    /// A change of members, for the leader.
+    /// Forwards a membership change to the leader.
     Change(Change),
-    /// The brokers that the caller has heard from, for the leader.
+    /// Tells the leader which brokers the caller has heard from.
     Heartbeats(Vec<BrokerId>),
-    /// The disk space that brokers have reported to the caller, for the leader.
+    /// Sends the leader the disk space that brokers reported to the caller.
     Disks(DiskReports),
-    /// The reports on shards that the caller has, for the leader.
+    /// Exchanges shard reports with the leader.
     Reports(ReportExchange),
 }
 
-/// A change of members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "change")]
 pub enum Change {
-    /// Take a member in: as a learner first, and as a voter once it holds what was committed.
+    /// Adds a member as a learner. It becomes a voter once it has caught up.
     Add {
         /// Its number.
         member: u64,
         /// Its peer address, `host:port`.
         address: String,
     },
-    /// Let a member go.
+    /// Removes a member.
     Remove {
         /// Its number.
         member: u64,
     },
 }
 
-/// An answer.
+/// The reply to a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Said {
-    /// To an append: taken.
+pub(crate) enum Reply {
+    /// All entries were appended.
     Appended,
-    /// To an append: taken up to here.
+    /// The entries were appended up to this one.
     PartlyAppended(Option<LogId>),
-    /// To an append: the entry before does not match.
+    /// The previous entry does not match the receiver's log.
     Conflict,
-    /// To an append or a snapshot: a higher vote is known here.
+    /// The receiver of an append or a snapshot knows a higher vote.
     HigherVote(Vote),
-    /// To a vote.
+    /// The reply to a vote request.
     Vote(VoteResponse<u64>),
-    /// To a snapshot: how many records are here already.
+    /// The number of records that a snapshot's receiver has so far.
     Have(u64),
-    /// To the end of a snapshot: the vote known here.
+    /// The snapshot was installed. Carries the receiver's vote.
     Installed(Vote),
-    /// To a proposal.
+    /// The outcome of a proposal.
     Decided(Answer),
-    /// To a read index.
+    /// The read index.
     Index(Option<LogId>),
-    /// To a hello.
+    /// The reply to a hello.
     Here(Here),
-    /// To a change.
+    /// The membership change was committed.
     Changed,
-    /// To heartbeats: what all members have heard.
+    /// The heartbeat counts of all members.
     Heartbeats(HeartbeatCounts),
-    /// To disk space: what all members have heard.
+    /// The disk space reported to all members.
     Disks(DiskReports),
-    /// To reports: those that the caller lacks.
+    /// The shard reports that the caller lacks.
     Reports(Vec<PooledReport>),
-    /// Not done.
+    /// The call was refused.
     Refused(Refused),
 }
 
-/// Who answers a hello.
+/// A member's description of itself, in reply to a hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Here {
     pub(crate) member: u64,
     pub(crate) storage: StorageId,
-    /// Nothing was ever promised or written on that disk.
+    /// Whether the member has never voted or stored an entry.
     pub(crate) blank: bool,
-    /// The members with which it would form a new cluster, if it is told to.
+    /// The peers with which it would form a new cluster, if it is configured to.
     pub(crate) forms: Option<BTreeMap<u64, String>>,
 }
 
-/// Why a call was not done.
+/// Why a call was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case", tag = "why")]
 pub enum Refused {
-    /// It was for another cluster.
-    #[error("this is cluster {here}")]
+    /// The call was for another cluster.
+    #[error("the call reached a member of another cluster, {here}")]
     Cluster {
-        /// The cluster here.
+        /// The receiver's cluster.
         here: ClusterId,
     },
-    /// It was for another member.
-    #[error("this is member {here}")]
+    /// The call was for another member.
+    #[error("the call reached the wrong member, number {here}")]
     Member {
-        /// The member here.
+        /// The receiver's number.
         here: u64,
     },
-    /// It was for another disk: this one is not, or no longer, the one that counts.
-    #[error("this member's disk is {here}")]
+    /// The receiver's storage id is not the one in the membership.
+    #[error("this member has another disk than expected, with storage id {here}")]
     Storage {
-        /// The disk here.
+        /// The receiver's storage id.
         here: StorageId,
     },
-    /// Somebody else leads, or nobody. Nothing was done.
-    #[error("this member does not lead")]
+    /// The receiver is not the leader. Nothing was done.
+    #[error("this member is not the leader")]
     NotLeader {
-        /// Who leads, as far as known here.
+        /// The leader, if the receiver knows one.
         leader: Option<u64>,
     },
-    /// It may have been done or be done later.
+    /// The call may have taken effect, or may do so later.
     #[error("the outcome is not known: {detail}")]
     Unknown {
-        /// What happened.
+        /// The cause.
         detail: String,
     },
-    /// It cannot be done. Nothing was.
+    /// The call is not possible. Nothing was done.
     #[error("{detail}")]
     Not {
         /// A code: `full`, `unfit`, `busy`, `last_voter`, `unknown_member`, `malformed`, `failed`.
         code: String,
-        /// In words.
+        /// The message.
         detail: String,
     },
 }
@@ -180,7 +180,7 @@ pub enum Refused {
 impl Refused {
     #[expect(
         clippy::needless_pass_by_value,
-        reason = "errors are handed over as they come"
+        reason = "callers pass errors by value"
     )]
     pub(crate) fn not(code: &str, detail: impl ToString) -> Self {
         Self::Not {
@@ -191,7 +191,7 @@ impl Refused {
 
     #[expect(
         clippy::needless_pass_by_value,
-        reason = "errors are handed over as they come"
+        reason = "callers pass errors by value"
     )]
     pub(crate) fn unknown(detail: impl ToString) -> Self {
         Self::Unknown {

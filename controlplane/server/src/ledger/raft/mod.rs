@@ -1,11 +1,11 @@
-//! A ledger that a few members keep together: openraft decides, our journal keeps.
+//! A ledger replicated across a few members. openraft runs the consensus, and our journal stores the data.
 //!
-//! [`Core`] is one member. It is written against a disk ([`felix_journal::Disk`]) and a [`Transport`], so that the
-//! simulator runs the same code as a process. [`RaftLedger`] is the blocking [`Ledger`](super::Ledger) over it, with a
-//! runtime of its own: a member's log blocks while the disk does, and nothing else shall wait for that.
+//! [`Core`] is one member. It uses only a disk ([`felix_journal::Disk`]) and a [`Transport`], so the simulator runs the
+//! same code as a real process. [`RaftLedger`] wraps it as a blocking [`Ledger`](super::Ledger). It has its own
+//! runtime, because the member's disk IO blocks and must not stall anything else.
 //!
-//! Begin with `core.rs`, then `propose.rs` for the life of an append, `members.rs` for who belongs to it, and
-//! `raft_dir.rs` for what lies on the disk.
+//! Begin with `core.rs`. Then read `propose.rs` for appends, `members.rs` for the membership, and `raft_dir.rs` for the
+//! files on disk.
 
 mod adopt;
 mod codec;

@@ -1,4 +1,4 @@
-//! The way openraft reaches other members: its calls as our messages.
+//! Implements openraft's network on top of our messages.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 
 use super::codec;
 use super::machine::description_of;
-use super::message::{self, Ask, Call, Refused, Said};
+use super::message::{self, Ask, Call, Refused, Reply};
 use super::records::RecordLog;
 use super::snapshot::{CHUNK_BYTES, hex};
 use super::transport::{CallFailed, Peer, Transport};
@@ -31,7 +31,7 @@ use super::types::{LogId, Member, StorageId, Types, Vote};
 
 type Rpc<E = RaftError<u64>> = RPCError<u64, Member, E>;
 
-/// Why a call came to nothing.
+/// Why a call to another member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerFailed {
     /// No answer.
@@ -40,12 +40,12 @@ pub(crate) enum PeerFailed {
     /// A refusal.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// An answer that does not answer the question.
-    #[error("member {member} answered what was not asked: {detail}")]
-    Nonsense {
-        /// Who.
+    /// The reply is malformed or does not match the request.
+    #[error("member {member} sent an unexpected reply: {detail}")]
+    BadReply {
+        /// The member that replied.
         member: u64,
-        /// What it was.
+        /// The reply or its decoding error.
         detail: String,
     },
 }
@@ -56,8 +56,8 @@ pub(crate) struct Caller {
     pub(crate) cluster: ClusterId,
     pub(crate) member: u64,
     pub(crate) transport: Arc<dyn Transport>,
-    /// Members that were found on another disk than the membership has, and on which.
-    strangers: Arc<Mutex<BTreeMap<u64, StorageId>>>,
+    /// The actual storage ids of members whose id differs from the membership's.
+    new_disks: Arc<Mutex<BTreeMap<u64, StorageId>>>,
 }
 
 impl Caller {
@@ -66,11 +66,11 @@ impl Caller {
             cluster,
             member,
             transport,
-            strangers: Arc::default(),
+            new_disks: Arc::default(),
         }
     }
 
-    /// Asks a member something.
+    /// Sends a request to a member and waits for the reply.
     pub(crate) async fn ask(
         &self,
         peer: &Peer,
@@ -78,7 +78,7 @@ impl Caller {
         ask: Ask,
         body: &[u8],
         deadline: Duration,
-    ) -> Result<Said, PeerFailed> {
+    ) -> Result<Reply, PeerFailed> {
         let head = Call {
             cluster: self.cluster.clone(),
             from: self.member,
@@ -90,34 +90,34 @@ impl Caller {
             .transport
             .call(peer, message::encode(&head, body), deadline)
             .await?;
-        let nonsense = |error: codec::Malformed| PeerFailed::Nonsense {
+        let bad_reply = |error: codec::Malformed| PeerFailed::BadReply {
             member: peer.member,
             detail: error.to_string(),
         };
-        let (said, _): (Said, Bytes) = message::decode(answer).map_err(nonsense)?;
-        let Said::Refused(refused) = said else {
-            return Ok(said);
+        let (reply, _): (Reply, Bytes) = message::decode(answer).map_err(bad_reply)?;
+        let Reply::Refused(refused) = reply else {
+            return Ok(reply);
         };
         if let Refused::Storage { here } = &refused {
-            self.strangers().insert(peer.member, *here);
+            self.new_disks().insert(peer.member, *here);
         }
         Err(refused.into())
     }
 
-    fn strangers(&self) -> MutexGuard<'_, BTreeMap<u64, StorageId>> {
-        self.strangers.lock()
+    fn new_disks(&self) -> MutexGuard<'_, BTreeMap<u64, StorageId>> {
+        self.new_disks.lock()
     }
 
-    /// The members found on other disks since this was asked last.
-    pub(crate) fn take_strangers(&self) -> BTreeMap<u64, StorageId> {
-        std::mem::take(&mut *self.strangers())
+    /// Takes the storage id mismatches found since the last call.
+    pub(crate) fn take_new_disks(&self) -> BTreeMap<u64, StorageId> {
+        std::mem::take(&mut *self.new_disks())
     }
 }
 
-pub(crate) fn nonsense(member: u64, said: &Said) -> PeerFailed {
-    PeerFailed::Nonsense {
+pub(crate) fn bad_reply(member: u64, reply: &Reply) -> PeerFailed {
+    PeerFailed::BadReply {
         member,
-        detail: format!("{said:?}"),
+        detail: format!("{reply:?}"),
     }
 }
 
@@ -126,10 +126,9 @@ pub(crate) fn nonsense(member: u64, said: &Said) -> PeerFailed {
 pub(crate) struct Network {
     pub(crate) caller: Caller,
     pub(crate) records: Arc<RecordLog>,
-    /// How long to leave a member alone that cannot be reached.
+    /// How long to wait before retrying an unreachable member.
     pub(crate) backoff: Duration,
-    /// How long entries may be on their way. Longer than that and the member would hear no heartbeat before it asks for
-    /// votes.
+    /// The timeout for sending entries. With a longer one, the follower would get no heartbeat and start an election.
     pub(crate) patience: Duration,
 }
 
@@ -149,14 +148,14 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one member, on the disk that the membership names.
+/// A connection to one member, tied to the storage id in the membership.
 #[derive(Debug)]
 pub(crate) struct Connection {
     network: Network,
     peer: Peer,
     storage: StorageId,
-    /// Entries on their way. openraft gives up after one heartbeat and asks for the same again; what takes longer, for
-    /// its size or for a slow disk over there, would otherwise begin anew each time and never arrive.
+    /// The append in flight. openraft times out after one heartbeat and resends the same entries. If each retry started
+    /// over, a large append or one to a slow disk would never finish.
     sending: Option<Sending>,
 }
 
@@ -165,11 +164,11 @@ struct Sending {
     vote: Vote,
     prev: Option<LogId>,
     last: LogId,
-    answer: JoinHandle<Result<Said, PeerFailed>>,
+    answer: JoinHandle<Result<Reply, PeerFailed>>,
 }
 
 impl Connection {
-    async fn ask(&self, ask: Ask, body: &[u8], deadline: Duration) -> Result<Said, PeerFailed> {
+    async fn ask(&self, ask: Ask, body: &[u8], deadline: Duration) -> Result<Reply, PeerFailed> {
         let storage = Some(self.storage);
         self.network
             .caller
@@ -177,7 +176,7 @@ impl Connection {
             .await
     }
 
-    /// Sends entries, or waits for the answer to the same ones if they are on their way already.
+    /// Sends entries. If the same entries are already in flight, it waits for that reply instead.
     async fn send(
         &mut self,
         vote: Vote,
@@ -185,7 +184,7 @@ impl Connection {
         last: LogId,
         ask: Ask,
         body: Bytes,
-    ) -> Result<Said, PeerFailed> {
+    ) -> Result<Reply, PeerFailed> {
         let same = |sending: &Sending| {
             sending.vote == vote && sending.prev == prev && sending.last == last
         };
@@ -202,13 +201,13 @@ impl Connection {
             });
         }
         let member = self.peer.member;
-        let gone = |detail: String| PeerFailed::Nonsense { member, detail };
+        let gone = |detail: String| PeerFailed::BadReply { member, detail };
         let Some(sending) = &mut self.sending else {
-            return Err(gone("nothing is on its way".into()));
+            return Err(gone("no append is in flight".into()));
         };
-        let said = (&mut sending.answer).await;
+        let reply = (&mut sending.answer).await;
         self.sending = None;
-        said.unwrap_or_else(|error| Err(gone(error.to_string())))
+        reply.unwrap_or_else(|error| Err(gone(error.to_string())))
     }
 
     /// Sends the records that the member lacks, and waits until they are installed.
@@ -217,8 +216,8 @@ impl Connection {
         vote: Vote,
         snapshot: Snapshot<Types>,
         deadline: Duration,
-    ) -> Result<Said, PeerFailed> {
-        let own = |why: &dyn std::fmt::Display| PeerFailed::Nonsense {
+    ) -> Result<Reply, PeerFailed> {
+        let own = |why: &dyn std::fmt::Display| PeerFailed::BadReply {
             member: self.network.caller.member,
             detail: why.to_string(),
         };
@@ -229,7 +228,7 @@ impl Connection {
             id: id.clone(),
         };
         let begun = self.ask(begin, &[], deadline).await?;
-        let Said::Have(mut after) = begun else {
+        let Reply::Have(mut after) = begun else {
             return Ok(begun);
         };
         let mut sum = Sha256::new();
@@ -250,11 +249,11 @@ impl Connection {
                 sum: batch::checksum(&body),
             };
             let taken = self.ask(chunk, &body, deadline).await?;
-            let Said::Have(revision) = taken else {
-                return Err(nonsense(self.peer.member, &taken));
+            let Reply::Have(revision) = taken else {
+                return Err(bad_reply(self.peer.member, &taken));
             };
             if revision <= after {
-                return Err(nonsense(self.peer.member, &taken));
+                return Err(bad_reply(self.peer.member, &taken));
             }
             after = revision;
         }
@@ -290,19 +289,19 @@ impl RaftNetwork<Types> for Connection {
                 .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
             codec::put_list(&mut body, &[entry]);
         }
-        let said = match rpc.entries.last().map(|entry| entry.log_id) {
+        let reply = match rpc.entries.last().map(|entry| entry.log_id) {
             None => self.ask(ask, &body, option.hard_ttl()).await,
             Some(last) => {
                 self.send(rpc.vote, rpc.prev_log_id, last, ask, body.freeze())
                     .await
             }
         };
-        match said {
-            Ok(Said::Appended) => Ok(AppendEntriesResponse::Success),
-            Ok(Said::PartlyAppended(upto)) => Ok(AppendEntriesResponse::PartialSuccess(upto)),
-            Ok(Said::Conflict) => Ok(AppendEntriesResponse::Conflict),
-            Ok(Said::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Ok(said) => Err(unreachable(&nonsense(self.peer.member, &said))),
+        match reply {
+            Ok(Reply::Appended) => Ok(AppendEntriesResponse::Success),
+            Ok(Reply::PartlyAppended(upto)) => Ok(AppendEntriesResponse::PartialSuccess(upto)),
+            Ok(Reply::Conflict) => Ok(AppendEntriesResponse::Conflict),
+            Ok(Reply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
+            Ok(reply) => Err(unreachable(&bad_reply(self.peer.member, &reply))),
             Err(failed) => Err(unreachable(&failed)),
         }
     }
@@ -312,7 +311,7 @@ impl RaftNetwork<Types> for Connection {
         _rpc: InstallSnapshotRequest<Types>,
         _option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Rpc<RaftError<u64, InstallSnapshotError>>> {
-        // Snapshots go by `full_snapshot`.
+        // Snapshots are sent by `full_snapshot`.
         let error = AnyError::error("snapshots are not sent in openraft's chunks");
         Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
@@ -323,8 +322,8 @@ impl RaftNetwork<Types> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, Rpc> {
         match self.ask(Ask::Vote(rpc), &[], option.hard_ttl()).await {
-            Ok(Said::Vote(response)) => Ok(response),
-            Ok(said) => Err(unreachable(&nonsense(self.peer.member, &said))),
+            Ok(Reply::Vote(response)) => Ok(response),
+            Ok(reply) => Err(unreachable(&bad_reply(self.peer.member, &reply))),
             Err(failed) => Err(unreachable(&failed)),
         }
     }
@@ -337,15 +336,15 @@ impl RaftNetwork<Types> for Connection {
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
         let sent = self.send_snapshot(vote, snapshot, option.hard_ttl());
-        let said = tokio::select! {
+        let reply = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            said = sent => said,
+            reply = sent => reply,
         };
-        match said {
-            Ok(Said::Installed(vote) | Said::HigherVote(vote)) => Ok(SnapshotResponse::new(vote)),
-            Ok(said) => {
-                let failed = nonsense(self.peer.member, &said);
+        match reply {
+            Ok(Reply::Installed(vote) | Reply::HigherVote(vote)) => Ok(SnapshotResponse::new(vote)),
+            Ok(reply) => {
+                let failed = bad_reply(self.peer.member, &reply);
                 Err(StreamingError::Unreachable(Unreachable::new(&failed)))
             }
             Err(failed) => Err(StreamingError::Unreachable(Unreachable::new(&failed))),

@@ -1,4 +1,4 @@
-//! Appends and confirmed reads, from whichever member they begin at.
+//! Runs appends and linearizable reads from any member, forwarding them to the leader if needed.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::codec;
 use super::core::Core;
-use super::message::{Ask, Refused, Said};
-use super::network::{PeerFailed, nonsense};
+use super::message::{Ask, Refused, Reply};
+use super::network::{PeerFailed, bad_reply};
 use super::records::{Reach, check_fit};
 use super::stats::Counts;
 use super::transport::CallFailed;
 use super::types::{Answer, LogId, Proposal, ProposalId};
 use crate::ledger::{AppendRefused, ConfirmFailed};
 
-/// How long to wait before asking again for a leader that was not there.
+/// The pause before a retry.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// How long one try may take. What was lost on the way is sent again, with the same proposal.
+/// The timeout of one attempt. A retry sends the same proposal.
 const TRY: Duration = Duration::from_millis(1500);
 
-/// Room that is left on the disk when appends are refused: votes, and what others have committed, still fit.
-/// A small disk keeps a sixteenth, so that a broker that shares it stops first and can still be told to free space.
+/// Appends are refused when only this much disk space is left, so that votes and committed entries still fit. On a
+/// small disk the reserve is a sixteenth of its size, so that a broker on the same disk stops first and can still be
+/// told to free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Appends up to this size, such as the deletion of a stream, leave only a quarter of the reserve. That is half of the
-/// ballast, so they go on when another program has filled the disk.
+/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve. That is half of the ballast,
+/// so they still work when another program has filled the disk.
 const SMALL_APPEND_BYTES: u64 = 64 * 1024;
 
-/// What one try of an append came to.
+/// The outcome of one append attempt.
 enum Tried {
     Decided(Answer),
-    /// Nothing was handed over.
+    /// The proposal did not reach the leader's log.
     Not(String),
-    /// It was handed over, and may be committed.
+    /// The proposal was sent and may be committed.
     Unsure(String),
-    /// It is refused for good.
+    /// The proposal was refused, and retrying will not help.
     Refused(AppendRefused),
 }
 
 impl Core {
-    /// Adds records behind a revision: all of them or none. When it returns they are on the disks of a majority, and
-    /// readable here.
+    /// Atomically appends records after a revision. On success they are durable on a majority and readable here.
     pub async fn append(&self, expected: Revision, records: &[Bytes]) -> Result<(), AppendRefused> {
         let found = Revision(self.reach().revision);
         if found > expected {
@@ -75,7 +75,7 @@ impl Core {
         })
     }
 
-    /// Waits until what was decided is readable here.
+    /// Waits until the decided outcome is readable on this member.
     async fn settle(
         &self,
         expected: Revision,
@@ -93,7 +93,7 @@ impl Core {
             Answer::Appended { revision } => match there(revision).await {
                 Ok(_) => Ok(()),
                 Err(_) => Err(AppendRefused::Unconfirmed(
-                    "it is committed, and this member has not heard of it yet".into(),
+                    "the append is committed, but this member has not applied it yet".into(),
                 )),
             },
             Answer::Raced { found } => match there(found).await {
@@ -102,11 +102,12 @@ impl Core {
                     found: Revision(revision),
                 }),
                 Err(_) => Err(AppendRefused::Unreachable(
-                    "others wrote, and this member has not heard what".into(),
+                    "another member wrote first, and this member has not applied its records yet"
+                        .into(),
                 )),
             },
             Answer::Nothing => Err(AppendRefused::Failed(
-                "an append became another entry".into(),
+                "the append was committed as another kind of entry".into(),
             )),
         }
     }
@@ -121,7 +122,7 @@ impl Core {
         }
         let Some(peer) = self.peer(leader) else {
             return Tried::Not(format!(
-                "member {leader} leads, and its address is not known"
+                "the address of the leader, member {leader}, is not known"
             ));
         };
         Counts::add(&self.counts.forwarded);
@@ -132,8 +133,8 @@ impl Core {
             .caller
             .ask(&peer, None, Ask::Propose { wait_ms }, &body, wait);
         match asked.await {
-            Ok(Said::Decided(answer)) => Tried::Decided(answer),
-            Ok(said) => Tried::Unsure(nonsense(leader, &said).to_string()),
+            Ok(Reply::Decided(answer)) => Tried::Decided(answer),
+            Ok(reply) => Tried::Unsure(bad_reply(leader, &reply).to_string()),
             Err(PeerFailed::Refused(refused)) => tried(Err(refused)),
             Err(PeerFailed::Call(failed @ CallFailed::Unreachable { .. })) => {
                 Tried::Not(failed.to_string())
@@ -142,7 +143,7 @@ impl Core {
         }
     }
 
-    /// Proposes as the leader, if this is it.
+    /// Proposes an append if this member leads.
     pub(crate) async fn propose_here(
         &self,
         proposal: Proposal,
@@ -159,7 +160,7 @@ impl Core {
         }
         match timeout(wait, self.raft.client_write(proposal)).await {
             Ok(Ok(written)) => Ok(written.data),
-            // It may have been in this member's log for a while, and be in others'.
+            // The entry may already be in this member's log and in others', so it may still commit.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(Refused::unknown("leadership was lost"))
             }
@@ -168,9 +169,9 @@ impl Core {
         }
     }
 
-    /// Whether so many bytes may be written, without touching what is reserved for the protocol itself.
+    /// Whether `bytes` can be written without using the space reserved for Raft itself.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        // The raft log and the records both take them.
+        // The bytes go into both the Raft log and the record log.
         let needed = bytes.saturating_mul(2);
         match self.raft_dir.disk.space(&self.raft_dir.root) {
             Ok(space) => {
@@ -178,15 +179,15 @@ impl Core {
                 let reserve = RESERVE_BYTES.min(space.total / 16) / share;
                 space.available >= needed.saturating_add(reserve)
             }
-            // The write itself will say what is wrong.
+            // Let the write itself report the error.
             Err(_) => true,
         }
     }
 
-    /// A revision that is at least every one acknowledged to anybody before, and readable here.
+    /// Returns a revision that is readable here and covers every append acknowledged before this call.
     ///
     /// # Errors
-    /// [`ConfirmFailed`] when no leader with a majority behind it says so in time.
+    /// [`ConfirmFailed`] when no leader confirms it with a majority in time.
     pub async fn confirm(&self) -> Result<Revision, ConfirmFailed> {
         let deadline = Instant::now() + self.options.timing.answer;
         let mut why = "no leader is known".to_owned();
@@ -197,7 +198,7 @@ impl Core {
                     let there = self.records.until(|reach| reach.applied >= index);
                     match timeout(wait, there).await {
                         Ok(reach) => return Ok(Revision(reach.revision)),
-                        Err(_) => why = "this member has not heard of everything yet".into(),
+                        Err(_) => why = "this member has not caught up yet".into(),
                     }
                 }
                 Err(detail) => why = detail,
@@ -218,19 +219,19 @@ impl Core {
         }
         let peer = self
             .peer(leader)
-            .ok_or_else(|| format!("member {leader} leads, and its address is not known"))?;
+            .ok_or_else(|| format!("the address of the leader, member {leader}, is not known"))?;
         match self
             .caller
             .ask(&peer, None, Ask::ReadIndex, &[], wait)
             .await
         {
-            Ok(Said::Index(index)) => Ok(index),
-            Ok(said) => Err(nonsense(leader, &said).to_string()),
+            Ok(Reply::Index(index)) => Ok(index),
+            Ok(reply) => Err(bad_reply(leader, &reply).to_string()),
             Err(failed) => Err(failed.to_string()),
         }
     }
 
-    /// Up to where must be applied to have everything acknowledged, after a majority said that this member leads.
+    /// Confirms this member's leadership with a majority, and returns the index that covers every acknowledged write.
     pub(crate) async fn read_index_here(&self) -> Result<Option<LogId>, Refused> {
         match timeout(TRY, self.raft.get_read_log_id()).await {
             Ok(Ok((index, _))) => Ok(index),

@@ -1,16 +1,16 @@
 //! Lays out a raft member's directory, and checks which member it belongs to.
 //!
 //! ```text
-//!   <data_dir>/raft/member.json       cluster, member and storage id; written last, so that it says: all else is there
+//!   <data_dir>/raft/member.json       cluster, member and storage id; written last, so it marks a complete directory
 //!   <data_dir>/raft/vote.json         the vote, and the storage id
-//!   <data_dir>/raft/log.json          which log directory counts, where it begins, how far it is purged; storage id
+//!   <data_dir>/raft/log.json          the current log directory, its base index, the purge point, the storage id
 //!   <data_dir>/raft/log-<n>/          the raft log, a log of felix-journal: one entry per batch
 //!   <data_dir>/raft/records/          the record log: revision r is the record at offset r - 1
 //!   <data_dir>/raft/records.archive/  the records that were trimmed from it
-//!   <data_dir>/raft/applied.json      membership, and how far the records go at least
+//!   <data_dir>/raft/applied.json      the last checkpoint: membership and minimum revision
 //!   <data_dir>/raft/installing.json   a snapshot that is complete and being installed
 //!   <data_dir>/raft/incoming          a snapshot that is being received
-//!   <data_dir>/raft/lost              there when the disk lost part of the raft log that was durable
+//!   <data_dir>/raft/lost              exists if the disk lost synced parts of the raft log
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -29,10 +29,10 @@ pub const RAFT: &str = "raft";
 /// Version of the layout above.
 const FORMAT: u32 = 1;
 
-/// Draws numbers: storage ids, proposal ids, election timeouts. Everything that is random in a member comes from here.
+/// Generates the random numbers for storage ids, proposal ids and election timeouts. A member has no other source.
 pub type Draw = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Whose a directory is.
+/// The owner of a Raft directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     format: u32,
@@ -40,14 +40,14 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The member's number.
     pub member: u64,
-    /// The disk's name.
+    /// The storage id.
     pub storage: StorageId,
 }
 
-/// Why a directory is not used. Nothing was changed.
+/// Why a directory cannot be used. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftDirRefused {
-    /// It belongs to somebody else.
+    /// It belongs to another member or cluster.
     #[error(
         "{} belongs to member {} of cluster {}, not to member {member} of cluster {cluster}",
         dir.display(), found.member, found.cluster
@@ -55,11 +55,11 @@ pub enum RaftDirRefused {
     Foreign {
         /// The directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// Its actual owner.
         found: Box<Identity>,
-        /// Who asked.
+        /// This member's number.
         member: u64,
-        /// Of which cluster.
+        /// This member's cluster.
         cluster: ClusterId,
     },
     /// A newer build wrote it.
@@ -70,24 +70,25 @@ pub enum RaftDirRefused {
         /// Its format.
         found: u32,
     },
-    /// Part of it is missing or is another disk's.
+    /// A file is missing or has another storage id.
     #[error(
-        "{}: {file} is missing or another disk's, so that this member may have forgotten what it promised. Where there are \
-         others, remove the directory, and it is counted in again as an empty one; where it is alone, restore a backup",
+        "{}: {file} is missing or comes from another disk, so this member may have lost its vote or log \
+         entries. If there are other members, remove the directory and it will rejoin as an empty member. If \
+         it is the only member, restore a backup",
         dir.display()
     )]
     Partial {
         /// The directory.
         dir: PathBuf,
-        /// The file that is not as it was.
+        /// The missing or foreign file.
         file: &'static str,
     },
-    /// A file cannot be understood.
+    /// A file cannot be parsed.
     #[error("{}: {why}", file.display())]
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The error.
         why: String,
     },
     /// The disk failed.
@@ -115,7 +116,7 @@ impl RaftDir {
         self.root.join(name)
     }
 
-    /// Reads a small file that [`Self::write`] wrote; none when it is not there.
+    /// Reads a small file that [`Self::write`] wrote, or returns `None` if it does not exist.
     pub(crate) fn read<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -130,20 +131,20 @@ impl RaftDir {
         };
         let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
         let json = lines.next().unwrap_or_default();
-        // Earlier builds wrote no sum.
+        // Earlier builds wrote no checksum.
         if lines
             .next()
             .is_some_and(|sum| sum != sum_of(json).as_bytes())
         {
-            return Err(unreadable("it is damaged: its sum is another".into()));
+            return Err(unreadable("it is damaged: checksum mismatch".into()));
         }
         let read = serde_json::from_slice(json);
         read.map(Some)
             .map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Replaces a small file: JSON in one line, and its sum in the next, because another digit in a vote is as good JSON as
-    /// the right one. Durable when it returns.
+    /// Durably replaces a small file with one line of JSON and one with its checksum. Without the checksum, a flipped
+    /// digit in a vote would still parse.
     pub(crate) fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), RaftDirRefused> {
         let file = self.file(name);
         let mut bytes = serde_json::to_vec(value).map_err(|error| RaftDirRefused::Unreadable {
@@ -161,14 +162,15 @@ impl RaftDir {
         Ok(durable::unlink(&*self.disk, &self.file(name))?)
     }
 
-    /// Whose this directory is; none when it was never finished, which is as good as empty: nothing was promised from it.
+    /// Checks and returns the directory's owner. Returns `None` if its creation never finished, which counts as empty
+    /// because the member cannot have voted yet.
     pub(crate) fn identity(
         &self,
         cluster: &ClusterId,
         member: u64,
     ) -> Result<Option<Identity>, RaftDirRefused> {
         let Some(format) = self.read::<Format>(MEMBER)? else {
-            // That file is written only later, so this member has voted before.
+            // `applied.json` is written after `member.json`, so this member has voted before.
             if self
                 .disk
                 .open_read_only(&self.file(super::records::APPLIED))
@@ -202,7 +204,7 @@ impl RaftDir {
         Ok(Some(found))
     }
 
-    /// Makes the directory this member's. All other files must be there already.
+    /// Marks the directory as this member's. All other files must already exist.
     pub(crate) fn claim(
         &self,
         cluster: &ClusterId,
@@ -224,7 +226,7 @@ fn sum_of(json: &[u8]) -> String {
     format!("{:08x}\n", batch::checksum(json))
 }
 
-/// Who a directory says it belongs to, if it says so.
+/// Reads the owner of a Raft directory, if it has one.
 pub fn member_of(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Option<Identity>, RaftDirRefused> {
     RaftDir::new(disk, data_dir).read(MEMBER)
 }
@@ -243,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_in_which_any_bit_changed_is_refused_and_never_another_one() {
+    fn a_file_with_any_flipped_bit_is_refused() {
         let disk = SimDisk::new(1);
         let at = |disk: &SimDisk| RaftDir::new(Arc::new(disk.fork()), Path::new("/data"));
         let raft_dir = RaftDir::new(Arc::new(disk.clone()), Path::new("/data"));
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_build_that_wrote_no_sum_is_read() {
+    fn an_older_file_without_a_checksum_is_read() {
         let disk = SimDisk::new(1);
         let raft_dir = RaftDir::new(Arc::new(disk.fork()), Path::new("/data"));
         durable::create_dirs(&*raft_dir.disk, &raft_dir.root).unwrap();

@@ -1,14 +1,14 @@
-//! The record log: what was agreed on, one record per revision, on this member's disk.
+//! The record log, which holds one committed record per revision on this member's disk.
 //!
-//! A batch is what one proposal added. Its first record carries, as an internal header, which proposal it was and at
-//! which place of the raft log it was committed:
+//! Each proposal becomes one batch. An internal header on its first record holds the proposal's id and the Raft log id
+//! at which it was committed:
 //!
 //! ```text
 //!   "raft"     term u64 | leader u64 | index u64 | proposal u64 u64
 //! ```
 //!
-//! So the records say by themselves how far they go, and need not be synced when they are written: what a power cut takes
-//! off the end is applied again from the raft log, which keeps everything behind the last point that was written down.
+//! So the record log shows by itself how far it was applied, and needs no sync on each write. A tail lost in a power
+//! cut is applied again from the Raft log, which keeps every entry since the last checkpoint.
 
 use std::sync::Arc;
 
@@ -47,45 +47,45 @@ pub enum RecordsFailed {
     /// It could not be made durable.
     #[error("the records cannot be synced: {0}")]
     Sync(#[from] SyncFailed),
-    /// A file beside it failed.
+    /// A metadata file could not be read or written.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
     /// An append is too large.
     #[error("the records do not fit: {0}")]
     Unfit(#[from] BuildRefused),
-    /// A batch is not what this ledger writes.
+    /// A batch is malformed or was not written by this ledger.
     #[error("record {revision}: {why}")]
     Foreign {
         /// Its revision.
         revision: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         why: String,
     },
-    /// Records are missing that were durable.
-    #[error("{found} records are there, and {expected} were written down as durable")]
+    /// Durable records are missing.
+    #[error("the record log has {found} records, but {expected} were durable")]
     Missing {
-        /// How many must be there.
+        /// The number of records that must exist.
         expected: u64,
-        /// How many are.
+        /// The number found.
         found: u64,
     },
 }
 
-/// `applied.json`: what need not be applied again. Written after the records it speaks of are durable.
+/// `applied.json`: the last checkpoint. It is written after the records that it covers are durable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Applied {
     pub(crate) log_id: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// Records there are at least.
+    /// The minimum number of records.
     pub(crate) revision: u64,
 }
 
-/// How far a member has come.
+/// How far a member has applied the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reach {
     /// The last entry of the raft log that was applied.
     pub(crate) applied: Option<LogId>,
-    /// Records there are.
+    /// The number of records.
     pub revision: u64,
 }
 
@@ -97,13 +97,13 @@ impl Reach {
     }
 }
 
-/// The records, for whoever reads, and for the one who applies.
+/// The record log, shared by readers and the state machine.
 #[derive(Debug)]
 pub struct RecordLog {
     held: Mutex<RecordState>,
     reader: Arc<Archive>,
-    /// What was told to everybody. It may be behind what is held, for a moment.
-    told: Mutex<Reach>,
+    /// The published position. It may briefly lag behind `held`.
+    published: Mutex<Reach>,
     moved: Notify,
     revision: watch::Sender<Revision>,
 }
@@ -115,12 +115,12 @@ pub(crate) struct RecordState {
     reader: Arc<Archive>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// Bytes added since it was written down how far the records go: about what a start may have to apply again.
+    /// Bytes added since the last checkpoint, which is about what a start may have to apply again.
     pub(crate) unwritten: u64,
 }
 
 impl RecordLog {
-    /// Opens the records of a disk, creating them when missing.
+    /// Opens the record log, and creates it if it is missing.
     pub(crate) fn open(raft_dir: RaftDir, options: LogOptions) -> Result<Self, RecordsFailed> {
         let kept: Applied = raft_dir.read(APPLIED)?.unwrap_or_default();
         let (log, recovered) =
@@ -151,7 +151,7 @@ impl RecordLog {
             unwritten: 0,
         };
         Ok(Self {
-            told: Mutex::new(held.reach()),
+            published: Mutex::new(held.reach()),
             held: Mutex::new(held),
             reader,
             moved: Notify::new(),
@@ -163,7 +163,7 @@ impl RecordLog {
         self.held.lock()
     }
 
-    /// Moves the records so far into the archive. Each member does this by itself.
+    /// Moves all current records into the archive. Each member trims independently.
     pub(crate) fn trim(&self) -> Result<(), ReadFailed> {
         let end = self
             .held()
@@ -177,17 +177,17 @@ impl RecordLog {
             .map_err(ReadFailed::from_error)
     }
 
-    /// Tells of every move of the revision.
+    /// Subscribes to changes of the revision.
     pub(crate) fn watch(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }
 
-    /// How far it goes, as everybody may know.
+    /// Returns the published position.
     pub(crate) fn reach(&self) -> Reach {
-        *self.told.lock()
+        *self.published.lock()
     }
 
-    /// Waits until `enough` is so.
+    /// Waits until the published position satisfies `enough`.
     pub(crate) async fn until(&self, enough: impl Fn(Reach) -> bool) -> Reach {
         loop {
             let moved = self.moved.notified();
@@ -201,22 +201,22 @@ impl RecordLog {
         }
     }
 
-    /// Tells everybody who waits.
-    pub(crate) fn tell(&self) {
+    /// Publishes the current position and wakes all waiters.
+    pub(crate) fn publish(&self) {
         let reach = self.held().reach();
-        // Together: who sees it told finds it with those who watch, and who is woken finds it told.
-        let mut told = self.told.lock();
-        *told = reach;
+        // Update both under the lock, so that `reach` and the watch channel always agree.
+        let mut published = self.published.lock();
+        *published = reach;
         self.revision.send_if_modified(|known| {
             let moved = known.0 != reach.revision;
             *known = Revision(reach.revision);
             moved
         });
-        drop(told);
+        drop(published);
         self.moved.notify_waiters();
     }
 
-    /// Records after a revision; at least one unless there are none, and about `bytes_max` at most.
+    /// Reads the records after a revision: up to about `bytes_max` bytes, and at least one if there is any.
     pub(crate) fn read_after(
         &self,
         after: u64,
@@ -234,7 +234,7 @@ impl RecordLog {
         Ok(found)
     }
 
-    /// Whole batches after a revision that end at another one at most.
+    /// Reads whole batches after revision `after` that end at or before `upto`.
     pub(crate) fn batches_after(
         &self,
         after: u64,
@@ -248,7 +248,7 @@ impl RecordLog {
         let batches = self.reader.batches(after, bytes_max.max(1), upto)?;
         match batches.is_empty() {
             false => Ok(batches),
-            // A log whose disk has failed shows only what is durable. It is better said than taken for the end.
+            // After a disk failure the log shows only durable records. Report that instead of faking the end.
             true => Err(RecordsFailed::Missing {
                 expected: upto,
                 found: after,
@@ -265,7 +265,7 @@ impl RecordState {
         }
     }
 
-    /// Decides a committed proposal. The same on every member: it looks at nothing but the records and the proposal.
+    /// Applies a committed proposal. The result depends only on the records and the proposal, so all members agree.
     pub(crate) fn apply(
         &mut self,
         at: LogId,
@@ -286,7 +286,7 @@ impl RecordState {
         Ok(Answer::Appended { revision })
     }
 
-    /// A proposal whose place is taken: by itself, committed before, or by another.
+    /// Answers a proposal whose revision is already used: it is either a retry or a conflict.
     fn answer_again(&self, proposal: &Proposal, found: u64) -> Result<Answer, RecordsFailed> {
         if proposal.expected >= found {
             return Ok(Answer::Raced { found });
@@ -299,13 +299,13 @@ impl RecordState {
         Ok(Answer::Raced { found })
     }
 
-    /// Adds batches that another member agreed to before, as they are.
+    /// Appends committed batches from another member unchanged.
     pub(crate) fn take(&mut self, batches: &[Bytes]) -> Result<(), RecordsFailed> {
         Ok(self.log.append(batches)?)
     }
 
-    /// Makes the records durable and writes down how far they go, so that the raft log may let go of what is before.
-    pub(crate) fn write_down(&mut self) -> Result<Applied, RecordsFailed> {
+    /// Syncs the records and writes a checkpoint, so that the Raft log can be purged up to it.
+    pub(crate) fn checkpoint(&mut self) -> Result<Applied, RecordsFailed> {
         self.log.sync()?;
         let applied = Applied {
             log_id: self.applied,
@@ -318,7 +318,7 @@ impl RecordState {
     }
 }
 
-/// What the header of a batch says.
+/// A batch's base offset and the contents of its `raft` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) base: u64,
@@ -328,7 +328,7 @@ pub(crate) struct Stamp {
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "errors are handed over as they come"
+    reason = "callers pass errors by value"
 )]
 fn foreign(revision: u64, why: impl ToString) -> RecordsFailed {
     let why = why.to_string();
@@ -355,7 +355,7 @@ pub(crate) fn stamp_of(batch: &Bytes) -> Result<Stamp, RecordsFailed> {
     let value = record
         .and_then(|record| record.internal.last(HEADER))
         .flatten();
-    let mut value = value.ok_or_else(|| foreign(base, "does not say where it was committed"))?;
+    let mut value = value.ok_or_else(|| foreign(base, "has no raft header"))?;
     let log_id = codec::get_log_id(&mut value);
     let proposal = value
         .try_get_u64()
@@ -366,11 +366,11 @@ pub(crate) fn stamp_of(batch: &Bytes) -> Result<Stamp, RecordsFailed> {
             log_id,
             proposal,
         }),
-        _ => Err(foreign(base, "says only in part where it was committed")),
+        _ => Err(foreign(base, "has a truncated raft header")),
     }
 }
 
-/// One batch for all records of a proposal, so that they are there together or not at all.
+/// Puts all records of a proposal into one batch, so that they are written atomically.
 fn batch_of(at: LogId, proposal: &Proposal, base: u64) -> Result<Bytes, BuildRefused> {
     let mut stamp = BytesMut::with_capacity(5 * 8);
     codec::put_log_id(&mut stamp, &at);
@@ -390,7 +390,7 @@ fn batch_of(at: LogId, proposal: &Proposal, base: u64) -> Result<Bytes, BuildRef
     Ok(batch.freeze())
 }
 
-/// Whether an append can be kept at all, so that nobody commits what no member can apply.
+/// Checks that a proposal fits in a batch, so that Raft never commits an entry that no member can apply.
 pub(crate) fn check_fit(proposal: &Proposal) -> Result<(), BuildRefused> {
     let at = LogId::default();
     batch_of(at, proposal, proposal.expected).map(|_| ())

@@ -1,8 +1,8 @@
-//! Waiting for room on the disk.
+//! Retries writes while the disk is full.
 //!
-//! Appends are refused while a reserve is left, so this is for the day when others fill the disk all at once. openraft takes
-//! any failure of the storage for the end of the member; but a full disk is not a broken one, and what was not written can
-//! be written later. Meanwhile the member stands still, and the others go on without it.
+//! Appends are refused while a reserve is still free, so this matters only when another program suddenly fills the
+//! disk. openraft treats any storage error as fatal, but a write to a full disk can succeed later. The member stalls
+//! until then, and the others continue without it.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::raft_dir::RaftDirRefused;
 use super::records::RecordsFailed;
 use super::snapshot::StageFailed;
 
-/// How often to look whether there is room again.
+/// The pause between attempts.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// Whether room is what was missing, and nothing else is wrong.
+/// Tells a full disk from other errors.
 pub(crate) trait Full {
     fn is_full(&self) -> bool;
 }
@@ -75,17 +75,17 @@ impl Full for InstallFailed {
     }
 }
 
-/// Does something again and again while only room is missing for it.
+/// Retries `work` for as long as it fails because the disk is full.
 pub(crate) async fn when_there_is_room<T, E: Full + std::fmt::Display>(
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
-    let mut is_said = false;
+    let mut is_logged = false;
     loop {
         match work() {
             Err(full) if full.is_full() => {
-                if !is_said {
-                    tracing::error!(error = %full, "the disk is full; this member stands still until there is room");
-                    is_said = true;
+                if !is_logged {
+                    tracing::error!(error = %full, "the disk is full; this member is stalled until space is freed");
+                    is_logged = true;
                 }
                 tokio::time::sleep(AGAIN).await;
             }

@@ -1,4 +1,4 @@
-//! What a member answers to the others.
+//! Handles calls from other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use tokio::time::Instant;
 use super::codec;
 use super::core::Core;
 use super::machine::{self, Meta};
-use super::message::{self, Ask, Call, Here, Refused, Said};
+use super::message::{self, Ask, Call, Here, Refused, Reply};
 use super::snapshot::Incoming;
 use super::stats::Counts;
 use super::types::{Entry, LogId, Types, Vote};
 
-/// Entries in one call. openraft sends fewer.
+/// The most entries accepted in one call. openraft sends fewer.
 const ENTRIES_MAX: usize = 4096;
 
-/// Longest time a forwarded proposal may wait, whatever its sender says.
+/// The longest that a forwarded proposal may wait, whatever its sender requests.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// Answers a message of another member. `caller` is who that is, where the transport knows.
+    /// Handles a message from another member. `caller` is its number, if the transport has verified it.
     pub async fn answer(self: &Arc<Self>, caller: Option<u64>, message: Bytes) -> Bytes {
-        let said = match message::decode::<Call>(message) {
+        let reply = match message::decode::<Call>(message) {
             Ok((call, body)) => match self.check(caller, &call) {
-                Ok(()) => self.do_as_asked(call.ask, body).await,
+                Ok(()) => self.dispatch(call.ask, body).await,
                 Err(refused) => {
                     Counts::add(&self.counts.rejected);
                     tracing::debug!(from = call.from, %refused, "a member's call was refused");
@@ -39,7 +39,7 @@ impl Core {
                 Err(Refused::not("malformed", error))
             }
         };
-        message::encode(&said.unwrap_or_else(Said::Refused), &[])
+        message::encode(&reply.unwrap_or_else(Reply::Refused), &[])
     }
 
     /// Whether a call is meant for this member of this cluster, on this disk.
@@ -59,10 +59,7 @@ impl Core {
             ));
         }
         if call.storage.is_none() && is_protocol(&call.ask) {
-            return Err(Refused::not(
-                "malformed",
-                "the call does not say which disk it means",
-            ));
+            return Err(Refused::not("malformed", "the call has no storage id"));
         }
         if call
             .storage
@@ -101,11 +98,12 @@ impl Core {
                 .followed_at
                 .lock()
                 .is_some_and(|at| at.elapsed() <= lease);
-        // A leader commits its own removal. A member without a leader may have missed the next one's joining.
+        // Also accept Raft RPCs from a leader that is committing its own removal. A member without a leader accepts
+        // them from any caller, because it may have missed the new leader's joining.
         is_protocol(&call.ask) && (metrics.current_leader == Some(call.from) || !has_leader)
     }
 
-    async fn do_as_asked(self: &Arc<Self>, ask: Ask, body: Bytes) -> Result<Said, Refused> {
+    async fn dispatch(self: &Arc<Self>, ask: Ask, body: Bytes) -> Result<Reply, Refused> {
         match ask {
             Ask::Append { vote, prev, commit } => self.take_entries(vote, prev, commit, body).await,
             Ask::Vote(request) => self.take_vote(request).await,
@@ -122,16 +120,16 @@ impl Core {
                 let proposal = codec::get_proposal(&mut body)
                     .map_err(|error| Refused::not("malformed", error))?;
                 let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-                Ok(Said::Decided(self.propose_here(proposal, wait).await?))
+                Ok(Reply::Decided(self.propose_here(proposal, wait).await?))
             }
-            Ask::ReadIndex => Ok(Said::Index(self.read_index_here().await?)),
-            Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Said::Heartbeats),
-            Ask::Disks(reports) => self.pool_disks_here(&reports).map(Said::Disks),
-            Ask::Reports(exchange) => self.pool_reports_here(&exchange).map(Said::Reports),
-            Ask::Hello => Ok(Said::Here(self.here())),
+            Ask::ReadIndex => Ok(Reply::Index(self.read_index_here().await?)),
+            Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Reply::Heartbeats),
+            Ask::Disks(reports) => self.pool_disks_here(&reports).map(Reply::Disks),
+            Ask::Reports(exchange) => self.pool_reports_here(&exchange).map(Reply::Reports),
+            Ask::Hello => Ok(Reply::Here(self.here())),
             Ask::Change(change) => {
                 self.change_here(change).await?;
-                Ok(Said::Changed)
+                Ok(Reply::Changed)
             }
         }
     }
@@ -142,10 +140,10 @@ impl Core {
         prev: Option<LogId>,
         commit: Option<LogId>,
         mut body: Bytes,
-    ) -> Result<Said, Refused> {
+    ) -> Result<Reply, Refused> {
         let malformed = |error| Refused::not("malformed", error);
         if !body.is_empty() && !self.has_room(body.len() as u64) {
-            // Before the log finds out: a log that failed takes nothing any more.
+            // Refuse before writing, because a log that has failed accepts no more entries.
             return Err(Refused::not("full", "the disk is full"));
         }
         let listed = codec::get_list(&mut body).map_err(malformed)?;
@@ -160,10 +158,7 @@ impl Core {
         for (next, entry) in (first..).zip(listed) {
             let entry = codec::decode_entry(entry).map_err(malformed)?;
             if entry.log_id.index != next {
-                return Err(Refused::not(
-                    "malformed",
-                    "entries that do not follow each other",
-                ));
+                return Err(Refused::not("malformed", "the entries are not consecutive"));
             }
             entries.push(entry);
         }
@@ -178,26 +173,26 @@ impl Core {
             *self.followed_at.lock() = Some(Instant::now());
         }
         match response {
-            Ok(AppendEntriesResponse::Success) => Ok(Said::Appended),
-            Ok(AppendEntriesResponse::PartialSuccess(upto)) => Ok(Said::PartlyAppended(upto)),
-            Ok(AppendEntriesResponse::Conflict) => Ok(Said::Conflict),
-            Ok(AppendEntriesResponse::HigherVote(vote)) => Ok(Said::HigherVote(vote)),
+            Ok(AppendEntriesResponse::Success) => Ok(Reply::Appended),
+            Ok(AppendEntriesResponse::PartialSuccess(upto)) => Ok(Reply::PartlyAppended(upto)),
+            Ok(AppendEntriesResponse::Conflict) => Ok(Reply::Conflict),
+            Ok(AppendEntriesResponse::HigherVote(vote)) => Ok(Reply::HigherVote(vote)),
             Err(error) => Err(Refused::unknown(error)),
         }
     }
 
-    async fn take_vote(&self, request: VoteRequest<u64>) -> Result<Said, Refused> {
+    async fn take_vote(&self, request: VoteRequest<u64>) -> Result<Reply, Refused> {
         match self.raft.vote(request).await {
-            Ok(response) => Ok(Said::Vote(response)),
+            Ok(response) => Ok(Reply::Vote(response)),
             Err(RaftError::APIError(never)) => match never {},
             Err(error @ RaftError::Fatal(_)) => Err(Refused::unknown(error)),
         }
     }
 
-    fn begin_snapshot(&self, vote: Vote, id: &str) -> Result<Said, Refused> {
+    fn begin_snapshot(&self, vote: Vote, id: &str) -> Result<Reply, Refused> {
         let known = self.metrics().vote;
         if known > vote {
-            return Ok(Said::HigherVote(known));
+            return Ok(Reply::HigherVote(known));
         }
         let mut incoming = self
             .incoming
@@ -206,10 +201,10 @@ impl Core {
         let have = self.records.reach().revision;
         let begun = Incoming::begin(&self.raft_dir, id, have);
         *incoming = Some(begun.map_err(|error| Refused::not("failed", error))?);
-        Ok(Said::Have(have))
+        Ok(Reply::Have(have))
     }
 
-    fn take_chunk(&self, id: &str, after: u64, sum: u32, chunk: &Bytes) -> Result<Said, Refused> {
+    fn take_chunk(&self, id: &str, after: u64, sum: u32, chunk: &Bytes) -> Result<Reply, Refused> {
         let mut incoming = self
             .incoming
             .try_lock()
@@ -218,11 +213,14 @@ impl Core {
             return Err(Refused::not("full", "the disk is full"));
         }
         let Some(transfer) = incoming.as_mut() else {
-            return Err(Refused::not("failed", "no snapshot is coming in"));
+            return Err(Refused::not(
+                "failed",
+                "no snapshot transfer is in progress",
+            ));
         };
         transfer
             .take(id, after, sum, chunk)
-            .map(Said::Have)
+            .map(Reply::Have)
             .map_err(|error| Refused::not("failed", error))
     }
 
@@ -232,31 +230,34 @@ impl Core {
         meta: Meta,
         revision: u64,
         sum: String,
-    ) -> Result<Said, Refused> {
+    ) -> Result<Reply, Refused> {
         let mut incoming = Arc::clone(&self.incoming)
             .try_lock_owned()
             .map_err(|_| Refused::not("busy", "a snapshot is being installed"))?;
         let Some(transfer) = incoming.take() else {
-            return Err(Refused::not("failed", "no snapshot is coming in"));
+            return Err(Refused::not(
+                "failed",
+                "no snapshot transfer is in progress",
+            ));
         };
         let staged = transfer
             .end(&meta.snapshot_id, revision, &sum)
             .map_err(|error| Refused::not("failed", error))?;
         let raft = self.raft.clone();
-        // A task of its own: it goes on when the caller does not wait, and the lock is held as long as it does.
+        // Install in a separate task that holds the lock, so that it finishes even if the caller gives up.
         let installing = tokio::spawn(async move {
             let _held = incoming;
             let snapshot = machine::received(meta, revision, staged);
             raft.install_full_snapshot(vote, snapshot).await
         });
         match installing.await {
-            Ok(Ok(response)) => Ok(Said::Installed(response.vote)),
+            Ok(Ok(response)) => Ok(Reply::Installed(response.vote)),
             Ok(Err(fatal)) => Err(Refused::unknown(fatal)),
             Err(error) => Err(Refused::unknown(error)),
         }
     }
 
-    /// Who this is.
+    /// Describes this member, in reply to a hello.
     pub(crate) fn here(&self) -> Here {
         Here {
             member: self.options.member,
@@ -267,7 +268,7 @@ impl Core {
     }
 }
 
-/// Calls that count on what a disk promised.
+/// Whether a call is a Raft RPC, which relies on the receiver's stored vote and log.
 fn is_protocol(ask: &Ask) -> bool {
     match ask {
         Ask::Append { .. }

@@ -1,8 +1,8 @@
-//! Records on their way to a member that lacks more than the raft log still holds.
+//! Receives records on a member that is behind the start of the leader's Raft log.
 //!
-//! The member says which revision it has; the leader sends the batches behind it, as they are, in chunks. They are kept in
-//! a file of their own, each chunk checked by its sum and its place, until the last has come; then the whole is checked
-//! again and added to the records.
+//! The member reports its revision, and the leader sends the later batches unchanged, in chunks. The member checks each
+//! chunk's checksum and position, and stages it in a file. After the last chunk, it verifies the whole file and appends
+//! it to the record log.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -21,60 +21,60 @@ use super::records::{RecordState, RecordsFailed, stamp_of};
 /// The file of a snapshot that is being received.
 pub(crate) const INCOMING: &str = "incoming";
 
-/// Bytes of records in one chunk, or one batch.
+/// Bytes of records in one chunk. A larger batch gets a chunk of its own.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Bytes read of the staged file at once while it is added to the records.
 const TAKE_BYTES: usize = 4 * 1024 * 1024;
 
-/// What was received, and how it can be known again.
+/// Describes the staged file, so that it can be verified after a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Staged {
     /// Revision before the first record in it.
     pub(crate) after: u64,
-    /// Bytes of it.
+    /// The file's length in bytes.
     pub(crate) bytes: u64,
-    /// SHA-256 of them, in hex.
+    /// The file's SHA-256, in hex.
     pub(crate) sum: String,
 }
 
-/// Why a snapshot is not received any further.
+/// Why a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StageFailed {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A file beside it failed.
+    /// A metadata file could not be read or written.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
-    /// The records failed.
+    /// The record log failed.
     #[error(transparent)]
     Records(#[from] RecordsFailed),
-    /// Another transfer has begun, or none has.
-    #[error("no transfer of snapshot {id} is under way here")]
+    /// This snapshot's transfer has not begun, or another has replaced it.
+    #[error("no transfer of snapshot {id} is in progress")]
     Unknown {
         /// The snapshot's id.
         id: String,
     },
-    /// A chunk does not follow what was received.
-    #[error("a chunk behind revision {found}, but {expected} is next")]
+    /// A chunk is out of sequence.
+    #[error("a chunk starts after revision {found}, but should start after {expected}")]
     Order {
-        /// What is next.
+        /// The expected revision.
         expected: u64,
-        /// What came.
+        /// The revision received.
         found: u64,
     },
-    /// Bytes are not what was sent.
+    /// The data is corrupt.
     #[error("{what} is damaged: {why}")]
     Damaged {
-        /// A chunk, or the whole.
+        /// Either a chunk or the whole snapshot.
         what: &'static str,
-        /// How that is known.
+        /// The check that failed.
         why: String,
     },
 }
 
-/// A transfer under way.
+/// A transfer in progress.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     id: String,
@@ -86,7 +86,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Begins a transfer of what lies behind a revision. What an earlier one left goes.
+    /// Starts receiving the records after a revision, and discards any earlier transfer.
     pub(crate) fn begin(raft_dir: &RaftDir, id: &str, after: u64) -> Result<Self, StageFailed> {
         clear(raft_dir)?;
         let path = staging_file(raft_dir);
@@ -101,7 +101,7 @@ impl Incoming {
         })
     }
 
-    /// Takes a chunk: whole batches, the first of which begins at the next revision.
+    /// Stages a chunk of whole batches, which must start at the next revision.
     pub(crate) fn take(
         &mut self,
         id: &str,
@@ -122,7 +122,7 @@ impl Incoming {
         if found != sum {
             return Err(StageFailed::Damaged {
                 what: "a chunk",
-                why: format!("its sum is {found:08x}, not {sum:08x}"),
+                why: format!("its checksum is {found:08x}, not {sum:08x}"),
             });
         }
         let mut next = self.next;
@@ -139,7 +139,7 @@ impl Incoming {
         Ok(next)
     }
 
-    /// Ends the transfer: everything is here, durable, and has the sum that was announced.
+    /// Ends the transfer. Checks that it is complete and has the announced checksum, then syncs the file.
     pub(crate) fn end(self, id: &str, revision: u64, sum: &str) -> Result<Staged, StageFailed> {
         if id != self.id {
             return Err(StageFailed::Unknown { id: id.to_owned() });
@@ -154,7 +154,7 @@ impl Incoming {
         if found != sum {
             return Err(StageFailed::Damaged {
                 what: "a snapshot",
-                why: format!("its sum is {found}, not {sum}"),
+                why: format!("its checksum is {found}, not {sum}"),
             });
         }
         let path = std::path::Path::new(INCOMING);
@@ -169,12 +169,12 @@ impl Incoming {
     }
 }
 
-/// Removes what was received.
+/// Removes the staged file.
 pub(crate) fn clear(raft_dir: &RaftDir) -> Result<(), RaftDirRefused> {
     raft_dir.remove(INCOMING)
 }
 
-/// Adds what was received to the records; what is there already is passed over.
+/// Appends the staged batches to the record log, skipping those that it already has.
 pub(crate) fn take(
     raft_dir: &RaftDir,
     staged: &Staged,
@@ -205,7 +205,7 @@ pub(crate) fn take(
     }
 }
 
-/// Opens the staged file and reads it through once: nothing of it is used before all of it is known to be whole.
+/// Opens the staged file and verifies all of it before any of it is used.
 fn open_checked(raft_dir: &RaftDir, staged: &Staged) -> Result<Arc<dyn DiskFile>, StageFailed> {
     let path = staging_file(raft_dir);
     let disk: &dyn Disk = &*raft_dir.disk;
@@ -221,7 +221,10 @@ fn open_checked(raft_dir: &RaftDir, staged: &Staged) -> Result<Arc<dyn DiskFile>
     let found = hex(&sum.finalize());
     match found == staged.sum {
         true => Ok(file),
-        false => Err(damaged(&format!("its sum is {found}, not {}", staged.sum))),
+        false => Err(damaged(&format!(
+            "its checksum is {found}, not {}",
+            staged.sum
+        ))),
     }
 }
 
@@ -252,7 +255,7 @@ fn header(batch: &Bytes) -> Result<BatchHeader, StageFailed> {
     BatchHeader::parse(batch).map_err(|why| damaged(&why.to_string()))
 }
 
-/// Checks that a batch is whole, ours, and begins at a revision; answers the revision after it.
+/// Checks that a batch is intact, has a `raft` header and starts at revision `at`. Returns the revision after it.
 fn check(batch: &Bytes, at: u64) -> Result<u64, StageFailed> {
     let header = batch::verify_checksum(batch).map_err(|why| damaged(&why.to_string()))?;
     let stamp = stamp_of(batch)?;
@@ -265,7 +268,7 @@ fn check(batch: &Bytes, at: u64) -> Result<u64, StageFailed> {
     Ok(header.next_offset().0)
 }
 
-/// Batches that lie back to back, to the last byte.
+/// Splits bytes into batches, and fails if the last one is incomplete.
 fn split(bytes: Bytes) -> Result<Vec<Bytes>, StageFailed> {
     let (whole, rest) = split_whole(bytes)?;
     match rest.is_empty() {
@@ -274,10 +277,10 @@ fn split(bytes: Bytes) -> Result<Vec<Bytes>, StageFailed> {
     }
 }
 
-/// Batches that lie back to back, and what is left of one that is not all there.
+/// Splits bytes into whole batches and an incomplete remainder.
 fn split_whole(mut bytes: Bytes) -> Result<(Vec<Bytes>, Bytes), StageFailed> {
     let mut whole = Vec::new();
-    // Offset and length come first, and are enough to know how long a batch is.
+    // A batch starts with its offset and length, which give its size.
     while let Some(mut head) = bytes.get(8..12) {
         let length = head.get_u32() as usize + 12;
         if length > bytes.len() {

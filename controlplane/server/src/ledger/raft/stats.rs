@@ -1,4 +1,4 @@
-//! What a member counts.
+//! The metrics of a Raft member.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +20,7 @@ impl Counts {
 }
 
 impl Core {
-    /// Numbers for `/metrics`.
+    /// Collects the metrics for `/metrics`.
     pub(crate) fn measures(&self) -> Vec<Measure> {
         let metrics = self.metrics();
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -35,7 +35,7 @@ impl Core {
             measure(
                 "gauge",
                 "felix_meta_raft_is_leader",
-                "1 while this member leads and a majority says so.",
+                "1 while this member leads and a majority confirms it.",
                 self.leads_by(&metrics).into(),
             ),
             measure(
@@ -59,7 +59,7 @@ impl Core {
             measure(
                 "gauge",
                 "felix_meta_raft_snapshot_index",
-                "Entries that the raft log may let go of.",
+                "Entries of the raft log that the last snapshot covers.",
                 next(metrics.snapshot.map(|snapshot| snapshot.index)),
             ),
             measure(
@@ -83,7 +83,7 @@ impl Core {
             measure(
                 "counter",
                 "felix_meta_raft_peer_rejected_total",
-                "Calls of other members that were refused.",
+                "Calls from other members that were refused.",
                 count(&self.counts.rejected),
             ),
         ]

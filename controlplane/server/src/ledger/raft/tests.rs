@@ -1,4 +1,4 @@
-//! The contract over raft with one member and with three, and what is raft's own.
+//! Runs the contract with one and with three Raft members, and tests Raft's own failure cases.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,7 +39,7 @@ mod three_members {
 }
 
 #[test]
-fn a_power_cut_takes_nothing_that_an_append_of_a_lone_member_returned() {
+fn a_single_members_acknowledged_appends_survive_a_power_cut() {
     for seed in 0..20 {
         let disk = Arc::new(SimDisk::new(seed));
         let dir = Path::new("/data");
@@ -48,7 +48,7 @@ fn a_power_cut_takes_nothing_that_an_append_of_a_lone_member_returned() {
         for (n, record) in records.iter().enumerate() {
             append(&ledger, n as u64, &[record]);
         }
-        // The disk dies first: nothing that ends in order can help.
+        // Cut the power first, so that a clean shutdown cannot save anything.
         disk.power_cut(seed);
         drop(ledger);
         let ledger = alone(disk as _, dir);
@@ -57,7 +57,7 @@ fn a_power_cut_takes_nothing_that_an_append_of_a_lone_member_returned() {
 }
 
 #[test]
-fn a_full_disk_refuses_with_its_own_word_and_recovers_by_itself() {
+fn a_full_disk_refuses_appends_as_full_and_recovers() {
     let disk = Arc::new(SimDisk::new(1));
     let ledger = alone(Arc::clone(&disk) as _, Path::new("/data"));
     append(&ledger, 0, &["a"]);
@@ -86,7 +86,7 @@ fn a_directory_of_another_member_or_cluster_is_refused_with_both_names() {
 }
 
 #[test]
-fn a_directory_of_which_a_part_is_missing_is_refused() {
+fn a_directory_with_a_missing_file_is_refused() {
     for part in ["vote.json", "log.json"] {
         let dir = tempfile::tempdir().unwrap();
         let ledger = alone(Arc::new(RealDisk), dir.path());
@@ -106,7 +106,7 @@ fn a_directory_of_which_a_part_is_missing_is_refused() {
 }
 
 #[test]
-fn a_member_whose_disk_forgot_is_refused_at_every_start_and_not_only_at_the_first() {
+fn a_member_that_lost_log_entries_is_refused_at_every_start() {
     let disk = Arc::new(SimDisk::new(1));
     let dir = Path::new("/data");
     let ledger = alone(Arc::clone(&disk) as _, dir);
@@ -123,7 +123,10 @@ fn a_member_whose_disk_forgot_is_refused_at_every_start_and_not_only_at_the_firs
             None,
         );
         let refused = start.unwrap_err().to_string();
-        assert!(refused.contains("forgotten what it promised"), "{refused}");
+        assert!(
+            refused.contains("lost entries that it acknowledged"),
+            "{refused}"
+        );
     }
 }
 
@@ -163,7 +166,7 @@ fn a_stopped_member_claims_no_leadership_and_confirms_nothing() {
 }
 
 #[test]
-fn a_lone_member_lets_go_of_its_raft_log_and_keeps_every_record() {
+fn a_single_member_purges_its_raft_log_and_keeps_every_record() {
     let dir = tempfile::tempdir().unwrap();
     let small = || MemberOptions {
         layout: Layout {
@@ -192,7 +195,7 @@ fn a_lone_member_lets_go_of_its_raft_log_and_keeps_every_record() {
 }
 
 #[test]
-fn a_few_large_records_are_written_down_before_a_start_has_to_hold_them_all() {
+fn a_few_large_records_trigger_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let ledger = alone(Arc::new(RealDisk), dir.path());
     let large = Bytes::from(vec![7; 4 * 1024 * 1024]);
@@ -205,7 +208,7 @@ fn a_few_large_records_are_written_down_before_a_start_has_to_hold_them_all() {
     while ledger.core().metrics().snapshot.is_none() {
         assert!(
             begun.elapsed() < Duration::from_secs(60),
-            "nothing is written down"
+            "no checkpoint was written"
         );
         std::thread::yield_now();
     }
@@ -253,7 +256,7 @@ impl Three {
 
 impl Stand for Three {
     fn open(&self) -> Box<dyn Ledger> {
-        // The first three are three members; what is opened after that is the first of them again.
+        // The first three calls return the three members. Later calls return the first member again.
         let mut opened = self.opened.lock().unwrap();
         let ledger = Arc::clone(self.ledgers.get(*opened).unwrap_or(&self.ledgers[0]));
         *opened += 1;
@@ -265,8 +268,8 @@ impl Stand for Three {
     }
 }
 
-/// One of the members, and the one that keeps snapshots: each keeps its own, and a test that opens a ledger again means
-/// one member.
+/// A member, and the member that stores its snapshots. Snapshots are per member, but a test that reopens a ledger
+/// expects to find the same one.
 #[derive(Debug)]
 struct Shared(Arc<RaftLedger>, Arc<RaftLedger>);
 
@@ -327,7 +330,7 @@ impl Ledger for Shared {
     fn close(self: Box<Self>) {}
 }
 
-/// Calls from member to member inside one process.
+/// An in-process transport between members.
 #[derive(Clone, Debug, Default)]
 struct Wires(Arc<Mutex<BTreeMap<u64, Weak<Core>>>>);
 

@@ -1,4 +1,4 @@
-//! How a message gets to another member.
+//! Defines the transport between Raft members.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Where a call goes.
+/// The destination of a call.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// The member's number.
@@ -16,38 +16,38 @@ pub struct Peer {
     pub address: String,
 }
 
-/// A call under way.
+/// A call in progress.
 pub type Calling<'a> = Pin<Box<dyn Future<Output = Result<Bytes, CallFailed>> + Send + 'a>>;
 
-/// Carries calls between members: HTTP in a process, a simulated network in tests. A message may be lost, come late, or
-/// come twice; it does not change on the way, and it comes only from who has the cluster's secret.
+/// Carries calls between members: HTTP in a real process, and a simulated network in tests. A message may be lost,
+/// delayed or duplicated. It is never altered, and it comes only from an authenticated sender.
 pub trait Transport: Send + Sync + Debug + 'static {
     /// Sends a message and waits for its answer, no longer than `deadline`.
     fn call(&self, to: &Peer, message: Bytes, deadline: Duration) -> Calling<'_>;
 }
 
-/// Why there is no answer.
+/// Why a call got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailed {
     /// It was not sent.
     #[error("member {member} cannot be reached: {detail}")]
     Unreachable {
-        /// Whom.
+        /// The receiver.
         member: u64,
-        /// What happened.
+        /// The cause.
         detail: String,
     },
-    /// It may have arrived, and may have been done.
+    /// It may have arrived and taken effect.
     #[error("member {member} did not answer: {detail}")]
     Lost {
-        /// Who.
+        /// The receiver.
         member: u64,
-        /// What happened.
+        /// The cause.
         detail: String,
     },
 }
 
-/// A member that has no others: a voter that is alone.
+/// The transport of a single voter. Every call fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Alone;
 
@@ -57,7 +57,7 @@ impl Transport for Alone {
         Box::pin(async move {
             Err(CallFailed::Unreachable {
                 member,
-                detail: "this member has no peer listener and no way to others".into(),
+                detail: "this member has no raft_peers, so it cannot call other members".into(),
             })
         })
     }

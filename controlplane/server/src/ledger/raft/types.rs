@@ -1,4 +1,4 @@
-//! The words that openraft and this ledger share.
+//! The types that this ledger shares with openraft.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// What openraft is told about our entries, members and snapshots.
+    /// The openraft type configuration for our entries, members and snapshots.
     pub Types:
         D = Proposal,
         R = Answer,
@@ -25,8 +25,8 @@ pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::StoredMembership<u64, Member>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 
-/// Names a disk. A member whose directory was emptied draws another one, and is another member then: what the old disk
-/// promised, it has forgotten.
+/// Identifies a member's disk. An emptied directory gets a new id and counts as a different member, because it has lost
+/// the old disk's vote and log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StorageId(pub u64);
@@ -50,7 +50,7 @@ impl FromStr for StorageId {
         match text.len() {
             16 => u64::from_str_radix(text, 16)
                 .map(Self)
-                .map_err(|_| format!("{text:?} is no storage id")),
+                .map_err(|_| format!("{text:?} is not a storage id")),
             length => Err(format!("a storage id has 16 characters, not {length}")),
         }
     }
@@ -70,54 +70,54 @@ impl From<StorageId> for String {
     }
 }
 
-/// A member as the membership has it.
+/// A member's entry in the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its peer listener is reached, `host:port`; empty for a voter that is alone.
+    /// Its peer address as `host:port`, or empty for a single voter.
     pub address: String,
-    /// The disk that counts. Calls to a member carry it, and another disk refuses them.
+    /// Its storage id. Raft RPCs carry it, and a member with another id refuses them.
     pub storage: StorageId,
-    /// Members that are to be taken in, with their addresses. It stands with whoever led when that was decided, and
-    /// outlives him: the next leader goes on.
+    /// Members waiting to be added, with their addresses. The leader stores them in its own entry, where the next
+    /// leader finds them and finishes adding them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub expects: BTreeMap<u64, String>,
 }
 
-/// An append on its way through the log: records to add behind a revision.
+/// An append in the Raft log: records to add after a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Drawn at random by the proposer. Sent again with the same id it is one append, however often it is committed.
+    /// A random id from the proposer. A proposal resent with the same id is applied once, however often it commits.
     pub id: ProposalId,
-    /// The revision it is decided on.
+    /// The revision that the records must follow.
     pub expected: u64,
-    /// What to add, at least one.
+    /// The records, at least one.
     #[serde(with = "as_bytes")]
     pub records: Vec<Bytes>,
 }
 
-/// Tells proposals apart.
+/// Identifies a proposal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProposalId(pub u64, pub u64);
 
 impl fmt::Display for Proposal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.records.len();
-        write!(out, "{count} records behind {}", self.expected)
+        write!(out, "{count} records after revision {}", self.expected)
     }
 }
 
-/// What became of a committed entry. It is the same on every member.
+/// The result of applying a committed entry. It is the same on every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// The entry was no append.
+    /// The entry was not an append.
     Nothing,
-    /// The records are there, the last of them at this revision.
+    /// The records were appended.
     Appended {
         /// Revision of the last record.
         revision: u64,
     },
-    /// Others hold that place. Nothing was added, and never will be for this proposal.
+    /// Another proposal took that revision. This one added nothing and never will.
     Raced {
         /// The newest revision when it was applied.
         found: u64,

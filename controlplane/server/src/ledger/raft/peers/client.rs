@@ -1,4 +1,4 @@
-//! Calling members over HTTP.
+//! Calls other members over HTTP.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::{MEMBER, MESSAGE_BYTES_MAX, PATH, PeerSecurity, TlsRefused, UNREAD};
 /// How long to wait for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 
-/// How long a connection is kept that nothing is sent on.
+/// How long an idle connection stays open.
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// Calls the peer listeners of other members.
@@ -25,7 +25,7 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 pub struct HttpTransport {
     member: u64,
     security: PeerSecurity,
-    /// One for each member: with certificates each is known by another name.
+    /// One client per member, because each member's certificate has a different name.
     clients: Arc<Mutex<BTreeMap<u64, Reloading<Client>>>>,
 }
 
@@ -42,14 +42,14 @@ fn with(config: ClientConfig) -> Result<Client, TlsRefused> {
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIME)
-        // The listener closes what is idle a little later; whoever closes first cuts off no message.
+        // Close idle connections before the listener does, so that its close never interrupts a message.
         .pool_idle_timeout(IDLE_TIME)
         .build()
         .map_err(|error| TlsRefused::Together(error.to_string()))
 }
 
 impl HttpTransport {
-    /// The way from a member to the others.
+    /// Creates a member's transport.
     ///
     /// # Errors
     /// [`TlsRefused`] when its certificates cannot be used.
@@ -59,7 +59,7 @@ impl HttpTransport {
             security,
             clients: Arc::default(),
         };
-        // What is wrong with the files is better said now than at the first call.
+        // Report bad TLS files now instead of at the first call.
         transport.client(member)?;
         Ok(transport)
     }
@@ -113,8 +113,8 @@ impl HttpTransport {
         let status = response.status();
         if status != StatusCode::OK {
             let detail = format!("it answered {status}");
-            // Only the listener itself knows that it did not look at the message: what stands in between may have handed
-            // it on, and a listener that ran out of time has.
+            // Only the listener's own header proves that the message was not read. A proxy may have forwarded it, and a
+            // listener that timed out has read it.
             return Err(match response.headers().contains_key(UNREAD) {
                 true => unreachable(detail),
                 false => CallFailed::Lost { member, detail },
@@ -132,7 +132,7 @@ impl HttpTransport {
     }
 }
 
-/// For calls that are not encrypted; nothing is trusted with it.
+/// The TLS configuration for unencrypted calls. It trusts no certificate.
 fn plain() -> Result<ClientConfig, TlsRefused> {
     client_config(RootCertStore::empty(), None)
         .map_err(|error| TlsRefused::Together(error.to_string()))
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_refusal_of_the_listener_itself_says_that_nothing_was_done() {
+    async fn only_the_unread_header_proves_that_a_call_had_no_effect() {
         let answered = async |answer: &'static str| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();

@@ -1,7 +1,7 @@
-//! Members over HTTP: one route, which takes a message and gives its answer.
+//! Carries Raft messages over HTTP, with one route that takes a message and returns the reply.
 //!
-//! Who calls must know the cluster's token, or show a certificate that names the member he says he is, or both, as it is
-//! configured. The token is looked at before anything else of a request is read.
+//! Depending on the configuration, a caller must present the cluster's token, a certificate that names its member, or
+//! both. The token is checked before the body is read.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ pub use client::HttpTransport;
 pub use server::{PeerListener, ServeFailed};
 pub use tls::{TlsFiles, TlsRefused, certificate_name};
 
-/// Where messages go.
+/// The path of the only route.
 pub(crate) const PATH: &str = "/raft/v1/message";
 
-/// The member that calls, for who shows a certificate.
+/// The header with the caller's member number, which must match its certificate.
 pub(crate) const MEMBER: &str = "x-felix-member";
 
-/// Stands in a refusal after which the message was not looked at.
+/// The header that marks a refusal made before the message was read.
 pub(crate) const UNREAD: &str = "x-felix-unread";
 
-/// Bytes of a message, and of an answer. The largest holds one entry, which holds one append.
+/// The largest message or reply, in bytes. The largest message holds one entry with one append.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 34 * 1024 * 1024;
 
-/// Messages that are worked on at once. A member sends a few to each other.
+/// The most messages handled at once. Each member sends only a few to each peer.
 pub(crate) const MESSAGES_MAX: usize = 256;
 
 /// How long a message may take to arrive and be answered.
 pub(crate) const MESSAGE_TIME: Duration = Duration::from_secs(30);
 
-/// Fewest characters of a token.
+/// The minimum length of a token.
 pub const TOKEN_CHARS_MIN: usize = 32;
 
-/// The cluster's token: never shown, and only ever compared as a whole.
+/// The cluster's peer token. It is never shown, and is compared in constant time.
 #[derive(Clone)]
 pub struct PeerToken {
     header: String,
@@ -50,10 +50,10 @@ impl std::fmt::Debug for PeerToken {
 }
 
 impl PeerToken {
-    /// Takes a token.
+    /// Validates a token.
     ///
     /// # Errors
-    /// How many characters it has, when these are too few.
+    /// The token's length, if it is too short.
     pub fn new(token: &str) -> Result<Self, usize> {
         let chars = token.chars().count();
         if chars < TOKEN_CHARS_MIN {
@@ -68,7 +68,7 @@ impl PeerToken {
         &self.header
     }
 
-    /// Compares in a time that tells nothing about where the two differ: all of both digests, always.
+    /// Compares digests in constant time, so that timing does not reveal where they differ.
     pub(crate) fn is(&self, presented: &[u8]) -> bool {
         let presented = Sha256::digest(presented);
         let pairs = presented.iter().zip(self.digest.iter());
@@ -76,12 +76,12 @@ impl PeerToken {
     }
 }
 
-/// How members know each other.
+/// How members authenticate each other.
 #[derive(Clone, Debug, Default)]
 pub struct PeerSecurity {
-    /// What all of them know.
+    /// The secret that all members share.
     pub token: Option<PeerToken>,
-    /// Certificates: this member's, its key, and whoever signs the others'.
+    /// This member's certificate and key, and the CA that signs the others'.
     pub tls: Option<TlsFiles>,
 }
 
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_token_is_the_token_and_it_is_never_shown() {
+    fn only_the_exact_token_matches_and_debug_hides_it() {
         let token = PeerToken::new(TOKEN).unwrap();
         assert!(token.is(format!("Bearer {TOKEN}").as_bytes()));
         assert!(!token.is(format!("Bearer {TOKEN}x").as_bytes()));

@@ -1,4 +1,4 @@
-//! The peer listener.
+//! The listener for calls from other Raft members.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,23 +22,23 @@ use super::{
     MEMBER, MESSAGE_BYTES_MAX, MESSAGE_TIME, MESSAGES_MAX, PATH, PeerSecurity, TlsRefused, UNREAD,
 };
 
-/// Why a listener does not serve.
+/// Why the peer listener did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeFailed {
     /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
-    /// The address cannot be listened on.
+    /// The address cannot be bound.
     #[error("cannot listen on {address} for raft members: {detail}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What happened.
+        /// The I/O error.
         detail: String,
     },
 }
 
-/// A listener that was bound, for a member that need not be there yet: until it is, everything is told to come again.
+/// A bound peer listener. It can be bound before the member starts, and serves calls once it has.
 pub struct PeerListener {
     listener: Listener,
     state: Shared,
@@ -88,7 +88,7 @@ impl PeerListener {
         Ok(Self { listener, state })
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.tcp.local_addr()
     }
@@ -137,12 +137,12 @@ async fn take(
     });
     match answered.await {
         Ok(answer) => answer,
-        // It may go on: nobody knows what becomes of it.
+        // The call may still take effect, so do not mark it as unread.
         Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
     }
 }
 
-/// A refusal after which the message was not looked at.
+/// Builds a refusal that tells the caller that the message was not read.
 fn unread(status: StatusCode) -> Response {
     (status, [(UNREAD, "1")]).into_response()
 }
@@ -153,7 +153,7 @@ async fn read(body: Body) -> Result<Bytes, StatusCode> {
         .map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)
 }
 
-/// Which member calls, as far as that is known for sure; or that it is nobody who may.
+/// Authenticates the caller. Returns its member number if a certificate proves it.
 fn known(
     security: &PeerSecurity,
     caller: &Connection,
@@ -166,7 +166,7 @@ fn known(
         }
     }
     if security.tls.is_none() {
-        // Without a token either, whoever configured it so has said that the network is closed.
+        // Without certificates, the caller's number cannot be verified.
         return Ok(None);
     }
     let says = headers.get(MEMBER).and_then(|value| value.to_str().ok());

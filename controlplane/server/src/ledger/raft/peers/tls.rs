@@ -13,16 +13,16 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
 
-/// The name that a member's certificate bears, as a DNS name.
+/// Returns the DNS name that a member's certificate must have.
 #[must_use]
 pub fn certificate_name(member: u64) -> String {
     format!("felix-raft-{member}")
 }
 
-/// Where a member's certificates are, each file in PEM.
+/// The paths of a member's PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This member's certificate, and those between it and the roots.
+    /// This member's certificate and its intermediates.
     pub cert: PathBuf,
     /// Its key.
     pub key: PathBuf,
@@ -30,28 +30,28 @@ pub struct TlsFiles {
     pub ca: PathBuf,
 }
 
-/// Why certificates are not used.
+/// Why the certificates cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsRefused {
-    /// A file cannot be read, or is not what it should be.
+    /// A file is unreadable or invalid.
     #[error("{what} {}: {detail}", file.display())]
     File {
-        /// The key of the configuration.
+        /// The configuration key that names the file.
         what: &'static str,
         /// The file.
         file: PathBuf,
-        /// What is wrong.
+        /// The error.
         detail: String,
     },
-    /// The files do not go together.
+    /// The files do not match each other.
     #[error("the certificates of raft members cannot be used: {0}")]
     Together(String),
     /// The certificate is another member's.
     #[error("raft_tls_cert does not name {expected}: {detail}")]
     Name {
-        /// What it must bear.
+        /// The name that the certificate must have.
         expected: String,
-        /// What the check says.
+        /// The verification error.
         detail: String,
     },
 }
@@ -127,7 +127,7 @@ pub(crate) fn names(certificate: &CertificateDer<'_>, member: u64) -> Result<(),
     verify_server_name(&parsed, &name).map_err(|error| error.to_string())
 }
 
-/// Checks a server's certificate in every way, but for the name of the member instead of the host's.
+/// Verifies a server's certificate in full, but against the member's name instead of the host name.
 #[derive(Debug)]
 struct MemberVerifier {
     inner: Arc<WebPkiServerVerifier>,
