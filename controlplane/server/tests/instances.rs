@@ -1,9 +1,9 @@
-//! Control planes as processes over one PostgreSQL server, and metadata that moves between kinds of ledgers.
+//! Tests several control plane processes on one PostgreSQL server, and migration between kinds of ledger.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that cannot go on has failed"
+    reason = "a panic fails the test"
 )]
 
 #[expect(dead_code, reason = "fail-over to a standby is tested below the API")]
@@ -18,12 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::support::{Process, bootstrap, command, create, http, made, names};
 use test_server::TestServer;
 
-/// Stands in the URL; the server trusts everybody, so only whether it is shown matters.
+/// The password in the URL. The server ignores it, and the tests only check that it is never shown.
 const PASSWORD: &str = "hush-hush";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_instances_both_serve_writes_and_nothing_answered_is_lost_by_kills_of_one_or_the_server()
- {
+async fn two_instances_lose_no_acknowledged_write_when_one_or_the_database_is_killed() {
     let Some(mut server) = TestServer::start() else {
         return;
     };
@@ -44,7 +43,7 @@ async fn two_instances_both_serve_writes_and_nothing_answered_is_lost_by_kills_o
                 tokio::spawn(async move { write(&http, &api, &token, &prefix, &stop).await })
             })
             .collect();
-        // In the middle of the writes of both.
+        // Wait until both instances are in the middle of writing.
         let both_wrote = |names: &[String]| {
             let of = |writer| {
                 names
@@ -91,7 +90,7 @@ async fn two_instances_both_serve_writes_and_nothing_answered_is_lost_by_kills_o
             let lost: Vec<_> = answered.difference(&held).collect();
             assert!(
                 lost.is_empty(),
-                "round {round}: answered and lost: {lost:?}"
+                "round {round}: acknowledged streams were lost: {lost:?}"
             );
         }
     }
@@ -107,7 +106,7 @@ async fn two_instances_both_serve_writes_and_nothing_answered_is_lost_by_kills_o
 }
 
 #[tokio::test]
-async fn what_one_instance_answered_is_read_at_another_when_the_newest_state_is_asked_for() {
+async fn a_linearizable_read_sees_another_instances_writes() {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -126,8 +125,8 @@ async fn what_one_instance_answered_is_read_at_another_when_the_newest_state_is_
         let made = create(&http, &writer.api, &token, &name).await;
         assert_eq!(made, Some(201));
         let held = names(&http, &reader.api, &token).await;
-        assert!(held.contains(&name), "{name} was made and is not there");
-        // Nor is it made twice: whoever asks again, anywhere, is told that it is there.
+        assert!(held.contains(&name), "{name} was created but is not listed");
+        // Creating it again at the other instance finds the existing stream.
         let again = create(&http, &reader.api, &token, &name).await;
         assert_eq!(again, Some(200));
     }
@@ -158,7 +157,7 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     process.kill();
 
     run(&[old], &["backup", &at("one")]).unwrap();
-    // What is not there cannot be moved, and nothing is made of it.
+    // Migrating from the wrong backend fails.
     let nothing = run(
         &[old, database],
         &["migrate", "--from", "disk", "--to", "postgres"],
@@ -188,10 +187,10 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     made(&http, &process.api, &token, "another").await;
     process.kill();
 
-    // What is not empty takes nothing.
+    // A restore into a non-empty ledger is refused.
     let refused = run(&[new], &["restore", &at("one")]).unwrap_err();
     assert!(refused.contains("only an empty one"), "{refused}");
-    // The first kind of ledger, too, takes a backup, and is taken over at the next start.
+    // A backup also restores into a disk ledger, which the next start migrates to Raft.
     let disk = ("FELIX_CONTROLPLANE_DATA_DIR", &*disk);
     let kind = ("FELIX_CONTROLPLANE_STORAGE_BACKEND", "disk");
     run(&[disk, kind], &["restore", &at("two")]).unwrap();
@@ -229,8 +228,7 @@ async fn a_backup_that_could_not_be_restored_fails_and_leaves_no_file() {
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }
 
-/// Creates streams one after the other until it is told to stop or the process is gone; the names of those that were
-/// answered.
+/// Creates streams until told to stop or the process is gone. Returns the acknowledged names.
 async fn write(
     http: &reqwest::Client,
     api: &str,
@@ -246,7 +244,7 @@ async fn write(
         let name = format!("{prefix}{n}");
         match create(http, api, token, &name).await {
             Some(201) => answered.push(name),
-            // The server is away: it may be there or not.
+            // The database is down, so the stream may or may not exist.
             Some(503) => crate::support::pause().await,
             Some(status) => panic!("{name}: {status}"),
             None => break,
@@ -262,7 +260,7 @@ async fn ready(http: &reqwest::Client, process: &Process, wanted: bool) {
     }
 }
 
-/// Runs one command to its end: what it says, or how it refuses. The password is in neither.
+/// Runs a command and returns its stdout, or its stderr on failure. Asserts that neither holds the password.
 fn run(settings: &[(&str, &str)], task: &[&str]) -> Result<String, String> {
     let output = command(settings).args(task).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
@@ -274,7 +272,7 @@ fn run(settings: &[(&str, &str)], task: &[&str]) -> Result<String, String> {
     }
 }
 
-/// The records of a backup, without its head, which says when it was made, and the checksum.
+/// Returns a backup's records without the header and checksum, which depend on the time.
 fn records(file: &str) -> Vec<u8> {
     let bytes = std::fs::read(Path::new(file)).unwrap();
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');

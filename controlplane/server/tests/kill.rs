@@ -1,6 +1,6 @@
-//! What was answered survives a kill at any moment.
+//! Tests that acknowledged changes survive a kill at any moment.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use crate::support::{Process, bootstrap, create, http, names, settled};
 const KILLS: u64 = 12;
 
 #[tokio::test]
-async fn nothing_that_was_answered_is_lost_by_kill_9() {
+async fn acknowledged_writes_survive_kill_9() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let settings = [("FELIX_CONTROLPLANE_DATA_DIR", data.to_str().unwrap())];
@@ -27,7 +27,7 @@ async fn nothing_that_was_answered_is_lost_by_kill_9() {
                 })
             })
             .collect();
-        // The kill comes after a number of answers that differs from round to round, in the middle of the next ones.
+        // Kill during writes, after a number of acknowledgements that differs in each round.
         let count = answered.len() as u64 + 3 * round + 1;
         while (names(&http, &process.api, &token).await.len() as u64) < count {
             tokio::task::yield_now().await;
@@ -41,7 +41,7 @@ async fn nothing_that_was_answered_is_lost_by_kill_9() {
         for name in &answered {
             assert!(
                 held.contains(name),
-                "{name} was answered before kill {round} and is lost"
+                "{name} was acknowledged before kill {round} but is lost"
             );
         }
     }
@@ -52,7 +52,7 @@ async fn nothing_that_was_answered_is_lost_by_kill_9() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_in_the_audit_by_itself_and_survives_kill_9() {
+async fn a_refusal_is_audited_in_the_background_and_survives_kill_9() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [("FELIX_CONTROLPLANE_DATA_DIR", dir.path().to_str().unwrap())];
     let mut process = Process::start(&settings);
@@ -91,7 +91,7 @@ async fn a_first_signal_drains_with_probes_answered_and_a_second_one_ends_the_wa
     while http.get(&ready).send().await.unwrap().status() != 503 {
         tokio::task::yield_now().await;
     }
-    // It goes on serving who has not noticed yet.
+    // A draining process still serves requests.
     let made = create(&http, &process.api, &token, "late").await;
     assert_eq!(made, Some(201));
     terminate(&process);
@@ -100,7 +100,7 @@ async fn a_first_signal_drains_with_probes_answered_and_a_second_one_ends_the_wa
     assert!(!log.contains("cut off"), "{log}");
 }
 
-/// Creates streams one after the other until the process is gone; the names of those that were answered.
+/// Creates streams until the process is gone. Returns the acknowledged names.
 async fn write_until_refused(
     http: &reqwest::Client,
     api: &str,
@@ -120,7 +120,7 @@ async fn write_until_refused(
     answered
 }
 
-/// Asks it to end, as a supervisor does.
+/// Sends `SIGTERM`, as a supervisor does.
 fn terminate(process: &Process) {
     let id = process.child.id().to_string();
     let status = Command::new("kill").args(["-TERM", &id]).status();

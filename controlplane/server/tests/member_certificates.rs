@@ -1,10 +1,10 @@
-//! Members that know each other by certificates: three that have them keep a ledger, and whoever has none, or another
-//! authority's, or another member's, is no member.
+//! Tests mutual TLS between Raft members. A caller is refused if it has no certificate, one from another CA, or another
+//! member's.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that cannot go on has failed"
+    reason = "a panic fails the test"
 )]
 
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 
-/// Who signs the certificates of members.
+/// A CA that signs members' certificates.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -49,7 +49,7 @@ impl Authority {
         Certificate { chain, key }
     }
 
-    /// Writes what a member needs into a directory, and says where it is.
+    /// Writes a member's TLS files into a directory, and returns the variables that name them.
     fn equip(&self, member: usize, directory: &Path) -> Vec<(&'static str, String)> {
         let certificate = self.issue(member);
         let write = |file: String, pem: &str| {
@@ -70,7 +70,7 @@ fn name(member: usize) -> String {
     format!("felix-raft-{member}")
 }
 
-/// Somebody who calls a member as a member does, with this certificate or none. He trusts the members' authority.
+/// Builds a client that trusts the members' CA and presents the given certificate, if any.
 fn caller(authority: &Authority, shown: Option<&Certificate>, to: SocketAddr) -> reqwest::Client {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap();
@@ -95,7 +95,7 @@ fn caller(authority: &Authority, shown: Option<&Certificate>, to: SocketAddr) ->
         .unwrap()
 }
 
-/// The status of a message to member 1 from who says that he is this member; `None` when the handshake fails.
+/// Sends member 1 a message that claims to be from `member`. Returns the status, or `None` if the handshake fails.
 async fn message(caller: &reqwest::Client, to: SocketAddr, member: usize) -> Option<u16> {
     let url = format!("https://{}:{}/raft/v1/message", name(1), to.port());
     let sent = caller
@@ -108,7 +108,7 @@ async fn message(caller: &reqwest::Client, to: SocketAddr, member: usize) -> Opt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_with_certificates_keep_a_ledger_that_nobody_without_a_right_one_can_reach() {
+async fn members_with_certificates_refuse_callers_without_a_valid_one() {
     let http = http();
     let authority = Authority::new();
     let cluster = Cluster::prepared(|member, home| authority.equip(member, home));
@@ -125,12 +125,12 @@ async fn members_with_certificates_keep_a_ledger_that_nobody_without_a_right_one
     assert_eq!(
         message(&right, to, 2).await,
         Some(200),
-        "nonsense is answered in words"
+        "a malformed message gets a refusal in the body"
     );
     assert_eq!(
         message(&right, to, 3).await,
         Some(403),
-        "it is another member's"
+        "the certificate names another member"
     );
     let without = caller(&authority, None, to);
     assert_eq!(message(&without, to, 2).await, None);
@@ -154,7 +154,7 @@ async fn a_member_with_another_authoritys_certificate_takes_no_part_until_it_has
     let own = std::mem::replace(&mut cluster.settings[2], foreign);
     cluster.kill(3);
     cluster.start(3);
-    // The two others are a majority, and go on; the third can never know what is newest.
+    // The other two members are a majority and keep working. The third cannot confirm the newest state.
     made(&http, &cluster.process(1).api, &token, "without").await;
     let url = format!(
         "http://{}/v1/tenants/acme/namespaces?consistency=linearizable",
@@ -228,7 +228,7 @@ async fn every_message_is_answered_only_for_current_members() {
         for (who, client, from, is_member, is_certified) in &credentials {
             call["from"] = json!(from);
             let is_allowed = *is_member || (*is_certified && name == "hello");
-            // During an election, a member takes the protocol's messages from members that it does not know yet.
+            // During an election, a member accepts Raft RPCs from members that it does not know yet.
             let mut tries = 0..100;
             loop {
                 let answer = ask(client, to, &call).await;

@@ -1,10 +1,10 @@
-//! Three control planes as processes over one raft ledger: the leader is killed under writes, a member loses its disk, a
-//! member is let go and taken in again, and nothing that was answered is lost.
+//! Tests three control plane processes with one Raft ledger. No acknowledged write may be lost when the leader is
+//! killed, a member loses its disk, or a member is removed and added again.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that cannot go on has failed"
+    reason = "a panic fails the test"
 )]
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use crate::support::cluster::{Cluster, ready};
 use crate::support::{Process, command, create, http, made, names, settled, tenant_with_operator};
 use serde_json::{Value, json};
 
-/// Members that know each other by a token.
+/// Forms a cluster whose members authenticate with a token.
 async fn formed(http: &reqwest::Client) -> Cluster {
     let cluster = Cluster::prepared(|_, _| vec![("FELIX_RAFT_PEER_TOKEN", PEER_TOKEN.to_owned())]);
     cluster.formed(http).await
@@ -25,7 +25,7 @@ async fn formed(http: &reqwest::Client) -> Cluster {
 const PEER_TOKEN: &str = "a token of the members that is long enough";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_lose_nothing_that_was_answered_when_leaders_are_killed_and_a_disk_is_lost() {
+async fn three_members_lose_no_acknowledged_write_when_leaders_die_and_a_disk_is_lost() {
     let http = http();
     let mut cluster = formed(&http).await;
     let token = tenant_with_operator(&http, cluster.process(1)).await;
@@ -52,7 +52,7 @@ async fn three_members_lose_nothing_that_was_answered_when_leaders_are_killed_an
             tokio::task::yield_now().await;
         }
         cluster.kill(leader);
-        // The others go on by themselves.
+        // The other members elect a new leader.
         let survivor = cluster.process(others[0]);
         ready(&http, survivor).await;
         let more = names(&http, &survivor.api, &token).await.len() + 5;
@@ -75,7 +75,7 @@ async fn three_members_lose_nothing_that_was_answered_when_leaders_are_killed_an
             let lost: Vec<_> = answered.difference(&held).collect();
             assert!(
                 lost.is_empty(),
-                "round {round}, member {member}: answered and lost: {lost:?}"
+                "round {round}, member {member}: acknowledged streams were lost: {lost:?}"
             );
         }
     }
@@ -89,7 +89,7 @@ async fn three_members_lose_nothing_that_was_answered_when_leaders_are_killed_an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_let_go_and_taken_in_again_with_an_empty_directory() {
+async fn a_removed_member_can_be_added_again_with_an_empty_directory() {
     let http = http();
     let mut cluster = formed(&http).await;
     let token = tenant_with_operator(&http, cluster.process(1)).await;
@@ -101,7 +101,7 @@ async fn a_member_is_let_go_and_taken_in_again_with_an_empty_directory() {
         )
     };
     let gone = settled(|| http.delete(url("/3")).bearer_auth(&token)).await;
-    // The first answer may have been lost with the leader who let it go.
+    // The first reply may have been lost in a leader change.
     assert!(gone.is(204) || gone.again && gone.is(404), "{gone:?}");
     voters(&http, cluster.process(1), &token, &[1, 2]).await;
     let absent = settled(|| http.delete(url("/3")).bearer_auth(&token)).await;
@@ -110,7 +110,10 @@ async fn a_member_is_let_go_and_taken_in_again_with_an_empty_directory() {
     let url = url("");
     let ask = || http.post(&url).bearer_auth(&token).json(&add);
     let asked = settled(ask).await;
-    assert!(asked.is(409), "it is not empty: {asked:?}");
+    assert!(
+        asked.is(409),
+        "a member with a ledger cannot be added: {asked:?}"
+    );
     cluster.kill(3);
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();
     cluster.start(3);
@@ -147,7 +150,7 @@ async fn the_peer_listener_serves_nothing_but_messages_of_members_that_know_the_
         let answer = request.body("x").send().await.unwrap();
         assert_eq!(answer.status(), expected, "{}", answer.url());
     }
-    // Known, and nonsense: answered in words, and nobody is hurt.
+    // A malformed message with a valid token gets a refusal and does no harm.
     let nonsense = post("/raft/v1/message")
         .bearer_auth(PEER_TOKEN)
         .body("\u{0}x")
@@ -160,7 +163,7 @@ async fn the_peer_listener_serves_nothing_but_messages_of_members_that_know_the_
 }
 
 #[tokio::test]
-async fn the_ledger_of_one_process_is_taken_over_by_a_raft_ledger_with_all_it_held() {
+async fn a_disk_ledger_migrates_to_raft_with_all_its_records() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().unwrap();
     let http = http();
@@ -187,7 +190,7 @@ async fn the_ledger_of_one_process_is_taken_over_by_a_raft_ledger_with_all_it_he
 }
 
 #[test]
-fn a_member_of_another_cluster_or_number_is_refused_at_the_start_in_words() {
+fn a_start_with_another_member_number_is_refused_with_a_reason() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().unwrap();
     drop(Process::start(&[("FELIX_CONTROLPLANE_DATA_DIR", dir)]));
@@ -205,7 +208,7 @@ fn a_member_of_another_cluster_or_number_is_refused_at_the_start_in_words() {
     );
 }
 
-/// Creates streams until told to stop, or until 30 in a row were not answered; the names that were.
+/// Tries to create up to 10,000 streams, until told to stop. Returns the acknowledged names.
 async fn write(
     http: &reqwest::Client,
     api: &str,
@@ -247,7 +250,7 @@ async fn leader(http: &reqwest::Client, process: &Process, token: &str) -> usize
     }
 }
 
-/// Waits until these members, and no others, are there, all of them voters.
+/// Waits until the membership is exactly these members, all of them voters.
 async fn voters(http: &reqwest::Client, process: &Process, token: &str, expected: &[u64]) {
     loop {
         let listed = members(http, process, token).await;

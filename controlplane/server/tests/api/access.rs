@@ -1,4 +1,4 @@
-//! Calls every route with every kind of credential, and compares who gets in with `access.txt`.
+//! Calls every route with every kind of credential, and compares the results with `access.txt`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use super::installation::{exchange, operator, with_installation};
 
 const TABLE: &str = include_str!("access.txt");
 
-/// The credentials that a word of the table admits. `visitor` is the cluster's administrator with a token for `acme`.
+/// Returns the credentials that an access class in the table admits. `visitor` is the cluster's administrator with a
+/// token for `acme`.
 fn admitted(who: &str) -> Vec<&'static str> {
     let names = match who {
         "nobody" => "",
@@ -28,7 +29,7 @@ fn admitted(who: &str) -> Vec<&'static str> {
         "signed-in" => {
             "visitor admin operator broker other-broker backup viewer tenant-admin other-tenant application for-brokers"
         }
-        _ => panic!("`{who}` is not a word of the table"),
+        _ => panic!("`{who}` is not an access class in access.txt"),
     };
     names.split_whitespace().collect()
 }
@@ -53,7 +54,8 @@ async fn every_route_admits_only_the_credentials_of_its_row() {
     let world = with_installation().await;
     let admin_key = operator(&world, "admin", "role:cluster-admin").await;
     let (mut credentials, mut wrong) = (credentials(&world, &admin_key).await, Vec::new());
-    // Logins come last, because their failures slow down every later one. So does the route that replaces the key.
+    // Logins come last, because their failures slow down every later one. The route that replaces the key comes after
+    // them.
     let mut rows: Vec<Row> = rows().collect();
     rows.sort_by_key(|row| {
         (
@@ -72,7 +74,7 @@ async fn every_route_admits_only_the_credentials_of_its_row() {
         };
         let path = row.path.split('/').map(fill).collect::<Vec<_>>().join("/");
         if path.ends_with("/emergency") {
-            // A replaced key ends the tenant's tokens, so only one of those that are admitted can be tried.
+            // Replacing the key invalidates the tenant's tokens, so only one admitted credential can be tried.
             credentials.retain(|(name, _)| *name != "tenant-admin");
             credentials.sort_by_key(|(name, _)| *name == "visitor");
         }

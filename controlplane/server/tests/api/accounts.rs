@@ -1,4 +1,4 @@
-//! Service accounts, and the providers a tenant trusts.
+//! Tests service accounts and trusted identity providers.
 
 use felix_auth::{Audience, RefreshToken, Secret};
 use felix_meta::{Command, ServiceKey, SessionAsk, SessionRecord};
@@ -34,7 +34,7 @@ async fn a_program_signs_in_with_a_key_that_is_shown_once() {
         .refresh(answer.body["refresh_token"].as_str().unwrap())
         .await;
     assert_eq!(next.status, 200, "{next:?}");
-    // The secret is nowhere to be seen again.
+    // No later response shows the secret.
     let secret = key.1.rsplit('.').next().unwrap();
     for path in [
         ACCOUNTS.to_owned(),
@@ -49,7 +49,7 @@ async fn a_program_signs_in_with_a_key_that_is_shown_once() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_not_good_has_one_answer_whatever_is_wrong_with_it() {
+async fn every_invalid_key_gets_the_same_refusal() {
     let login = Login::new().await;
     let world = &login.world;
     world.post(ACCOUNTS, &json!({"name": "ingest"})).await;
@@ -72,7 +72,7 @@ async fn a_key_that_is_not_good_has_one_answer_whatever_is_wrong_with_it() {
     let past = json!({"expires_at_ms": now() * 1000 - 1});
     let refused = world.post(&format!("{ACCOUNTS}/ingest/keys"), &past).await;
     assert_eq!(refused.status, 400);
-    // Shut out, let in again, and the key removed.
+    // Disable the account, enable it again, then remove the key.
     let account = format!("{ACCOUNTS}/ingest");
     let token = login.exchange(&key, &json!({})).await.body;
     let disabled = world.patch(&account, &json!({"disabled": true})).await;
@@ -197,7 +197,7 @@ async fn service_accounts_need_the_right_over_the_whole_tenant() {
 }
 
 #[tokio::test]
-async fn an_issuer_that_could_hand_people_over_needs_the_right_over_the_installation_too() {
+async fn changing_removing_or_sharing_an_issuer_needs_cluster_permission() {
     let login = Login::new().await;
     let world = &login.world;
     let path = "/v1/tenants/acme/idp-issuers";
@@ -206,7 +206,7 @@ async fn an_issuer_that_could_hand_people_over_needs_the_right_over_the_installa
     assert_eq!(
         world.post(path, &login.issuer()).await.status,
         204,
-        "nothing changes"
+        "an unchanged issuer is accepted"
     );
     let mut other = login.issuer();
     other["jwks_url"] = json!(format!("{}/other", login.idp.issuer));

@@ -1,4 +1,4 @@
-//! How long a sign-in goes on, and what a later one says of it.
+//! Tests the maximum age of a sign-in, and how a later sign-in affects earlier sessions.
 
 use felix_auth::oidc::principal_id;
 use felix_controlplane::Config;
@@ -12,27 +12,30 @@ use super::login::{Login, now};
 const HOUR_MS: u64 = 3_600_000;
 
 #[tokio::test]
-async fn a_sign_in_by_a_provider_has_a_greatest_age_however_often_it_is_refreshed() {
+async fn a_provider_sign_in_expires_however_often_it_is_refreshed() {
     let login = Login::new().await;
     let first = login.sign_in(&json!({})).await;
     assert_eq!(first["refresh_expires_in"], 12 * 3600, "by default");
     let mut refresh_token = first["refresh_token"].clone();
-    // Eleven hours pass, in which it was refreshed again and again.
+    // Simulate eleven hours of regular refreshes.
     login.age(11 * HOUR_MS).await;
     let later = login.refresh(refresh_token.as_str().unwrap()).await;
     assert_eq!(later.status, 200, "{later:?}");
     let left = later.body["refresh_expires_in"].as_u64().unwrap();
-    assert!(left <= 3600, "what is left of the twelve hours: {left}");
+    assert!(
+        left <= 3600,
+        "more than an hour of the twelve is left: {left}"
+    );
     refresh_token = later.body["refresh_token"].clone();
     login.age(HOUR_MS).await;
     let over = login.refresh(refresh_token.as_str().unwrap()).await;
     assert_eq!((over.status, over.code()), (403, "sign_in_again"));
-    // Signing in again helps.
+    // A new sign-in works.
     login.sign_in(&json!({})).await;
 }
 
 #[tokio::test]
-async fn an_operator_says_how_old_sign_ins_may_get_and_those_with_keys_of_ours_get_older() {
+async fn the_maximum_sign_in_age_applies_to_users_but_not_to_service_accounts() {
     let login = Login::with(Config {
         sign_in_max_age_seconds: 600,
         ..config()
@@ -63,10 +66,10 @@ async fn an_operator_says_how_old_sign_ins_may_get_and_those_with_keys_of_ours_g
 }
 
 #[tokio::test]
-async fn a_group_that_was_left_is_left_in_every_session_once_the_provider_says_so() {
+async fn a_sign_in_without_a_group_ends_the_sessions_that_had_it() {
     let login = Login::new().await;
     let elsewhere = login.sign_in(&json!({})).await;
-    // A token whose groups did not fit ends no session, and neither does one made before the session began.
+    // A token that omits its groups ends no session, and neither does one issued before the session began.
     let id = principal_id(&login.idp.issuer, "alice");
     login
         .grant(&id, "stream.publish", "stream:acme/ns/own")
@@ -97,7 +100,7 @@ async fn a_group_that_was_left_is_left_in_every_session_once_the_provider_says_s
         .refresh(next.body["refresh_token"].as_str().unwrap())
         .await;
     assert_eq!((old.status, old.code()), (403, "sign_in_again"));
-    assert!(login.is_taken_back(&next.body["felix_token"]).await);
+    assert!(login.is_revoked(&next.body["felix_token"]).await);
     let kept = login
         .refresh(anew.body["refresh_token"].as_str().unwrap())
         .await;
@@ -105,7 +108,7 @@ async fn a_group_that_was_left_is_left_in_every_session_once_the_provider_says_s
 }
 
 #[tokio::test]
-async fn whoever_has_left_his_last_group_loses_his_sessions_although_he_gets_no_new_one() {
+async fn leaving_the_last_group_ends_sessions_even_though_the_sign_in_is_refused() {
     let login = Login::new().await;
     let session = login.sign_in(&json!({})).await;
     let left = login.upstream(|claims| drop(claims.as_object_mut().unwrap().remove("groups")));
@@ -115,11 +118,11 @@ async fn whoever_has_left_his_last_group_loses_his_sessions_although_he_gets_no_
         .refresh(session["refresh_token"].as_str().unwrap())
         .await;
     assert_eq!((old.status, old.code()), (403, "sign_in_again"));
-    assert!(login.is_taken_back(&session["felix_token"]).await);
+    assert!(login.is_revoked(&session["felix_token"]).await);
 }
 
 impl Login {
-    /// Makes every session so much older, as if that time had passed.
+    /// Moves the creation time of every session back by `by_ms`.
     async fn age(&self, by_ms: u64) {
         let authority = self.world.plane.authority();
         let catalogue = authority.catalogue();
@@ -138,7 +141,7 @@ impl Login {
                 now_ms: TimeMs(1),
             };
             authority.submit(end).await.unwrap();
-            // What a refresh a moment ago left of it: only the time since the sign-in is greater.
+            // Change only the creation time, as if the session had just been refreshed.
             session.created_at_ms = earlier(session.created_at_ms);
             let open = Command::OpenSession {
                 tenant_id: tenant("acme"),
@@ -149,7 +152,7 @@ impl Login {
         }
     }
 
-    async fn is_taken_back(&self, felix_token: &Value) -> bool {
+    async fn is_revoked(&self, felix_token: &Value) -> bool {
         let principal = self
             .principal(felix_token, felix_auth::Audience::Broker)
             .await;

@@ -1,4 +1,4 @@
-//! Who did what: the audit, and the ids of requests.
+//! Tests the audit log and request ids.
 
 use felix_meta::audit::{AuditItem, ChainHead, verify};
 use felix_meta::http::AuditPage;
@@ -9,7 +9,7 @@ use super::common::{BOOTSTRAP, World, answer, stream};
 const AUDIT: &str = "/v1/tenants/acme/audit";
 
 #[tokio::test]
-async fn an_admin_change_says_who_what_before_after_and_from_where() {
+async fn an_audit_line_has_the_author_address_and_old_and_new_values() {
     let world = World::new().await;
     let streams = "/v1/tenants/acme/namespaces/ns/streams";
     world.post(streams, &stream("s")).await;
@@ -91,7 +91,7 @@ async fn every_route_that_changes_something_says_who_did_it() {
         assert!(answer.status < 300, "{method} {path}: {answer:?}");
     }
     let page = read(&world, &format!("{AUDIT}?after={before}")).await;
-    // That somebody logged in before is written when it suits.
+    // Earlier logins are written asynchronously and may appear here.
     let changes = page.items.iter().filter(|item| item.what != "login");
     assert_eq!(changes.clone().count(), calls.len());
     for item in changes {
@@ -100,7 +100,7 @@ async fn every_route_that_changes_something_says_who_did_it() {
 }
 
 #[tokio::test]
-async fn the_chain_of_a_tenant_and_of_the_cluster_hold_page_by_page() {
+async fn tenant_and_cluster_chains_verify_page_by_page() {
     let world = World::new().await;
     for n in 0..7 {
         let body = stream(&format!("s{n}"));
@@ -161,7 +161,7 @@ async fn a_refusal_is_noted_once_with_its_count_and_the_first_request() {
     let records = page.items.iter();
     let records = records.flat_map(|item| item.after["records"].as_array().unwrap());
     let of = |reason: &'static str| records.clone().filter(move |one| one["reason"] == reason);
-    // The first is written at once, and how often it came again when the round is over.
+    // The first refusal is written at once, and the count of repeats at the end of the round.
     let strangers: Vec<_> = of("unauthorized").collect();
     let count = strangers.iter().map(|one| one["count"].as_u64().unwrap());
     assert_eq!(count.sum::<u64>(), 5);
@@ -170,12 +170,12 @@ async fn a_refusal_is_noted_once_with_its_count_and_the_first_request() {
         assert_eq!(stranger["request"], "first");
         assert_eq!(stranger["from"], "127.0.0.1");
         let nobody = stranger.get("principal").is_none();
-        assert!(nobody, "who proves nothing is nobody");
+        assert!(nobody, "an unauthenticated caller has no principal");
     }
     let known = of("forbidden").next().unwrap();
     assert_eq!(known["principal"], "p:nobody");
-    let of_him = read(&world, &format!("{AUDIT}?what=refused&principal=p:nobody")).await;
-    assert_eq!(of_him.items.len(), 1);
+    let of_principal = read(&world, &format!("{AUDIT}?what=refused&principal=p:nobody")).await;
+    assert_eq!(of_principal.items.len(), 1);
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn the_audit_needs_its_own_right_and_shows_a_tenant_only_its_own() {
 }
 
 #[tokio::test]
-async fn every_answer_names_its_request_and_every_refusal_has_the_one_body() {
+async fn every_response_has_a_request_id_and_every_refusal_the_standard_body() {
     let world = World::new().await;
     for path in ["/v1/nowhere", "/v1/tenants/%ff/namespaces", "/v1/tenants"] {
         let sent = world.http.get(url(&world, path)).send().await.unwrap();

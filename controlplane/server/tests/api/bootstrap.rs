@@ -1,4 +1,4 @@
-//! Day zero: the bootstrap listener.
+//! Tests the bootstrap listener.
 
 use super::common::{self, BOOTSTRAP, World};
 use felix_auth::{Action, Audience, KeySet, PublicKey, Resource, verify};
@@ -97,7 +97,7 @@ async fn rules_that_do_not_follow_the_grammar_or_name_another_tenant_are_refused
 }
 
 #[tokio::test]
-async fn a_development_token_holds_what_the_roles_give_narrowed_to_what_was_asked() {
+async fn a_development_token_is_narrowed_to_the_requested_permissions() {
     let world = World::new().await;
     let body = json!({
         "principal": "p:admin",
@@ -127,7 +127,7 @@ async fn a_development_token_holds_what_the_roles_give_narrowed_to_what_was_aske
 }
 
 #[tokio::test]
-async fn a_token_asked_for_more_than_is_held_or_of_nobody_is_refused() {
+async fn a_development_token_without_permissions_or_with_bad_fields_is_refused() {
     let world = World::new().await;
     let refused = |body: serde_json::Value, path: &'static str| {
         let world = &world;

@@ -14,18 +14,18 @@ pub(crate) struct World {
     pub(crate) http: reqwest::Client,
     /// Token of the administrator of tenant `acme`.
     pub(crate) admin: String,
-    /// Token of the operator: may manage tenants and follow the catalogue, and nothing inside a tenant.
+    /// The operator's token. It can manage tenants and nodes, but nothing inside a tenant.
     pub(crate) operator: String,
 }
 
-/// A client for HTTP. The library wants to know who does its TLS even where there is none.
+/// Builds an HTTP client. reqwest needs a TLS provider even for plain HTTP.
 pub(crate) fn http() -> reqwest::Client {
-    // It fails when that was said before, which is as good.
+    // This fails harmlessly if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::new()
 }
 
-/// What an HTTP call came to.
+/// The status and JSON body of a response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -33,19 +33,19 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// The code of a refusal; empty when it is none.
+    /// The error code, or an empty string on success.
     pub(crate) fn code(&self) -> &str {
         self.body["code"].as_str().unwrap_or_default()
     }
 }
 
 impl World {
-    /// A control plane that keeps nothing, with tenants `acme` and `ops`, and namespace `acme/ns`.
+    /// Starts an in-memory control plane with tenants `acme` and `ops`, and namespace `acme/ns`.
     pub(crate) async fn new() -> Self {
         Self::with(config()).await
     }
 
-    /// The same, set up otherwise.
+    /// As `new`, with another configuration.
     pub(crate) async fn with(config: Config) -> Self {
         let plane = ControlPlane::start_ephemeral(config).await.unwrap();
         let admins = InitializeSpec {
@@ -118,7 +118,7 @@ impl World {
         answer(request.send().await.unwrap()).await
     }
 
-    /// A token of `acme` that holds exactly these grants, through rules written for it.
+    /// Writes rules for these grants and returns an `acme` token that holds them.
     pub(crate) async fn token_with(&self, principal: &str, grants: &[(&str, &str)]) -> String {
         for (action, object) in grants {
             let rule = json!({"subject": principal, "object": object, "action": action});

@@ -1,4 +1,4 @@
-//! Acting for somebody else.
+//! Tests delegated tokens.
 
 use felix_auth::oidc::principal_id;
 use felix_auth::{Audience, Revocation, Revocations, RevokedKind};
@@ -46,7 +46,7 @@ fn body(subject: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_gateway_acts_for_a_person_with_no_more_and_no_longer_than_he_has() {
+async fn a_delegated_token_never_exceeds_the_users_permissions_or_expiry() {
     let stage = Stage::new().await;
     let whole = stage.delegate(&stage.gateway, &body(&stage.subject)).await;
     assert_eq!(whole.status, 200, "{whole:?}");
@@ -65,7 +65,7 @@ async fn a_gateway_acts_for_a_person_with_no_more_and_no_longer_than_he_has() {
     assert_eq!(delegated.may_act, None);
     assert_eq!(
         delegated.session, person.session,
-        "it ends with his session"
+        "it shares the user's session"
     );
     assert_ne!(delegated.token_id, person.token_id);
     assert!(delegated.expires_at_ms <= person.expires_at_ms);
@@ -79,12 +79,12 @@ async fn a_gateway_acts_for_a_person_with_no_more_and_no_longer_than_he_has() {
     assert_eq!(
         stage.login.grants(&narrowed.body["access_token"]).await,
         ["stream.publish:stream:acme/ns/room.*"],
-        "a wider ask yields what he has, and another nothing"
+        "a wider request is narrowed to the user's permissions, and an unrelated one is dropped"
     );
 }
 
 #[tokio::test]
-async fn who_may_not_act_is_refused() {
+async fn invalid_delegation_requests_are_refused() {
     let stage = Stage::new().await;
     let other = stage
         .login
@@ -158,10 +158,10 @@ async fn a_delegated_token_ends_with_the_session_it_came_from() {
 }
 
 #[tokio::test]
-async fn a_delegated_token_is_taken_back_with_the_right_to_act_however_the_actor_held_it() {
+async fn removing_the_actors_rule_or_role_revokes_its_delegated_tokens() {
     let stage = Stage::new().await;
     let world = &stage.login.world;
-    // By a role, which a group has.
+    // The actor gets the permission through a group's role.
     stage
         .login
         .grant("role:delegates", "token.delegate", "tenant:acme")
@@ -191,7 +191,7 @@ async fn a_delegated_token_is_taken_back_with_the_right_to_act_however_the_actor
         assert!(stage.covered_by(token).await.is_some(), "{path}");
         let again = stage.delegate(actor, &body(&subject["felix_token"])).await;
         assert_eq!((again.status, again.code()), (401, "revoked"), "{path}");
-        // It is given again for the next round.
+        // Restore it for the next round.
         assert_eq!(world.post(&path, taken).await.status, 204);
     }
 }
@@ -222,11 +222,11 @@ async fn a_delegated_token_ends_with_the_session_its_actor_acted_in() {
     let by = stage.covered_by(delegated).await;
     assert_eq!(by, Some(RevokedKind::Session));
     let person = stage.covered_by(&subject["felix_token"]).await;
-    assert_eq!(person, None, "what the person holds himself stays good");
+    assert_eq!(person, None, "the user's own token stays valid");
 }
 
 impl Stage {
-    /// What takes a token for brokers back, as brokers judge it: by the catalogue that they follow.
+    /// Returns the kind of revocation that covers a token, judged from the catalogue that brokers follow.
     async fn covered_by(&self, token: &Value) -> Option<RevokedKind> {
         let principal = self.login.principal(token, Audience::Broker).await;
         let snapshot = self.login.world.api().catalogue().await.unwrap();

@@ -1,4 +1,4 @@
-//! What was answered survives a restart.
+//! Tests that acknowledged changes survive a restart.
 
 use super::common;
 use felix_controlplane::{ControlPlane, RunFailed};

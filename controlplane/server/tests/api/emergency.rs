@@ -1,4 +1,4 @@
-//! Keys that change, and tokens that are taken back.
+//! Tests key rotation and token revocation.
 
 use felix_meta::{Command, SessionAsk, SessionRecord};
 use felix_model::TimeMs;
@@ -11,7 +11,7 @@ const REVOCATIONS: &str = "/v1/tenants/acme/revocations";
 const NAMESPACES: &str = "/v1/tenants/acme/namespaces";
 
 #[tokio::test]
-async fn a_rotation_has_no_moment_in_which_a_good_token_is_refused() {
+async fn a_key_rotation_never_refuses_a_valid_token() {
     let world = World::new().await;
     let old = world.admin.clone();
     let staged = world.post(KEYS, &json!({})).await;
@@ -20,7 +20,7 @@ async fn a_rotation_has_no_moment_in_which_a_good_token_is_refused() {
     let second = kids(&staged).into_iter().find(|kid| *kid != first).unwrap();
     assert!(
         published(&world).await.contains(&second),
-        "before it signs, it is known"
+        "a staged key is published before it signs"
     );
     assert!(
         works(&world, &old).await && works(&world, &token(&world.plane, "acme", "p:admin")).await
@@ -35,7 +35,7 @@ async fn a_rotation_has_no_moment_in_which_a_good_token_is_refused() {
     let new = token(&world.plane, "acme", "p:admin");
     assert!(
         works(&world, &old).await && works(&world, &new).await,
-        "both sides of it"
+        "tokens of both keys work"
     );
     let refused = world.delete(&format!("{KEYS}/{second}")).await;
     assert_eq!((refused.status, refused.code()), (409, "conflict"));
@@ -45,7 +45,7 @@ async fn a_rotation_has_no_moment_in_which_a_good_token_is_refused() {
     assert_eq!(retired.status, 200);
     assert!(
         !works(&world, &old).await,
-        "what the retired key signed is worth nothing"
+        "tokens of the retired key are refused"
     );
     assert!(works(&world, &new).await);
     assert_eq!(published(&world).await, [second]);
@@ -93,7 +93,7 @@ async fn a_token_minted_before_its_principal_was_revoked_is_refused_here_too() {
 }
 
 #[tokio::test]
-async fn removing_a_rule_takes_back_what_was_minted_with_it() {
+async fn removing_a_rule_revokes_the_tokens_minted_with_it() {
     let world = World::new().await;
     let held = world
         .token_with("p:v", &[("ns.manage", "namespace:acme/*")])
@@ -121,7 +121,7 @@ async fn revoking_refresh_tokens_says_how_many_there_were() {
 }
 
 #[tokio::test]
-async fn revocations_need_their_right_and_a_body_that_can_be_meant() {
+async fn revocations_need_permission_and_a_valid_body() {
     let world = World::new().await;
     let viewer = world
         .token_with("p:r", &[("rbac.view", "tenant:acme")])
@@ -187,7 +187,7 @@ fn open(id: &str, principal: &str) -> Command {
 }
 
 #[tokio::test]
-async fn a_node_gets_a_credential_that_says_who_it_is_and_nothing_more() {
+async fn a_node_credential_only_follows_the_catalogue_and_manages_its_own_node() {
     let world = World::new().await;
     let path = "/v1/nodes/broker-1/credential";
     let refused = world.call("POST", path, &world.admin, None).await;
@@ -205,7 +205,7 @@ async fn a_node_gets_a_credential_that_says_who_it_is_and_nothing_more() {
         "{text}"
     );
     let own = world.call("POST", path, token, None).await;
-    assert_eq!(own.status, 201, "it may ask for its own again");
+    assert_eq!(own.status, 201, "a node may renew its own credential");
     let other = "/v1/nodes/broker-2/credential";
     assert_eq!(world.call("POST", other, token, None).await.status, 403);
     assert_eq!(

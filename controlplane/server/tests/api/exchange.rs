@@ -1,4 +1,4 @@
-//! Exchange of providers' tokens.
+//! Tests the exchange of providers' tokens.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::idp::{Key, Mood};
 use super::login::{Login, now};
 
 #[tokio::test]
-async fn a_persons_token_becomes_a_felix_token_with_exactly_his_rights() {
+async fn a_providers_token_becomes_a_felix_token_with_exactly_the_users_permissions() {
     let login = Login::new().await;
     let id = principal_id(&login.idp.issuer, "alice");
     login
@@ -39,7 +39,7 @@ async fn a_persons_token_becomes_a_felix_token_with_exactly_his_rights() {
             "cache.read:cache:acme/ns/c"
         ]
     );
-    // Who he is can be looked up, and so can his session.
+    // The principal and the session are both listed.
     let people = login.world.get("/v1/tenants/acme/principals").await.body;
     assert_eq!(people["items"][0]["principal_id"], json!(id));
     assert_eq!(people["items"][0]["issuer"], json!(login.idp.issuer));
@@ -122,7 +122,11 @@ async fn a_token_is_for_its_audience_alone() {
     let token = api["felix_token"].as_str().unwrap();
     let own = login.world.call("GET", path, token, None).await;
     assert_eq!(own.status, 200);
-    assert_eq!(own.body["items"].as_array().unwrap().len(), 2, "his own");
+    assert_eq!(
+        own.body["items"].as_array().unwrap().len(),
+        2,
+        "a user sees only their own sessions"
+    );
     let others = login
         .world
         .call("GET", "/v1/tenants/acme/principals", token, None)
@@ -131,7 +135,7 @@ async fn a_token_is_for_its_audience_alone() {
 }
 
 #[tokio::test]
-async fn forged_tokens_are_refused_and_the_answer_tells_only_what_is_no_secret() {
+async fn forged_tokens_are_refused_without_revealing_tenant_details() {
     let login = Login::new().await;
     let other = Key::ec("k1");
     let mut unknown = login.key.header();
@@ -186,7 +190,7 @@ async fn forged_key_ids_over_http_cause_at_most_two_key_fetches() {
         let token = login
             .key
             .sign_with(&header, &login.idp.claims("alice", now()));
-        // Half of them at a tenant that does not exist, and that trusts nobody.
+        // Send half of them to a tenant that does not exist.
         let tenant = if n % 2 == 0 { "acme" } else { "nobody" };
         let path = format!("/v1/tenants/{tenant}/token/exchange");
         let answer = login.world.call("POST", &path, &token, None).await;
@@ -213,7 +217,7 @@ async fn while_a_provider_cannot_be_reached_new_logins_fail_at_once_and_alike_fo
 }
 
 #[tokio::test]
-async fn who_may_do_nothing_makes_nobody_else_at_his_address_wait() {
+async fn a_user_without_permissions_does_not_throttle_the_address() {
     let login = Login::new().await;
     let nothing = json!({"requested": ["stream.manage"]});
     for _ in 0..260 {
@@ -233,7 +237,7 @@ async fn who_may_do_nothing_makes_nobody_else_at_his_address_wait() {
 }
 
 #[tokio::test]
-async fn a_valid_token_of_one_tenant_is_nothing_at_another() {
+async fn a_providers_token_is_refused_by_tenants_that_do_not_trust_it() {
     let login = Login::new().await;
     let token = login.upstream(|_| {});
     for tenant in ["ops", "nobody", "acme2", "a/b", "..", "%00"] {
@@ -257,7 +261,7 @@ async fn a_connection_only_token_needs_the_right_to_act_for_others() {
     login.grant(&id, "token.delegate", "tenant:acme").await;
     let answer = login.sign_in(&body).await;
     assert!(login.grants(&answer["felix_token"]).await.is_empty());
-    // And goes on being one.
+    // The refreshed token has no permissions either.
     let next = login
         .refresh(answer["refresh_token"].as_str().unwrap())
         .await;
@@ -270,7 +274,7 @@ async fn a_connection_only_token_needs_the_right_to_act_for_others() {
 }
 
 #[tokio::test]
-async fn a_token_names_the_actor_whose_token_was_brought() {
+async fn an_exchanged_token_names_the_actor_from_the_body() {
     let login = Login::new().await;
     let gateway = login
         .world

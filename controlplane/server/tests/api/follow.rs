@@ -1,4 +1,4 @@
-//! The catalogue as a broker follows it.
+//! Tests the feeds through which brokers follow the catalogue.
 
 use super::common::{self, World, stream};
 use felix_controlplane_client::{Api, Follower, FollowerState, TokenSource};
@@ -34,7 +34,7 @@ async fn a_refresh_after_a_create_was_answered_always_shows_it() {
 }
 
 #[tokio::test]
-async fn many_who_refresh_at_once_all_see_what_was_there_before() {
+async fn concurrent_refreshes_all_see_earlier_changes() {
     let world = World::new().await;
     let follower = Follower::start(world.api()).await.unwrap();
     world.post(STREAMS, &stream("orders")).await;
@@ -86,7 +86,7 @@ async fn a_follower_keeps_its_copy_while_the_control_plane_is_away_and_catches_u
     let dir = tempfile::tempdir().unwrap();
     let mut config = common::config();
     config.data_dir = dir.path().to_path_buf();
-    // An address of its own: while it is away, no other test can be given its port.
+    // Use a unique address, so that no other test can take the port during the restart.
     config.bind = "127.83.17.5:0".parse().unwrap();
     let plane = felix_controlplane::ControlPlane::start(config.clone())
         .await
@@ -135,7 +135,7 @@ async fn a_held_request_is_answered_when_the_control_plane_drains() {
             .bearer_auth(&world.operator)
             .send(),
     );
-    // The request is under way once it is counted.
+    // Wait until the request is in flight.
     let metrics = format!("http://{}/metrics", world.plane.addresses().metrics);
     loop {
         let text = world
@@ -179,7 +179,7 @@ async fn a_reader_from_the_future_is_told_to_take_a_snapshot() {
         .await;
     assert_eq!(
         nonsense.body["entries"][0]["revision"], 1,
-        "what is no number is 0"
+        "a non-numeric `since` means 0"
     );
 }
 
@@ -214,7 +214,7 @@ async fn the_published_feeds_start_from_a_snapshot_and_go_on_without_gaps() {
     let changes = get(format!("/v1/streams/changes?since={}", next + 3)).await;
     assert_eq!(
         changes["items"][0]["key"]["stream"], "b",
-        "a namespace takes its streams along"
+        "deleting a namespace deletes its streams"
     );
     let spaces = get("/v1/namespaces/changes?since=0".into()).await;
     assert_eq!(spaces["items"][1]["op"], "deleted");

@@ -9,7 +9,7 @@ const STREAMS: &str = "/v1/tenants/acme/namespaces/ns/streams";
 const CACHES: &str = "/v1/tenants/acme/namespaces/ns/caches";
 
 #[tokio::test]
-async fn a_stranger_is_told_401_whatever_exists() {
+async fn an_unauthenticated_caller_gets_401_whether_or_not_the_resource_exists() {
     let world = World::new().await;
     for path in [
         "/v1/tenants/acme/namespaces",
@@ -32,12 +32,12 @@ async fn a_stranger_is_told_401_whatever_exists() {
         .await;
     assert_eq!(
         stranger.status, 401,
-        "a body is read only for those who are known"
+        "the body is parsed only after authentication"
     );
 }
 
 #[tokio::test]
-async fn the_newest_state_is_sought_only_for_who_has_a_token_whatever_the_path() {
+async fn a_linearizable_read_needs_a_token_on_every_path() {
     let world = World::new().await;
     let forged = world.admin.replace('.', "x.");
     let paths = [
@@ -58,7 +58,7 @@ async fn the_newest_state_is_sought_only_for_who_has_a_token_whatever_the_path()
         }
         let known = world.get(&path).await;
         assert!(matches!(known.status, 200 | 404), "{path} {known:?}");
-        // A key that is not known here may be known elsewhere: it is looked for, and then refused alike.
+        // An unknown key may exist at another instance, so the server catches up before refusing it.
         let stranger = SigningKey::generate().unwrap();
         let claims = Claims::new(
             "acme".parse().unwrap(),
@@ -78,7 +78,7 @@ async fn the_newest_state_is_sought_only_for_who_has_a_token_whatever_the_path()
 }
 
 #[tokio::test]
-async fn a_token_of_one_tenant_is_worth_nothing_in_another_and_the_words_are_the_same() {
+async fn another_tenant_and_an_unknown_tenant_refuse_a_token_alike() {
     let world = World::new().await;
     let existing = world
         .call("GET", "/v1/tenants/ops/namespaces", &world.admin, None)
@@ -101,7 +101,7 @@ async fn a_broker_token_is_not_accepted_by_the_api() {
 }
 
 #[tokio::test]
-async fn errors_have_the_one_body() {
+async fn errors_have_the_standard_body() {
     let world = World::new().await;
     let answer = world
         .get("/v1/tenants/acme/namespaces/ns/streams/nothing")
@@ -178,12 +178,12 @@ async fn bad_bodies_are_400_and_say_what_is_wrong() {
     assert_eq!(
         world.get(STREAMS).await.body["items"],
         json!([]),
-        "nothing was made"
+        "no stream was created"
     );
 }
 
 #[tokio::test]
-async fn a_patch_replaces_retention_whole_and_refuses_what_is_fixed() {
+async fn a_patch_replaces_retention_whole_and_refuses_immutable_fields() {
     let world = World::new().await;
     let mut body = stream("s");
     body["retention"] = json!({"max_age_seconds": 60, "max_size_bytes": 1000});
@@ -208,7 +208,7 @@ async fn a_patch_replaces_retention_whole_and_refuses_what_is_fixed() {
 }
 
 #[tokio::test]
-async fn a_misspelt_name_is_answered_with_what_it_may_have_meant() {
+async fn a_misspelt_name_gets_a_suggestion() {
     let world = World::new().await;
     world.post(STREAMS, &stream("orders")).await;
     let refused = world.get(&format!("{STREAMS}/ordrs")).await;
@@ -224,7 +224,7 @@ async fn a_misspelt_name_is_answered_with_what_it_may_have_meant() {
 }
 
 #[tokio::test]
-async fn a_suggestion_never_names_what_its_reader_may_not_manage() {
+async fn a_suggestion_never_names_a_stream_that_the_caller_may_not_see() {
     let world = World::new().await;
     world.post(STREAMS, &stream("orders")).await;
     let token = world
@@ -240,7 +240,7 @@ async fn a_suggestion_never_names_what_its_reader_may_not_manage() {
 }
 
 #[tokio::test]
-async fn who_manages_nothing_in_a_namespace_is_not_told_whether_it_exists() {
+async fn a_caller_without_permissions_cannot_tell_whether_a_namespace_exists() {
     let world = World::new().await;
     let token = world
         .token_with("p:other", &[("stream.manage", "stream:acme/other/*")])
@@ -258,7 +258,7 @@ async fn who_manages_nothing_in_a_namespace_is_not_told_whether_it_exists() {
 }
 
 #[tokio::test]
-async fn a_deleted_stream_made_again_is_another_one() {
+async fn a_recreated_stream_has_a_new_incarnation() {
     let world = World::new().await;
     let path = format!("{STREAMS}/s");
     let first = world.post(STREAMS, &stream("s")).await.body["incarnation"].as_u64();
@@ -394,7 +394,7 @@ async fn listings_come_in_pages_that_are_full_after_filtering() {
 }
 
 #[tokio::test]
-async fn only_who_manages_the_installation_manages_tenants() {
+async fn managing_tenants_needs_cluster_permission() {
     let world = World::new().await;
     let body = json!({"tenant_id": "new", "display_name": "New"});
     let forbidden = world.post("/v1/tenants", &body).await;
@@ -405,7 +405,7 @@ async fn only_who_manages_the_installation_manages_tenants() {
     assert_eq!(
         call("POST", "/v1/tenants", Some(&body)).await.status,
         409,
-        "even an alike one"
+        "even an identical tenant conflicts"
     );
     let listed = call("GET", "/v1/tenants", None).await.body;
     assert_eq!(listed["items"][1], body);
@@ -414,13 +414,13 @@ async fn only_who_manages_the_installation_manages_tenants() {
     assert_eq!(
         world.get(STREAMS).await.status,
         401,
-        "its keys are gone with it"
+        "deleting a tenant deletes its keys"
     );
     assert_eq!(call("DELETE", "/v1/tenants/acme", None).await.status, 404);
 }
 
 #[tokio::test]
-async fn the_operator_may_nothing_inside_a_tenant() {
+async fn the_operator_has_no_permissions_inside_a_tenant() {
     let world = World::new().await;
     assert_eq!(
         world

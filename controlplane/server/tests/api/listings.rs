@@ -1,4 +1,4 @@
-//! Every listing that comes in pages.
+//! Tests every paged listing.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::common::{World, stream};
 const SPACE: &str = "/v1/tenants/acme/namespaces/ns";
 
 #[tokio::test]
-async fn every_paged_listing_goes_on_where_it_stopped_and_refuses_what_it_cannot_read() {
+async fn every_paged_listing_resumes_at_its_cursor_and_refuses_bad_parameters() {
     let world = World::new().await;
     fill(&world).await;
     let tenant = "/v1/tenants/acme";
@@ -44,7 +44,7 @@ async fn every_paged_listing_goes_on_where_it_stopped_and_refuses_what_it_cannot
         let bare = world.get(&format!("{tenant}/rbac/{list}")).await.body;
         assert!(
             bare.is_array(),
-            "asked for no page, it is a bare list: {bare}"
+            "without paging parameters, the response is a bare list: {bare}"
         );
     }
 }

@@ -17,13 +17,13 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// The provider is trusted by `acme` for the audience `app`; `role:writer` may publish to `acme/ns/room.*` and read
-    /// the cache `acme/ns/c`, and everybody in the provider's group `writers` has it.
+    /// Starts a provider that `acme` trusts for the audience `app`. Its group `writers` has `role:writer`, which may
+    /// publish to `acme/ns/room.*` and read the cache `acme/ns/c`.
     pub(crate) async fn new() -> Self {
         Self::with(config()).await
     }
 
-    /// The same, set up otherwise.
+    /// As `new`, with another configuration.
     pub(crate) async fn with(config: Config) -> Self {
         let world = World::with(config).await;
         let key = Key::ec("k1");
@@ -67,7 +67,7 @@ impl Login {
         assert_eq!(self.world.post(path, &gift).await.status, 204);
     }
 
-    /// A good token of a person in the group `writers`, changed.
+    /// Signs a provider's token for a user in the group `writers`, after applying `change` to its claims.
     pub(crate) fn upstream(&self, change: impl FnOnce(&mut Value)) -> String {
         let mut claims = self.idp.claims("alice", now());
         claims["groups"] = json!(["writers"]);
@@ -80,7 +80,7 @@ impl Login {
         self.world.call("POST", path, bearer, Some(body)).await
     }
 
-    /// Signs the person in and gives the answer to a good exchange.
+    /// Signs the user in and returns the response body.
     pub(crate) async fn sign_in(&self, body: &Value) -> Value {
         let answer = self.exchange(&self.upstream(|_| {}), body).await;
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -93,7 +93,7 @@ impl Login {
         self.world.call("POST", path, "", Some(&body)).await
     }
 
-    /// Who a token speaks for, by the tenant's published keys.
+    /// Verifies a token with the tenant's published keys and returns its principal.
     pub(crate) async fn principal(&self, token: &Value, audience: Audience) -> Principal {
         let path = "/v1/tenants/acme/.well-known/jwks.json";
         let jwks = self.world.call("GET", path, "", None).await.body;
@@ -112,7 +112,7 @@ impl Login {
     }
 }
 
-/// Asks for something with a body, as the named tenant, and keeps everything an answer shows.
+/// Sends a request to the named tenant, and returns the response without the parts that always differ.
 pub(crate) async fn seen(world: &World, ask: &Ask<'_>, tenant: &str) -> Seen {
     let path = ask.path.replace("{tenant_id}", tenant);
     let url = format!("http://{}{path}", world.plane.addresses().api);

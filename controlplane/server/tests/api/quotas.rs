@@ -1,4 +1,4 @@
-//! Quotas: who sets them, and what holds then.
+//! Tests who may set quotas, and which limits apply.
 
 use serde_json::json;
 

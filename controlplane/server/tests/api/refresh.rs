@@ -1,4 +1,4 @@
-//! Sessions: how they go on and end.
+//! Tests refreshing and ending sessions.
 
 use felix_auth::oidc::principal_id;
 use felix_meta::{Command, RevokedKind};
@@ -37,7 +37,7 @@ async fn a_refresh_token_is_good_once_and_using_it_twice_ends_the_session_for_bo
     assert_eq!((revoked.status, revoked.code()), (401, "revoked"));
     let sessions = login.world.get("/v1/tenants/acme/sessions").await.body;
     assert!(sessions["items"].as_array().unwrap().is_empty());
-    // Signing in anew helps at once, within the second of the revocation.
+    // A new sign-in works at once, even in the same second as the revocation.
     let again = login
         .sign_in(&json!({"audience": "felix-controlplane"}))
         .await;
@@ -55,7 +55,7 @@ async fn a_wrong_secret_spends_the_token_it_was_guessed_for() {
 }
 
 #[tokio::test]
-async fn of_two_at_once_at_most_one_goes_on_and_the_session_does_not_outlive_it() {
+async fn two_concurrent_refreshes_with_one_token_end_the_session() {
     let login = Login::new().await;
     let token = login.sign_in(&json!({})).await;
     let token = token["refresh_token"].as_str().unwrap();
@@ -121,11 +121,11 @@ async fn a_revocation_by_a_clock_that_is_ahead_delays_a_session_and_does_not_end
 }
 
 #[tokio::test]
-async fn roles_are_looked_up_anew_and_narrowing_and_audience_stay() {
+async fn a_refresh_rereads_roles_but_keeps_the_narrowing_and_audience() {
     let login = Login::new().await;
     let asked = json!({"requested": [], "permissions": ["stream.publish:stream:acme/ns/room.1"]});
     let token = login.sign_in(&asked).await;
-    // More rights come; the session does not get them.
+    // The role gains permissions, but the narrowed session does not.
     login
         .grant("role:writer", "stream.publish", "stream:acme/*/*")
         .await;
@@ -148,8 +148,11 @@ async fn roles_are_looked_up_anew_and_narrowing_and_audience_stay() {
         .world
         .call("POST", path, "", Some(&other_audience))
         .await;
-    assert_eq!(refused.status, 400, "and it is not spent by that");
-    // The rights go; so does the session.
+    assert_eq!(
+        refused.status, 400,
+        "a wrong audience is refused without spending the token"
+    );
+    // Removing the permissions ends the session.
     for object in ["stream:acme/ns/room.*", "stream:acme/*/*"] {
         let rule = json!({"subject": "role:writer", "object": object, "action": "stream.publish"});
         let path = "/v1/tenants/acme/rbac/policies";
@@ -165,11 +168,14 @@ async fn roles_are_looked_up_anew_and_narrowing_and_audience_stay() {
             .await,
     );
     let sessions = login.world.get("/v1/tenants/acme/sessions").await.body;
-    assert!(sessions["items"].as_array().unwrap().is_empty(), "it ended");
+    assert!(
+        sessions["items"].as_array().unwrap().is_empty(),
+        "the session has ended"
+    );
 }
 
 #[tokio::test]
-async fn signing_out_ends_the_session_and_is_answered_alike_for_no_session() {
+async fn signing_out_ends_the_session_and_always_returns_204() {
     let login = Login::new().await;
     let token = login.sign_in(&json!({})).await;
     let path = "/v1/tenants/acme/token/revoke";
@@ -226,7 +232,7 @@ async fn an_operator_ends_a_session_and_others_do_not_see_it() {
             .await,
     );
     assert_eq!(login.world.delete(&path).await.status, 404);
-    // One may end one's own.
+    // Users may end their own sessions.
     let own = login
         .sign_in(&json!({"audience": "felix-controlplane"}))
         .await;
@@ -258,7 +264,7 @@ fn is_refused(answer: &Answer) {
         (
             403,
             "sign_in_again",
-            &json!("the refresh token is not good; sign in again")
+            &json!("the refresh token is not valid; sign in again")
         ),
         "{answer:?}"
     );

@@ -30,7 +30,7 @@ async fn keys_are_staged_activated_and_retired() {
     assert_eq!(
         world.delete(&format!("{path}/{second}")).await.status,
         409,
-        "it is current"
+        "the current key cannot be retired"
     );
     assert_eq!(
         world.get(path).await.status,
@@ -46,7 +46,7 @@ async fn keys_are_staged_activated_and_retired() {
     assert_eq!(
         world.get(path).await.status,
         401,
-        "tokens of the old key are worth nothing now"
+        "tokens of the retired key are refused"
     );
     let unknown = world
         .call("DELETE", &format!("{path}/{first}"), &fresh, None)
@@ -137,7 +137,7 @@ async fn rules_are_written_only_within_ones_own_scope() {
 }
 
 #[tokio::test]
-async fn a_role_is_given_only_by_who_could_write_all_its_rules() {
+async fn assigning_a_role_needs_scope_over_all_its_rules() {
     let world = World::new().await;
     let path = "/v1/tenants/acme/rbac/groupings";
     let small = world
@@ -163,7 +163,7 @@ async fn a_role_is_given_only_by_who_could_write_all_its_rules() {
     assert_eq!(
         give(small, "role:empty").await,
         403,
-        "it may bring anything later"
+        "an empty role may get any permission later"
     );
     assert_eq!(give(world.admin.clone(), "role:empty").await, 204);
     // A role that holds a wider role is as wide as that one.

@@ -1,4 +1,4 @@
-//! No answer tells a stranger whether a tenant exists.
+//! Tests that no response tells an unauthorised caller whether a tenant exists.
 
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ async fn every_route_answers_a_stranger_alike_whether_or_not_the_tenant_exists()
 }
 
 #[tokio::test]
-async fn credentials_that_are_not_good_are_answered_alike_whether_or_not_the_tenant_exists() {
+async fn invalid_credentials_get_the_same_response_whether_or_not_the_tenant_exists() {
     let login = Login::new().await;
     let stranger = Key::ec("k1");
     let claims = login.idp.claims("alice", now());
@@ -84,7 +84,7 @@ async fn alike(login: &Login, path: &str, bearer: &str, body: Option<Value>) {
     }
 }
 
-/// Every route about a tenant but the one that publishes its keys, with something for every name in its path.
+/// Lists every tenant route except the JWKS one, with its other path parameters filled in.
 async fn routes(login: &Login) -> Vec<(String, String)> {
     let document = login
         .world

@@ -1,4 +1,4 @@
-//! Templates over HTTP: who sets them, who opens rooms by them.
+//! Tests who may set templates and open rooms.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::common::World;
 const SPACE: &str = "/v1/tenants/acme/namespaces/ns";
 
 #[tokio::test]
-async fn a_person_opens_a_room_that_he_may_use_and_opening_it_again_changes_nothing() {
+async fn a_user_opens_a_permitted_room_and_opening_it_again_changes_nothing() {
     let world = with_template().await;
     let grants = [
         ("template.use", "namespace:acme/ns"),
@@ -37,7 +37,7 @@ async fn a_person_opens_a_room_that_he_may_use_and_opening_it_again_changes_noth
 }
 
 #[tokio::test]
-async fn rooms_need_the_right_to_templates_and_a_use_of_every_part() {
+async fn opening_a_room_needs_template_use_and_access_to_every_part() {
     let world = with_template().await;
     let of_one = [
         ("template.use", "namespace:acme/ns"),
@@ -53,11 +53,15 @@ async fn rooms_need_the_right_to_templates_and_a_use_of_every_part() {
         let path = format!("{SPACE}/templates/board/rooms/{scope}");
         world.call("POST", &path, token, None).await.status
     };
-    assert_eq!(open("mine", &user).await, 403, "no right to templates");
-    assert_eq!(open("mine", &half).await, 403, "no use of the cache");
-    assert_eq!(open("other", &one).await, 403, "no use of that room");
+    assert_eq!(open("mine", &user).await, 403, "lacks `template.use`");
+    assert_eq!(open("mine", &half).await, 403, "may not use the cache");
+    assert_eq!(open("other", &one).await, 403, "may not use that room");
     assert_eq!(open("mine", &one).await, 201);
-    assert_eq!(open("other", &world.admin).await, 201, "who manages may");
+    assert_eq!(
+        open("other", &world.admin).await,
+        201,
+        "an administrator may open any room"
+    );
     assert_eq!(open("mine", "").await, 401);
     assert_eq!(open("a.b", &world.admin).await, 400);
     let unknown = format!("{SPACE}/templates/nothing/rooms/a");
@@ -65,7 +69,7 @@ async fn rooms_need_the_right_to_templates_and_a_use_of_every_part() {
 }
 
 #[tokio::test]
-async fn templates_are_set_by_who_manages_the_namespace_and_seen_by_who_uses_them() {
+async fn setting_a_template_needs_ns_manage_and_reading_needs_template_use() {
     let world = with_template().await;
     let path = format!("{SPACE}/templates/board");
     let user = world
@@ -95,7 +99,7 @@ async fn templates_are_set_by_who_manages_the_namespace_and_seen_by_who_uses_the
 }
 
 #[tokio::test]
-async fn the_last_room_is_refused_as_a_conflict_and_the_audit_has_who_opened_the_others() {
+async fn a_room_over_the_limit_conflicts_and_opened_rooms_are_audited() {
     let world = with_template().await;
     let open = async |scope: &str| {
         let path = format!("{SPACE}/templates/board/rooms/{scope}");

@@ -12,16 +12,16 @@ type Settings = Vec<(&'static str, String)>;
 pub(crate) struct Cluster {
     pub(crate) home: tempfile::TempDir,
     peers: String,
-    /// The addresses at which they meet each other.
+    /// The members' peer addresses.
     pub(crate) binds: Vec<String>,
-    /// What each is started with beside what all have.
+    /// Each member's extra settings.
     pub(crate) settings: Vec<Settings>,
     running: Vec<Option<Process>>,
     _reservations: Vec<UdpSocket>,
 }
 
 impl Cluster {
-    /// Chooses addresses and directories. `settings` says how a member and the others know each other.
+    /// Chooses addresses and directories. `settings` returns each member's authentication settings.
     pub(crate) fn prepared(settings: impl Fn(usize, &Path) -> Settings) -> Self {
         let (reservations, binds): (Vec<_>, Vec<_>) = (0..3).map(|_| reserve_address()).unzip();
         let peers: Vec<String> = (1..)
@@ -61,7 +61,7 @@ impl Cluster {
             ("FELIX_RAFT_NODE_ID", &id),
             ("FELIX_RAFT_PEERS", &self.peers),
             ("FELIX_RAFT_BIND_ADDR", &self.binds[member - 1]),
-            // Also long after it was formed: whoever leaves it so must not be hurt.
+            // Keep this set on restarts too, because leaving it on must be harmless.
             ("FELIX_RAFT_INITIAL_CLUSTER_STATE", "new"),
         ];
         let own = self.settings[member - 1].iter();

@@ -16,7 +16,7 @@ pub(crate) struct Process {
     pub(crate) api: String,
     pub(crate) metrics: String,
     bootstrap: String,
-    /// Everything it wrote.
+    /// The process's log output.
     pub(crate) log: Arc<Mutex<String>>,
 }
 
@@ -27,7 +27,7 @@ impl Drop for Process {
 }
 
 impl Process {
-    /// Starts it on free ports and reads from its log where it listens.
+    /// Starts a process on free ports, and reads its addresses from its log.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
         let mut child = command(settings)
             .env("FELIX_CONTROLPLANE_BIND", "127.0.0.1:0")
@@ -44,7 +44,7 @@ impl Process {
         let fields = loop {
             let line = lines
                 .next()
-                .unwrap_or_else(|| panic!("it ended: {}", log.lock().unwrap()))
+                .unwrap_or_else(|| panic!("the process exited: {}", log.lock().unwrap()))
                 .unwrap();
             note(&log, &line);
             match serde_json::from_str::<Value>(&line) {
@@ -54,7 +54,7 @@ impl Process {
                 _ => {}
             }
         };
-        // Somebody must read on, or the process stops at a full pipe.
+        // Keep reading, or the process blocks on a full pipe.
         let all = Arc::clone(&log);
         std::thread::spawn(move || {
             lines
@@ -84,7 +84,7 @@ fn note(log: &Mutex<String>, line: &str) {
     log.push('\n');
 }
 
-/// The program with these settings, and none of this machine's.
+/// Builds the command that runs the control plane with these settings.
 pub(crate) fn command(settings: &[(&str, &str)]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_felix-controlplane"));
     command.env("FELIX_CONTROLPLANE_LOG_FORMAT", "json");
@@ -92,14 +92,14 @@ pub(crate) fn command(settings: &[(&str, &str)]) -> Command {
     command
 }
 
-/// A client for HTTP. The library wants to know who does its TLS even where there is none.
+/// Builds an HTTP client. reqwest needs a TLS provider even for plain HTTP.
 pub(crate) fn http() -> reqwest::Client {
-    // It fails when that was said before, which is as good.
+    // This fails harmlessly if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::new()
 }
 
-/// A tenant, a namespace and a token that outlives all restarts.
+/// Creates a tenant and a namespace, and returns a token that stays valid across restarts.
 pub(crate) async fn bootstrap(http: &reqwest::Client, process: &Process) -> String {
     let admins = json!({"initial_admin_principals": ["p:admin"]});
     bootstrap_with(http, process, admins).await
@@ -128,7 +128,7 @@ async fn bootstrap_with(http: &reqwest::Client, process: &Process, spec: Value) 
     };
     let url = format!("{base}/initialize");
     let done = settled(|| post(&url, &spec)).await;
-    // The first answer may have been lost with the leader who made it.
+    // The first reply may have been lost in a leader change.
     assert!(done.is(200) || done.again && done.is(409), "{done:?}");
     let ask = json!({"principal": "p:admin", "audience": "felix-controlplane"});
     let url = format!("{base}/dev-token");
@@ -142,12 +142,12 @@ async fn bootstrap_with(http: &reqwest::Client, process: &Process, spec: Value) 
     token
 }
 
-/// An answer, and whether it was not the first.
+/// A response, and whether it took retries.
 #[derive(Debug)]
 pub(crate) struct Settled {
     status: u16,
     pub(crate) body: Value,
-    /// It was asked before without an answer that says what became of it.
+    /// Whether an earlier attempt got a 503 and so may have taken effect.
     pub(crate) again: bool,
 }
 
@@ -157,7 +157,7 @@ impl Settled {
     }
 }
 
-/// Asks until the answer is not that there is no leader, which an election brings about at any time on a busy machine.
+/// Retries a request while it gets 503. On a busy machine, an election can cause that at any time.
 pub(crate) async fn settled(request: impl Fn() -> reqwest::RequestBuilder) -> Settled {
     let mut again = false;
     loop {
@@ -182,7 +182,7 @@ pub(crate) async fn pause() {
     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
 }
 
-/// Creates a plain durable stream; the status of the answer, `None` when there was none.
+/// Creates a durable stream. Returns the status, or `None` if no response came.
 pub(crate) async fn create(
     http: &reqwest::Client,
     api: &str,
@@ -193,7 +193,7 @@ pub(crate) async fn create(
     sent.ok().map(|response| response.status().as_u16())
 }
 
-/// Creates one that is not there, however long the members have no leader.
+/// Creates a new stream, retrying while the members have no leader.
 pub(crate) async fn made(http: &reqwest::Client, api: &str, token: &str, name: &str) {
     let made = settled(|| new_stream(http, api, token, name)).await;
     assert!(made.is(201) || made.again && made.is(200), "{made:?}");
@@ -218,8 +218,8 @@ fn new_stream(
     http.post(url).bearer_auth(token).json(&stream)
 }
 
-/// The names of all streams, by the newest state there is; asked again while the members have no leader, which an
-/// election takes away from one that answered `ready` just before.
+/// Lists all streams with a linearizable read. It retries, because an election can start just after a member reported
+/// ready.
 pub(crate) async fn names(http: &reqwest::Client, api: &str, token: &str) -> Vec<String> {
     let url = format!(
         "http://{api}/v1/tenants/acme/namespaces/ns/streams?limit=10000&consistency=linearizable"
