@@ -1,4 +1,4 @@
-//! The state, and how events change it.
+//! The catalogue's state, and how events change it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::shared::{SharedMap, SharedSet};
 use crate::shelf::Shelf;
 use crate::template::{TemplateEntry, Templates};
 
-/// How many events made this state. The first event makes revision 1; the empty catalogue is revision 0.
+/// The number of events applied to a catalogue. The empty catalogue has revision 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -31,7 +31,7 @@ use crate::template::{TemplateEntry, Templates};
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// The revision that the next event makes.
+    /// The revision after the next event.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -44,16 +44,16 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Everything that exists, at one revision.
+/// All tenants, their resources and the cluster's brokers, at one revision.
 ///
-/// A clone shares everything; a change copies only what is shared and on its path. It serialises
-/// whole, which is what a snapshot is.
+/// Clones share their data, and a change copies only the shared nodes on its path. A snapshot is the whole catalogue,
+/// serialised.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalogue {
     pub(crate) revision: Revision,
     pub(crate) sequences: Sequences,
     pub(crate) tenants: SharedMap<TenantId, Arc<TenantEntry>>,
-    /// The end of the audit chain of the whole cluster.
+    /// The head of the cluster's audit chain.
     #[serde(default, skip_serializing_if = "ChainHead::is_empty")]
     pub(crate) chain: ChainHead,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
@@ -64,7 +64,7 @@ pub struct Catalogue {
     pub(crate) recent: Recent,
 }
 
-/// How many changes each published feed has carried; the next change of a feed has its count as number.
+/// The number of changes in each published feed. Each count is also the sequence number of that feed's next change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequences {
     /// Changes to tenants.
@@ -78,7 +78,7 @@ pub struct Sequences {
 }
 
 impl Sequences {
-    /// The count that belongs to a change, and room to raise it.
+    /// The counter of the feed that a change belongs to.
     pub fn of(&mut self, changed: &Changed) -> &mut u64 {
         match changed {
             Changed::Tenant(..) => &mut self.tenants,
@@ -92,7 +92,7 @@ impl Sequences {
 /// One tenant and all it owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantEntry {
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
     /// Whether it was initialised, which happens once.
     pub initialized: bool,
@@ -102,29 +102,29 @@ pub struct TenantEntry {
     pub keys: Vec<VerifyingKey>,
     /// Its rules. Shared, so that a change elsewhere in the tenant does not copy them.
     pub policies: Arc<SharedSet<Policy>>,
-    /// Its gifts of roles. Shared likewise.
+    /// Its role assignments, shared like the rules.
     pub groupings: Arc<SharedSet<Grouping>>,
     /// Its namespaces.
     pub namespaces: SharedMap<Namespace, Arc<NamespaceEntry>>,
     /// The identity providers it trusts, by their `iss`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issuers: BTreeMap<String, IssuerRecord>,
-    /// Who has signed in, by principal. Not known to nodes.
+    /// The principals that have signed in, by id. Not sent to nodes.
     #[serde(default, skip_serializing_if = "Shelf::is_empty")]
     pub principals: Shelf<PrincipalRecord>,
-    /// Accounts of programs, by name. Not known to nodes.
+    /// Its service accounts, by name. Not sent to nodes.
     #[serde(default, skip_serializing_if = "ServiceAccounts::is_empty")]
     pub service_accounts: ServiceAccounts,
-    /// Who is signed in. Not known to nodes.
+    /// Its sessions. Not sent to nodes.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub sessions: Sessions,
-    /// What was taken back.
+    /// Its revocations.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revocations: Revocations,
-    /// How much may be used.
+    /// Its quotas.
     #[serde(default, skip_serializing_if = "Quotas::is_empty")]
     pub quotas: Quotas,
-    /// The end of its audit chain. Not known to nodes.
+    /// The head of its audit chain. Not sent to nodes.
     #[serde(default, skip_serializing_if = "ChainHead::is_empty")]
     pub(crate) chain: ChainHead,
 }
@@ -132,19 +132,19 @@ pub struct TenantEntry {
 /// One namespace and all that is in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceEntry {
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
     /// Its streams.
     pub streams: SharedMap<StreamName, Arc<StreamRecord>>,
     /// Its caches. A cache and a stream may have the same name.
     pub caches: SharedMap<CacheName, Arc<CacheRecord>>,
-    /// What rooms are opened by.
+    /// Its room templates.
     #[serde(default, skip_serializing_if = "Templates::is_empty")]
     pub templates: Templates,
 }
 
 impl Catalogue {
-    /// How many events made this state.
+    /// The number of events applied so far.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
@@ -159,7 +159,8 @@ impl Catalogue {
         }
     }
 
-    /// The incarnation of what the next event creates. The epoch lifts it above any that a restored ledger has forgotten.
+    /// The incarnation for resources that the next event creates. Adding the epoch keeps it above any incarnation that
+    /// a restored ledger has forgotten.
     pub(crate) const fn next_incarnation(&self) -> Incarnation {
         Incarnation(self.revision.next().0 + self.cluster.epoch())
     }
@@ -176,7 +177,7 @@ impl Catalogue {
         &self.cluster
     }
 
-    /// The form of a snapshot of this state; see [`ENTRY_VERSION`].
+    /// The format version of a snapshot of this state; see [`ENTRY_VERSION`].
     #[must_use]
     pub fn version(&self) -> u16 {
         if self.cluster.is_empty() && self.cluster.epoch() == 0 {
@@ -241,8 +242,7 @@ impl Catalogue {
             .flat_map(|(tenant, entry)| entry.namespaces.iter().map(move |(n, e)| (tenant, n, e)))
     }
 
-    /// What holds for somebody somewhere in a tenant; see [`Quotas::effective`]. Nothing is bounded for a tenant that
-    /// does not exist.
+    /// The limits for a principal in a namespace; see [`Quotas::effective`]. An unknown tenant has no limits.
     #[must_use]
     pub fn effective(
         &self,
@@ -297,7 +297,7 @@ impl Catalogue {
             .ok_or_else(|| Missing::new(Kind::Namespace, namespace))
     }
 
-    /// Makes the change of an entry, and moves the audit chains on.
+    /// Applies an entry's event and advances the audit chains.
     pub fn apply_entry(&mut self, entry: &Entry) {
         self.apply(&entry.event);
         let Some(audit) = &entry.audit else { return };
@@ -307,11 +307,10 @@ impl Catalogue {
         }
     }
 
-    /// Makes a change that was decided on this very state. Cannot refuse.
+    /// Applies an event that was decided on this state. It cannot fail.
     ///
-    /// What an event does is read from the event alone. Parents that an event names exist, because it was decided on
-    /// this state; if they do not, the event has no effect beyond the new revision, so that two folds of one log agree
-    /// even then.
+    /// The event alone determines the change. The tenant and namespace that it names exist, because it was decided on
+    /// this state. If they are missing anyway, only the revision advances, so two replays of one ledger still agree.
     pub fn apply(&mut self, event: &Event) {
         let tenant = event.tenant_id().map(TenantId::as_str);
         let before = match tenant {
@@ -326,7 +325,7 @@ impl Catalogue {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "what is not of names is of identity"
+        reason = "`apply_identity` handles the other events"
     )]
     fn apply_event(&mut self, event: &Event) {
         self.recent.note_event(event);
@@ -475,7 +474,7 @@ impl Catalogue {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "only events of templates come here"
+        reason = "the caller passes only template events"
     )]
     fn apply_template(&mut self, event: &Event) {
         match event {

@@ -1,4 +1,4 @@
-//! Which authority signs the certificates of a cluster's hosts, for which names, and how it is rotated.
+//! Tracks the authority that signs the hosts' certificates, the names in them, and the authority's rotation.
 //!
 //! Every change gets a new version. Hosts report the version that they serve, and a rotation takes its next step once
 //! all have reported. So it needs no coordinator, and continues after any interruption. Private keys stay on the hosts.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Catalogue;
 use crate::cluster::BrokerMode;
-use crate::decide::{Conflict, Refused, room};
+use crate::decide::{Conflict, Refused, check_limit};
 
 /// The most names that all hosts can share.
 const NAMES_MAX: usize = 32;
@@ -42,9 +42,9 @@ pub struct CertificateAuthority {
 /// A rotation. Both authorities are trusted until it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// The authority that does not sign: first the new one, and while retiring the old one.
+    /// The authority that does not sign. It is the new one at first, and the old one during `Retiring`.
     pub other: CertificateAuthority,
-    /// How far it is.
+    /// The current step.
     pub step: RotationStep,
 }
 
@@ -72,13 +72,13 @@ pub struct HostRecord {
 /// A change to [`Certificates`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateCommand {
-    /// Records the first authority and the shared names, unless there is one.
+    /// Records the first authority and the shared names. Does nothing if an authority exists.
     Create(CertificateAuthority, BTreeSet<String>),
     /// Starts again with this authority and no hosts, after a restore. These names are added to the old ones.
     Reset(CertificateAuthority, BTreeSet<String>),
-    /// Adds a host with its address, in place of one of that name.
+    /// Adds a host with its address, replacing any host of the same name.
     Admit(NodeId, String),
-    /// Reports the version that a host serves. The address counts only for a host that has none yet.
+    /// Reports the version that a host serves. The address is used only if the host is not known yet.
     Report(NodeId, HostRecord),
     /// Adds shared names and removes others.
     ChangeNames {
@@ -91,7 +91,7 @@ pub enum CertificateCommand {
     Begin(CertificateAuthority),
     /// Lets the rotation continue to its end.
     Finish,
-    /// Gives up the rotation to the authority with this id.
+    /// Cancels the rotation to the authority with this id.
     Cancel(String),
 }
 
@@ -103,7 +103,7 @@ impl Certificates {
         all.map(|authority| authority.pem.as_str())
     }
 
-    /// The same as one PEM file.
+    /// The trusted certificates as one PEM file.
     #[must_use]
     pub fn trusted_pem(&self) -> String {
         self.trusted().collect()
@@ -140,7 +140,7 @@ impl Certificates {
                     return refuse("only a name that the hosts share can be removed");
                 }
                 self.names = &(&self.names | add) - remove;
-                room("shared names", self.names.len(), NAMES_MAX + 1)?;
+                check_limit("shared names", self.names.len(), NAMES_MAX + 1)?;
             }
             CertificateCommand::Begin(_) if self.rotation.is_some() => {
                 return refuse("a rotation is under way; finish or cancel it first");
@@ -208,7 +208,7 @@ impl Catalogue {
             .collect()
     }
 
-    /// The certificates after a command, unless it changes nothing.
+    /// The certificates after a command, or `None` if it changes nothing.
     pub(crate) fn change_certificates(
         &self,
         command: &CertificateCommand,
@@ -220,7 +220,7 @@ impl Catalogue {
                 let why = "this needs `felixctl cluster finalize` first";
                 return Err(Conflict::Certificates(why).into());
             };
-            room("shared names", names.len(), NAMES_MAX + 1)?;
+            check_limit("shared names", names.len(), NAMES_MAX + 1)?;
             return Ok(Some(Certificates {
                 version: 1,
                 signer: signer.clone(),

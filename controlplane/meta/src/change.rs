@@ -1,4 +1,4 @@
-//! What an event means for each published feed.
+//! Translates an event into changes for the published feeds.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use crate::catalogue::{Catalogue, NamespaceEntry};
 use crate::event::Event;
 use crate::record::{CacheRecord, NamespaceRecord, StreamRecord, TenantRecord};
 
-/// What happened to one thing.
+/// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
-    /// It came to be.
+    /// The object was created.
     Created,
     /// Its settings changed.
     Updated,
-    /// It is gone.
+    /// The object was deleted.
     Deleted,
 }
 
-/// One thing that changed, with what it is now; `None` when it is gone.
+/// A changed object with its new record, which is `None` if the object was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changed {
     /// A tenant.
@@ -38,14 +38,14 @@ pub enum Changed {
 /// One change of one feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What happened.
+    /// The kind of change.
     pub op: Op,
-    /// To what.
+    /// The changed object.
     pub changed: Changed,
 }
 
-/// The changes that an event, applied to `before`, brings to the published feeds. A thing that owned others takes them
-/// with it, innermost first; keys and rules are in no feed.
+/// The feed changes that result from applying an event to `before`. Deleting a tenant or namespace also deletes its
+/// contents, innermost first. Keys and rules have no feed.
 #[must_use]
 pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
     match event {

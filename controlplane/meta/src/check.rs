@@ -1,4 +1,4 @@
-//! The rules that bodies must follow before the state is even looked at.
+//! Validates request bodies without looking at the catalogue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ mod template;
 pub(crate) use identity::*;
 pub(crate) use template::{room_scope, template};
 
-/// Why a body cannot be meant.
+/// Why a request body is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// A number lies outside its range.
@@ -22,63 +22,63 @@ pub enum Invalid {
     OutOfRange {
         /// The field.
         field: &'static str,
-        /// What it says.
+        /// The value given.
         found: u64,
-        /// Least allowed.
+        /// The lowest allowed value.
         from: u64,
-        /// Most allowed.
+        /// The highest allowed value.
         to: u64,
     },
-    /// A bound of zero would keep nothing.
-    #[error("`{field}` is 0, which would leave nothing; null means no bound of its own")]
+    /// A limit is zero, which would allow nothing.
+    #[error("`{field}` is 0, which would allow nothing; use null to leave it unset")]
     ZeroBound {
         /// The field.
         field: &'static str,
     },
-    /// A text is empty where something must be named.
+    /// A required string is empty.
     #[error("`{field}` is empty")]
     Empty {
         /// The field.
         field: &'static str,
     },
-    /// A text is too long.
+    /// A string is too long.
     #[error("`{field}` has {found} bytes; at most {limit} are allowed")]
     TooLong {
         /// The field.
         field: &'static str,
-        /// Its bytes.
+        /// Its length in bytes.
         found: usize,
-        /// Bytes allowed.
+        /// The longest allowed length.
         limit: usize,
     },
-    /// A text holds characters that could act on a terminal.
+    /// A string contains control characters, which could affect a terminal.
     #[error("`{field}` holds a control character")]
     ControlCharacter {
         /// The field.
         field: &'static str,
     },
-    /// A batch names one thing twice.
+    /// A batch contains the same name twice.
     #[error("`{name}` is named twice in this batch")]
     NamedTwice {
         /// The name.
         name: String,
     },
-    /// A hash is written in another way than all are. What it says is not repeated.
+    /// A hash is not a SHA-256 in lower-case hex. The error does not show the value.
     #[error("`{field}` must be 64 lower-case hexadecimal digits")]
     NoDigest {
         /// The field.
         field: &'static str,
     },
-    /// An id that we make has characters that none of ours has.
+    /// An id contains characters that Felix never uses in ids.
     #[error("`{field}` must be letters and digits")]
     NoId {
         /// The field.
         field: &'static str,
     },
-    /// Something is named as nothing may be.
+    /// A name is invalid.
     #[error(transparent)]
     Name(felix_model::BadName),
-    /// Two settings do not go together.
+    /// Settings contradict each other, or break the rule that the message states.
     #[error("{0}")]
     Contradiction(&'static str),
     /// Each copy needs a broker of its own.
@@ -86,12 +86,12 @@ pub enum Invalid {
         "`replication_factor` is {copies}, but the number of brokers is {brokers}; start more brokers or ask for fewer copies"
     )]
     TooFewBrokers {
-        /// Copies asked for.
+        /// The number of copies requested.
         copies: u32,
-        /// Brokers that can hold one.
+        /// The number of brokers that can hold a copy.
         brokers: u32,
     },
-    /// Nobody could connect to an address.
+    /// An address has no usable host and port.
     #[error("`{field}` must be a host and port that others can connect to, such as broker-1:5000")]
     NoAddress {
         /// The field.
@@ -130,10 +130,10 @@ pub(crate) fn kafka_configs(configs: &BTreeMap<String, String>) -> Result<(), In
     range("bytes of kafka_configs", bytes, 0, KAFKA_CONFIGS_BYTES_MAX)
 }
 
-/// Below it a cache in memory would evict what was just put.
+/// A smaller in-memory cache would evict entries right after they are put.
 const CACHE_MEMORY_BYTES_MIN: u64 = 64 * 1024;
 
-/// No broker has as much memory; more is a slip of the keyboard.
+/// No broker has this much memory, so a larger value is a typing error.
 const CACHE_MEMORY_BYTES_MAX: u64 = 1 << 40;
 
 pub(crate) fn cache(spec: &CacheSpec) -> Result<(), Invalid> {
@@ -187,7 +187,7 @@ fn address(field: &'static str, address: &str) -> Result<(), Invalid> {
 }
 
 pub(crate) fn display_name(name: &str) -> Result<(), Invalid> {
-    // An empty display name is allowed: clients of the field send one when they have nothing to say.
+    // An empty display name is allowed, because existing clients send one when they have none.
     if name.is_empty() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! What someone wants changed.
+//! Requested changes to the catalogue.
 
 use felix_model::{CacheName, Namespace, StreamName, TenantId, TimeMs};
 
@@ -14,18 +14,18 @@ use crate::record::{
 };
 use crate::template::TemplateRecord;
 
-/// A wish, already permitted. [`crate::Catalogue::decide`] says what it would change.
+/// A requested change that is already authorised. [`crate::Catalogue::decide`] turns it into an event.
 #[expect(
     clippy::large_enum_variant,
-    reason = "they are few at a time, and sessions are the most frequent of them"
+    reason = "few exist at once, and the large session variant is the most common"
 )]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Make a tenant without keys.
+    /// Create a tenant without keys.
     CreateTenant(TenantRecord),
     /// Delete a tenant and everything it owns.
     DeleteTenant(TenantId),
-    /// Give a tenant its first key and administrators, making it if need be.
+    /// Give a tenant its first key and administrators, creating the tenant if needed.
     InitializeTenant {
         /// The tenant.
         tenant: TenantRecord,
@@ -33,24 +33,24 @@ pub enum Command {
         key: VerifyingKey,
         /// Its first rules.
         policies: Vec<Policy>,
-        /// Its first gifts of roles.
+        /// Its first role assignments.
         groupings: Vec<Grouping>,
-        /// The identity providers it trusts from the beginning.
+        /// The first identity providers that it trusts.
         issuers: Vec<IssuerRecord>,
     },
-    /// Make a namespace.
+    /// Create a namespace.
     CreateNamespace(TenantId, NamespaceSpec),
     /// Delete a namespace and everything in it.
     DeleteNamespace(TenantId, Namespace),
-    /// Make streams and caches, all of them or none.
+    /// Create streams and caches atomically.
     CreateResources {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where.
+        /// The namespace.
         namespace: Namespace,
-        /// Streams to make.
+        /// The streams to create.
         streams: Vec<StreamSpec>,
-        /// Caches to make.
+        /// The caches to create.
         caches: Vec<CacheSpec>,
     },
     /// Change a stream.
@@ -61,208 +61,209 @@ pub enum Command {
     UpdateCache(TenantId, Namespace, CacheName, CachePatch),
     /// Delete a cache.
     DeleteCache(TenantId, Namespace, CacheName),
-    /// Set a template, in place of the one of the same name.
+    /// Create or replace a template.
     SetTemplate(TemplateRecord),
     /// Remove a template. Its rooms stay.
     RemoveTemplate {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where.
+        /// The namespace.
         namespace: Namespace,
-        /// Its name.
+        /// The name.
         template: String,
     },
-    /// Make what is missing of a room.
+    /// Create a room's missing streams and caches.
     OpenRoom {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where.
+        /// The namespace.
         namespace: Namespace,
-        /// By which template.
+        /// The template's name.
         template: String,
-        /// Which room.
+        /// The room's scope.
         scope: String,
     },
-    /// Let a new key verify.
+    /// Add a key that verifies tokens but does not sign yet.
     StageKey(TenantId, VerifyingKey),
-    /// Let a staged key sign.
+    /// Make a staged key the signing key.
     ActivateKey(TenantId, String),
-    /// Let a key verify no more.
+    /// Remove a key, so that its tokens no longer verify.
     RetireKey(TenantId, String),
     /// Add a rule.
     AddPolicy(TenantId, Policy),
-    /// Remove a rule, at this moment: tokens that hold something by it are taken back.
+    /// Remove a rule at the given time, and revoke the tokens that depend on it.
     RemovePolicy(TenantId, Policy, TimeMs),
-    /// Give a role.
+    /// Assign a role.
     AddGrouping(TenantId, Grouping),
-    /// Take a role away, at this moment: tokens that hold something by it are taken back.
+    /// Remove a role assignment at the given time, and revoke the tokens that depend on it.
     RemoveGrouping(TenantId, Grouping, TimeMs),
-    /// Let a new key sign and verify, and no other, at once.
+    /// Replace all keys with one new key, immediately.
     ReplaceKeys(TenantId, VerifyingKey),
-    /// Accept tokens of a provider, or on other terms.
+    /// Trust an identity provider, or change its settings.
     SetIssuer(TenantId, IssuerRecord),
-    /// Accept tokens of a provider that no tenant knows yet. Refused when this tenant accepts it on other terms, or another
-    /// tenant accepts it at all: that would touch people who are somebody's already.
+    /// Trust an identity provider that no tenant uses yet. Refused if this tenant has other settings for it, or if only
+    /// other tenants trust it, because that would affect existing users.
     AddIssuer(TenantId, IssuerRecord),
-    /// Accept tokens of a provider no more.
+    /// Stop trusting an identity provider.
     RemoveIssuer {
-        /// By whom.
+        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: String,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Remember who somebody is. Whoever is known stays as he is.
+    /// Record a principal. A known principal is left unchanged.
     RecordPrincipal(TenantId, PrincipalRecord),
-    /// Make a service account without keys.
+    /// Create a service account without keys.
     CreateServiceAccount {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Its name.
+        /// The name.
         name: String,
-        /// Its name for people.
+        /// The display name.
         display_name: String,
     },
-    /// Delete a service account and all that was given to it.
+    /// Delete a service account with its rules and role assignments.
     DeleteServiceAccount {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Its name.
+        /// The name.
         name: String,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Shut a service account out, or let it in again.
+    /// Disable or enable a service account.
     DisableServiceAccount {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Its name.
+        /// The name.
         name: String,
-        /// Whether it is shut out.
+        /// Whether the account is disabled.
         disabled: bool,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Let a service account sign in with one more key.
+    /// Add a key to a service account.
     AddServiceKey {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
         /// The key, without its secret.
         key: ServiceKey,
     },
-    /// Let a service account sign in with a key no more.
+    /// Remove a key from a service account.
     RemoveServiceKey {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
         /// The key.
         key_id: String,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Begin a session; `created_at_ms` of it is now.
+    /// Open a session. Its `created_at_ms` serves as the current time.
     OpenSession {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session, whose id must be new.
         session: SessionRecord,
-        /// Who he is; remembered when he is not known yet.
+        /// The principal, which is recorded if it is new.
         principal: Option<PrincipalRecord>,
     },
-    /// Go on with a session, when nobody else has done so meanwhile. It may go on as long again as it might before.
+    /// Refresh a session, unless another request has refreshed it first. The new refresh token has the same lifetime as
+    /// the old one.
     RefreshSession {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session.
         session_id: String,
-        /// How often the caller knows it to have been refreshed.
+        /// The generation that the caller expects the session to have.
         expected_generation: u64,
-        /// The new token's hash.
+        /// The hash of the new refresh token's secret.
         secret_sha256: String,
-        /// Past which moment it may not go on, however often it is refreshed.
+        /// The latest time at which the session may expire, however often it is refreshed.
         ends_at_ms: Option<TimeMs>,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
     /// End a session.
     EndSession {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session.
         session_id: String,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
     /// Forget sessions that have expired.
     ExpireSessions {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Take something back outright.
+    /// Revoke tokens explicitly.
     Revoke {
-        /// In which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// What.
+        /// The kind of revocation.
         kind: RevokedKind,
-        /// Which; for a tenant its own name.
+        /// The id to revoke. For the kind `tenant`, this is the tenant's own name.
         id: String,
-        /// Tokens minted at or before it are good no more.
+        /// Tokens minted at or before this time become invalid.
         not_before_ms: TimeMs,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
-        /// Now.
+        /// The current time.
         now_ms: TimeMs,
     },
-    /// Set a quota, in place of the one for the same scope.
+    /// Create or replace the quota of a scope.
     SetQuota {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// For whom.
+        /// The quota's scope.
         scope: QuotaScope,
-        /// What it allows.
+        /// The quota's limits.
         limits: QuotaLimits,
     },
-    /// Set the quota of a tenant itself, unless that would loosen it.
+    /// Set the tenant-wide quota, unless that would loosen it.
     TightenQuota {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// What it allows.
+        /// The quota's limits.
         limits: QuotaLimits,
     },
     /// Remove a quota.
     RemoveQuota {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// For whom it is.
+        /// The quota's scope.
         scope: QuotaScope,
     },
     /// Change brokers or assignments.
     Cluster(ClusterCommand),
     /// Change the hosts' certificates.
     Certificates(CertificateCommand),
-    /// Remember what happened without a change.
+    /// Record audited actions that did not change the catalogue.
     Audited {
-        /// Whom it concerns; the whole cluster when `None`.
+        /// The tenant, or `None` for the whole cluster.
         tenant_id: Option<TenantId>,
-        /// What happened, at most [`crate::limits::AUDITED_RECORDS_MAX`].
+        /// At most [`crate::limits::AUDITED_RECORDS_MAX`] records.
         records: Vec<AuditRecord>,
     },
 }
 
 impl Command {
-    /// Dates what the command takes back, no earlier than now. Whoever decides it calls this just before: a command may
-    /// have waited, and tokens may have been minted meanwhile.
+    /// Moves the time of the command's revocations forward to `now`. Call this just before deciding the command,
+    /// because tokens may have been minted while it waited.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the rest takes nothing back"
+        reason = "other commands need no later time"
     )]
     pub fn date(&mut self, now: TimeMs) {
         match self {

@@ -1,4 +1,4 @@
-//! What a command would change, or why it may not.
+//! Turns a command into an event, or refuses it.
 
 use std::sync::Arc;
 
@@ -25,116 +25,116 @@ mod template;
 
 use creation::Creation;
 
-/// What a command comes to.
+/// The outcome of an accepted command.
 #[expect(
     clippy::large_enum_variant,
-    reason = "they are few at a time, and sessions are the most frequent of them"
+    reason = "few exist at once, and the large variant is the common one"
 )]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// This is to happen.
+    /// The event to apply.
     Change(Event),
-    /// Everything is as asked already.
+    /// The catalogue is already in the requested state.
     Unchanged,
 }
 
 /// Why a command was refused. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The command can never be carried out, whatever the state.
+    /// The command is invalid in any state.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// Something it is about does not exist.
+    /// The command names something that does not exist.
     #[error(transparent)]
     Missing(#[from] Missing),
-    /// The state stands against it.
+    /// The command conflicts with the current state.
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
 
-/// What in the state stands against a command.
+/// How a command conflicts with the current state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// Things of these names exist and are not as asked.
+    /// Objects with these names exist with other settings.
     #[error("{} exists with other settings", names.join(", "))]
     Different {
         /// Their names, each with its kind.
         names: Vec<String>,
     },
-    /// A tenant of that name exists; tenants are never made twice, not even alike.
+    /// The tenant exists. Creating it again is refused even with the same settings.
     #[error("tenant `{tenant}` exists")]
     TenantExists {
-        /// Its name.
+        /// The name.
         tenant: TenantId,
     },
     /// The tenant has its first key already.
     #[error("tenant `{tenant}` was initialized before")]
     AlreadyInitialized {
-        /// Its name.
+        /// The name.
         tenant: TenantId,
     },
     /// The tenant has no key yet.
     #[error("tenant `{tenant}` is not initialized")]
     NotInitialized {
-        /// Its name.
+        /// The name.
         tenant: TenantId,
     },
     /// The key signs new tokens, so it cannot be retired.
     #[error("signing key `{kid}` is the current one; activate another first")]
     KeyIsCurrent {
-        /// Its id.
+        /// The id.
         kid: String,
     },
     /// A key of that id exists.
     #[error("signing key `{kid}` exists")]
     KeyExists {
-        /// Its id.
+        /// The id.
         kid: String,
     },
-    /// The session was refreshed by somebody else: the refresh token was used before.
+    /// Another request has refreshed the session, so the refresh token was already used.
     #[error("session `{session_id}` is at generation {found}, not at {expected}")]
     SessionMovedOn {
-        /// Its id.
+        /// The id.
         session_id: String,
-        /// What the caller believed.
+        /// The generation that the caller expected.
         expected: u64,
-        /// What is.
+        /// The session's current generation.
         found: u64,
     },
     /// A session or key of that id exists.
     #[error("{kind} `{id}` exists")]
     IdTaken {
-        /// What it is.
+        /// The kind of object.
         kind: Kind,
         /// The id.
         id: String,
     },
-    /// The service account is shut out.
+    /// The service account is disabled.
     #[error("service account `{name}` is disabled")]
     AccountDisabled {
-        /// Its name.
+        /// The name.
         name: String,
     },
     /// Rooms of the template exist under its prefix.
-    #[error("template `{template}` has {rooms} rooms, so its prefix stays")]
+    #[error("template `{template}` has {rooms} rooms, so its prefix cannot change")]
     RoomsExist {
-        /// Its name.
+        /// The name.
         template: String,
-        /// How many.
+        /// The number of rooms.
         rooms: usize,
     },
-    /// Names of two templates' rooms could be the same.
-    #[error("prefix `{prefix}` meets the one of template `{template}`")]
+    /// One template's prefix starts with another's, so their rooms' names could collide.
+    #[error("prefix `{prefix}` overlaps the prefix of template `{template}`")]
     PrefixTaken {
-        /// What was asked for.
+        /// The requested prefix.
         prefix: String,
         /// The other template.
         template: String,
     },
-    /// There is no room for more of these in the tenant.
+    /// A limit on the number of objects is reached.
     #[error("there are {limit} {what}, which is the limit")]
     Full {
-        /// What there are too many of.
+        /// The kind of object, in the plural.
         what: &'static str,
         /// How many are allowed.
         limit: usize,
@@ -153,7 +153,7 @@ pub enum Conflict {
         /// The other broker.
         node_id: NodeId,
     },
-    /// The shards that are older than the cluster went to another broker.
+    /// The shards from before the cluster was formed are already assigned to another broker.
     #[error("every shard already has a broker, so there is nothing to adopt")]
     AlreadyAssigned,
     /// There is no replica to give up.
@@ -164,7 +164,7 @@ pub enum Conflict {
     /// No broker could lead.
     #[error("every broker is down; start one first")]
     NoLiveBroker,
-    /// The command is about the whole of the installation's tenant.
+    /// The command would delete or revoke the installation's whole tenant.
     #[error("this would stop every broker; remove or revoke single accounts instead")]
     Installation,
     /// The hosts' certificates cannot be changed in this way now.
@@ -176,12 +176,12 @@ pub enum Conflict {
 }
 
 impl Catalogue {
-    /// Says what a command would change. May refuse; changes nothing.
+    /// Returns the event that a command would cause, without changing the catalogue.
     ///
-    /// The event fits this very state: apply it before anything else.
+    /// The event is valid only for this state, so apply it before any other.
     ///
     /// # Errors
-    /// [`Refused`], in this order: what is invalid in itself, what is missing, what conflicts.
+    /// [`Refused`]. Invalid input is reported first, then missing objects, then conflicts.
     pub fn decide(&self, command: &Command) -> Result<Decision, Refused> {
         let mut decision = self.decide_unassigned(command)?;
         if let Decision::Change(event) = &mut decision {
@@ -196,7 +196,7 @@ impl Catalogue {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "what is not of names is of identity"
+        reason = "`decide_identity` handles the other commands"
     )]
     fn decide_unassigned(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
@@ -481,7 +481,7 @@ impl Catalogue {
             }
             .into());
         }
-        room("verifying keys", entry.keys.len(), KEYS_PER_TENANT_MAX)?;
+        check_limit("verifying keys", entry.keys.len(), KEYS_PER_TENANT_MAX)?;
         let (tenant_id, key) = (tenant.clone(), key.clone());
         Ok(Decision::Change(Event::KeyStaged { tenant_id, key }))
     }
@@ -515,7 +515,7 @@ impl Catalogue {
         if entry.policies.contains(policy) {
             return Ok(Decision::Unchanged);
         }
-        room("rules", entry.policies.len(), RULES_PER_TENANT_MAX)?;
+        check_limit("rules", entry.policies.len(), RULES_PER_TENANT_MAX)?;
         let (tenant_id, policy) = (tenant.clone(), policy.clone());
         Ok(Decision::Change(Event::PolicyAdded { tenant_id, policy }))
     }
@@ -532,7 +532,13 @@ impl Catalogue {
         }
         let revocations = match self.is_left_behind(tenant.as_str(), policy) {
             true => Vec::new(),
-            false => identity::of_holder(entry, tenant, &policy.subject, "a rule was removed", now),
+            false => identity::rule_revocations(
+                entry,
+                tenant,
+                &policy.subject,
+                "a rule was removed",
+                now,
+            ),
         };
         Ok(Decision::Change(Event::PolicyRemoved {
             tenant_id: tenant.clone(),
@@ -547,7 +553,7 @@ impl Catalogue {
         if entry.groupings.contains(grouping) {
             return Ok(Decision::Unchanged);
         }
-        room(
+        check_limit(
             "role assignments",
             entry.groupings.len(),
             RULES_PER_TENANT_MAX,
@@ -572,7 +578,7 @@ impl Catalogue {
         Ok(Decision::Change(Event::GroupingRemoved {
             tenant_id: tenant.clone(),
             grouping: grouping.clone(),
-            revocations: identity::of_grouping(entry, tenant, grouping, now),
+            revocations: identity::grouping_revocations(entry, tenant, grouping, now),
         }))
     }
 
@@ -615,8 +621,8 @@ fn has_key(entry: &TenantEntry, kid: &str) -> Result<(), Missing> {
     Err(Missing::new(Kind::Key, kid))
 }
 
-/// Refuses one more of something when there are as many as allowed.
-pub(crate) fn room(what: &'static str, held: usize, limit: usize) -> Result<(), Refused> {
+/// Fails if the count `held` has reached `limit`.
+pub(crate) fn check_limit(what: &'static str, held: usize, limit: usize) -> Result<(), Refused> {
     if held < limit {
         return Ok(());
     }

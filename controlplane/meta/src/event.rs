@@ -1,4 +1,4 @@
-//! What happened: the entries of the ledger.
+//! Events, and the ledger entries that carry them.
 
 use std::sync::Arc;
 
@@ -20,33 +20,33 @@ use crate::record::{
 };
 use crate::template::TemplateRecord;
 
-/// The newest form of an entry that this build reads and writes.
+/// The newest entry format that this build reads and writes.
 ///
-/// Form 1 has no identity and no audit; form 2 has no templates and no rooms; form 3 has no brokers.
+/// Version 2 added identity and audit, version 3 templates and rooms, and version 4 brokers.
 pub const ENTRY_VERSION: u16 = 4;
 
-/// The form written when no broker is involved, so that older builds can still follow a standalone installation.
+/// The version written when no broker is involved, so that older builds can still follow a standalone installation.
 pub(crate) const STANDALONE_VERSION: u16 = 3;
 
-/// One change that was decided. It says what is, not what was asked, and carries no secret.
+/// An accepted change. It states the result, not the request, and carries no secret.
 #[expect(
     clippy::large_enum_variant,
-    reason = "they are few at a time, and sessions are the most frequent of them"
+    reason = "few exist at once, and the large session variant is the most common"
 )]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Event {
-    /// A tenant came to be, without keys yet.
+    /// A tenant was created, without keys.
     TenantCreated {
         /// The tenant.
         tenant: TenantRecord,
     },
-    /// A tenant and everything it owned is gone.
+    /// A tenant was deleted with everything it owned.
     TenantDeleted {
         /// The tenant.
         tenant_id: TenantId,
     },
-    /// A tenant got its first key and its first administrators. It may have come to be with this.
+    /// A tenant got its first key and administrators. This also creates the tenant if it did not exist.
     TenantInitialized {
         /// The tenant.
         tenant: TenantRecord,
@@ -54,31 +54,31 @@ pub enum Event {
         key: VerifyingKey,
         /// Its first rules.
         policies: Vec<Policy>,
-        /// Its first gifts of roles.
+        /// Its first role assignments.
         groupings: Vec<Grouping>,
-        /// The identity providers it trusts from the beginning. Entries of form 1 have none.
+        /// The first identity providers that it trusts. Entries of version 1 have none.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         issuers: Vec<IssuerRecord>,
     },
-    /// A namespace came to be.
+    /// A namespace was created.
     NamespaceCreated {
         /// The namespace.
         namespace: NamespaceRecord,
     },
-    /// A namespace and everything in it is gone.
+    /// A namespace was deleted with everything in it.
     NamespaceDeleted {
-        /// Whose it was.
+        /// The tenant.
         tenant_id: TenantId,
         /// The namespace.
         namespace: Namespace,
     },
-    /// Streams and caches came to be, all in one namespace.
+    /// Streams and caches were created in one namespace.
     ResourcesCreated {
         /// The new streams.
         streams: Vec<Arc<StreamRecord>>,
         /// The new caches.
         caches: Vec<Arc<CacheRecord>>,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
@@ -86,296 +86,296 @@ pub enum Event {
     StreamUpdated {
         /// The stream as it is now.
         stream: Arc<StreamRecord>,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
-    /// A stream is gone, and its records with it.
+    /// A stream was deleted with its records.
     StreamDeleted {
-        /// Whose it was.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where it was.
+        /// The namespace.
         namespace: Namespace,
         /// The stream.
         stream: StreamName,
-        /// Which of that name. Data of another incarnation is not meant.
+        /// The deleted incarnation. Data of other incarnations is not affected.
         incarnation: Incarnation,
     },
     /// A cache's settings changed.
     CacheUpdated {
         /// The cache as it is now.
         cache: Arc<CacheRecord>,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
-    /// A cache is gone, and its entries with it.
+    /// A cache was deleted with its entries.
     CacheDeleted {
-        /// Whose it was.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where it was.
+        /// The namespace.
         namespace: Namespace,
         /// The cache.
         cache: CacheName,
-        /// Which of that name.
+        /// The deleted incarnation.
         incarnation: Incarnation,
     },
-    /// A template was set.
+    /// A template was created or replaced.
     TemplateSet {
         /// The template.
         template: TemplateRecord,
     },
-    /// A template is gone; its rooms stay.
+    /// A template was removed. Its rooms stay.
     TemplateRemoved {
-        /// Whose it was.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where it was.
+        /// The namespace.
         namespace: Namespace,
-        /// Its name.
+        /// The name.
         template: String,
     },
-    /// A room came to be, or what was missing of it.
+    /// A room's missing streams and caches were created.
     RoomOpened {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Where.
+        /// The namespace.
         namespace: Namespace,
-        /// By which template.
+        /// The template's name.
         template: String,
-        /// Which room.
+        /// The room's scope.
         scope: String,
         /// The new streams.
         streams: Vec<Arc<StreamRecord>>,
         /// The new caches.
         caches: Vec<Arc<CacheRecord>>,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
     /// A key verifies from now on, and does not sign yet.
     KeyStaged {
-        /// Whose key.
+        /// The tenant.
         tenant_id: TenantId,
         /// The key.
         key: VerifyingKey,
     },
     /// A key signs from now on.
     KeyActivated {
-        /// Whose key.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Its id.
+        /// The id.
         kid: String,
     },
-    /// A key verifies no more.
+    /// A key no longer verifies tokens.
     KeyRetired {
-        /// Whose key.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Its id.
+        /// The id.
         kid: String,
     },
     /// A rule was added.
     PolicyAdded {
-        /// Whose rule.
+        /// The tenant.
         tenant_id: TenantId,
         /// The rule.
         policy: Policy,
     },
     /// A rule was removed.
     PolicyRemoved {
-        /// Whose rule.
+        /// The tenant.
         tenant_id: TenantId,
         /// The rule.
         policy: Policy,
-        /// What it takes back.
+        /// The revocations that this change causes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
-    /// A role was given.
+    /// A role was assigned.
     GroupingAdded {
-        /// In which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// To whom and which.
+        /// The role and its holder.
         grouping: Grouping,
     },
-    /// A role was taken away.
+    /// A role assignment was removed.
     GroupingRemoved {
-        /// In which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// From whom and which.
+        /// The role and its former holder.
         grouping: Grouping,
-        /// What it takes back.
+        /// The revocations that this change causes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
-    /// One key took the place of all others, at once.
+    /// One new key replaced all others.
     KeyReplaced {
-        /// Whose key.
+        /// The tenant.
         tenant_id: TenantId,
         /// The only key from now on.
         key: VerifyingKey,
     },
-    /// A provider's tokens are accepted, or on other terms than before.
+    /// An identity provider was added, or its settings changed.
     IssuerSet {
-        /// By whom.
+        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: IssuerRecord,
     },
-    /// A provider's tokens are accepted no more, and the sessions it vouched for are ended.
+    /// An identity provider was removed, which ends the sessions that it authenticated.
     IssuerRemoved {
-        /// By whom.
+        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: String,
-        /// What it takes back.
+        /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
-    /// Somebody came for the first time.
+    /// A principal signed in for the first time.
     PrincipalRecorded {
-        /// To whom.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Who.
+        /// The principal.
         principal: PrincipalRecord,
     },
-    /// A service account came to be.
+    /// A service account was created.
     ServiceAccountCreated {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         account: ServiceAccountRecord,
     },
-    /// A service account is gone, with its keys, its sessions, and every rule and role given to it by name.
+    /// A service account was deleted with its keys, sessions, rules and role assignments.
     ServiceAccountDeleted {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// What it takes back.
+        /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
-    /// A service account was shut out, which ends its sessions, or let in again.
+    /// A service account was disabled or enabled. Disabling it ends its sessions.
     ServiceAccountDisabled {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// Whether it is shut out now.
+        /// Whether the account is now disabled.
         disabled: bool,
-        /// What it takes back.
+        /// The revocations that this change causes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
-    /// A service account may sign in with one more key.
+    /// A key was added to a service account.
     ServiceKeyAdded {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
         /// The key, without its secret.
         key: ServiceKey,
     },
-    /// A key of a service account is good no more, and the account's sessions are ended.
+    /// A key was removed from a service account, which ends the account's sessions.
     ServiceKeyRemoved {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
         /// The key.
         key_id: String,
-        /// What it takes back.
+        /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
-    /// Somebody signed in.
+    /// A principal signed in.
     SessionOpened {
-        /// To which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session.
         session: SessionRecord,
-        /// Who he is, when he came for the first time.
+        /// The principal, if this is its first sign-in.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         principal: Option<PrincipalRecord>,
-        /// Sessions of the same principal that made room for it.
+        /// The sessions that were ended to stay within the principal's or the tenant's limit.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ended: Vec<String>,
-        /// What their end takes back.
+        /// The revocations of the ended sessions.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
-    /// A session goes on with a new refresh token.
+    /// A session got a new refresh token.
     SessionRefreshed {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session.
         session_id: String,
-        /// How often it was refreshed now.
+        /// How many times the session has been refreshed.
         generation: u64,
-        /// The new token's hash.
+        /// The hash of the new refresh token's secret.
         secret_sha256: String,
-        /// When.
+        /// The time of the refresh.
         refreshed_at_ms: TimeMs,
-        /// From when on it cannot be refreshed now.
+        /// When the new refresh token expires.
         expires_at_ms: TimeMs,
     },
-    /// A session is over.
+    /// A session was ended.
     SessionEnded {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
         /// The session.
         session_id: String,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
-        /// What it takes back.
+        /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
-    /// Sessions that cannot be refreshed any more were forgotten.
+    /// Expired sessions were removed.
     SessionsExpired {
-        /// Of which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// Those that expired at or before it.
+        /// Sessions that expired at or before this time are removed.
         before_ms: TimeMs,
     },
-    /// Something was taken back outright: the sessions it is about are ended as well.
+    /// Tokens were revoked explicitly. This also ends the matching sessions.
     Revoked {
-        /// In which tenant.
+        /// The tenant.
         tenant_id: TenantId,
-        /// What.
+        /// The requested revocation.
         revocation: RevocationRecord,
         /// How many sessions it ended.
         ended_sessions: u64,
-        /// What follows.
+        /// A tenant-wide revocation, if the tenant has reached its limit on revocations.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
     /// A quota was set.
     QuotaSet {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// For whom.
+        /// The quota's scope.
         scope: QuotaScope,
-        /// What it allows.
+        /// The quota's limits.
         limits: QuotaLimits,
     },
-    /// A quota is gone.
+    /// A quota was removed.
     QuotaRemoved {
-        /// Whose.
+        /// The tenant.
         tenant_id: TenantId,
-        /// For whom it was.
+        /// The quota's scope.
         scope: QuotaScope,
     },
-    /// Nothing changed, but it is to be remembered: sign-ins that were refused, and calls.
+    /// Records actions that changed nothing, such as calls and refused sign-ins.
     Audited {
-        /// Whom it concerns; the whole cluster when `None`.
+        /// The tenant, or `None` for the whole cluster.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tenant_id: Option<TenantId>,
-        /// What happened.
+        /// The audited actions.
         records: Vec<AuditRecord>,
     },
-    /// Something that is no business of whom it was sent to: all he needs of it is what it takes back.
+    /// Replaces an event that nodes must not see. Only its revocations remain.
     Withheld {
-        /// Whom it concerns.
+        /// The affected tenant.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tenant_id: Option<TenantId>,
-        /// What it takes back.
+        /// The revocations that this change causes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
@@ -388,7 +388,7 @@ pub enum Event {
         /// The id of the cluster that it forms, if that is a new one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cluster_id: Option<String>,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
@@ -399,7 +399,7 @@ pub enum Event {
         /// The highest progress counter in its heartbeats; 0 if there is no new one.
         #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
         progress: u64,
-        /// The assignments that follow from it.
+        /// The shard assignments that this event changes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
@@ -484,7 +484,7 @@ impl Event {
         }
     }
 
-    /// The tenant it is about; `None` when it concerns the cluster alone.
+    /// The affected tenant, or `None` for a cluster-wide event.
     #[must_use]
     pub fn tenant_id(&self) -> Option<&TenantId> {
         match self {
@@ -546,8 +546,8 @@ impl Event {
         }
     }
 
-    /// The event as nodes get it: nobody's session, no hash of a secret, no principal and no service account. What it
-    /// takes back stays, so that a fold of these events is [`crate::Catalogue::for_nodes`] of the fold of the whole.
+    /// The event as nodes get it, without sessions, hashes of secrets, principals and service accounts. Revocations
+    /// stay, so replaying these events gives the same state as [`crate::Catalogue::for_nodes`].
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         match self {
@@ -610,34 +610,36 @@ impl Event {
     }
 }
 
-/// One entry of the ledger, as the feed carries it and as the ledger keeps it.
+/// One entry of the ledger. The feed carries entries in the same format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The form of this entry; see [`ENTRY_VERSION`].
+    /// The format version; see [`ENTRY_VERSION`].
     pub version: u16,
-    /// The revision this event makes.
+    /// The revision that this event creates.
     pub revision: Revision,
-    /// When it was decided, by the control plane's clock. For people; nothing depends on it.
+    /// When it was decided, by the control plane's clock. For display only.
     pub at_ms: TimeMs,
-    /// What happened.
+    /// The change.
     pub event: Event,
-    /// Who did it, from where. Absent when the control plane did it by itself, and for brokers.
+    /// The caller. Absent if the control plane acted on its own, and in entries sent to brokers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<By>,
-    /// What auditors are told, and its place in their chains. Absent for brokers and in form 1.
+    /// The audit row and its links. Absent in version 1 and in entries sent to brokers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Audit>,
 }
 
-/// Why bytes are no entry that this build can apply.
+/// Why this build cannot read an entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryRefused {
-    /// A newer build wrote it. Applying what is understood of it could lose what is not.
-    #[error("the entry has form {found}; this build reads up to {newest}: upgrade it first")]
+    /// A newer build wrote it. Applying only the known parts could lose data.
+    #[error(
+        "the entry has format version {found}, but this build reads only up to {newest}: upgrade it first"
+    )]
     TooNew {
-        /// The form found.
+        /// The entry's version.
         found: u16,
-        /// The newest form this build reads.
+        /// The newest version that this build reads.
         newest: u16,
     },
     /// It is not an entry at all.
@@ -646,7 +648,7 @@ pub enum EntryRefused {
 }
 
 impl Entry {
-    /// An entry of this build's form that is in no audit chain; see [`crate::Catalogue::entry`] for one that is.
+    /// Creates an entry without an audit row. [`crate::Catalogue::entry`] creates one with a row.
     #[must_use]
     pub const fn new(revision: Revision, at_ms: TimeMs, event: Event) -> Self {
         Self {
@@ -668,10 +670,10 @@ impl Entry {
         }
     }
 
-    /// Reads an entry, looking at its form first.
+    /// Checks an entry's format version, then parses it.
     ///
     /// # Errors
-    /// [`EntryRefused`] when it is newer than this build or no entry.
+    /// [`EntryRefused`] if the entry is too new for this build or malformed.
     pub fn from_json(json: &serde_json::Value) -> Result<Self, EntryRefused> {
         let found = json.get("version").and_then(serde_json::Value::as_u64);
         if let Some(found) = found

@@ -1,4 +1,4 @@
-//! Bodies that the API and its clients speak and that are stored nowhere.
+//! Request and response bodies of the API that are never stored.
 
 mod cluster;
 mod tokens;
@@ -21,21 +21,21 @@ pub use tokens::{
     ServiceKeyItem, ServiceKeySpec, ServiceKeys, SessionItem, TOKEN_TYPE_JWT,
 };
 
-/// The one body of every refusal.
+/// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ErrorBody {
-    /// What is wrong, for programs. A code never changes its meaning.
+    /// The machine-readable error code. A code never changes its meaning.
     pub code: String,
-    /// What is wrong, for people.
+    /// A human-readable description of the error.
     pub message: String,
-    /// The id of the request, as the log and the audit have it; null when the server gave it none.
+    /// The request id, as it appears in the log and the audit log. Null if the server assigned none.
     pub request_id: Option<String>,
     /// When a token is refused for lack of permissions: the principal that needs a role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal_id: Option<String>,
 }
 
-/// Where a cluster's servers are.
+/// The addresses of a cluster's servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterAddresses {
     /// The URLs of the control plane's members. Empty unless the ledger is kept by raft.
@@ -54,49 +54,49 @@ pub struct ClusterAddresses {
 pub struct Page<T> {
     /// The items, in order of their names.
     pub items: Vec<T>,
-    /// Where the next page begins; absent on the last one.
+    /// The cursor of the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
 
-/// A part of an audit.
+/// A page of an audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditPage {
-    /// The lines, in the order in which they were written.
+    /// The items, oldest first.
     pub items: Vec<AuditItem>,
-    /// The number after which to go on; absent when there is no more.
+    /// The sequence number after which the next page starts. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_after: Option<u64>,
-    /// The end of the chain as it is now.
+    /// The current head of the chain.
     pub head: ChainHead,
 }
 
-/// The batch that makes streams and caches, all of them or none.
+/// A batch of streams and caches to create atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResourcesSpec {
-    /// Streams to make.
+    /// The streams to create.
     #[serde(default)]
     pub streams: Vec<StreamSpec>,
-    /// Caches to make.
+    /// The caches to create.
     #[serde(default)]
     pub caches: Vec<CacheSpec>,
 }
 
-/// What became of one item of a batch.
+/// The outcome for one item of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemStatus {
-    /// It is new.
+    /// The item was created.
     Created,
-    /// It was there, exactly as asked.
+    /// The item already existed with these settings.
     Unchanged,
 }
 
 /// A stream of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StreamItem {
-    /// What became of it.
+    /// Whether it was created or already existed.
     pub status: ItemStatus,
     /// The stream as it is now.
     #[schema(value_type = StreamRecord)]
@@ -106,7 +106,7 @@ pub struct StreamItem {
 /// A cache of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CacheItem {
-    /// What became of it.
+    /// Whether it was created or already existed.
     pub status: ItemStatus,
     /// The cache as it is now.
     #[schema(value_type = CacheRecord)]
@@ -122,7 +122,7 @@ pub struct ResourcesAnswer {
     pub caches: Vec<CacheItem>,
 }
 
-/// The keys of a tenant, by id. Every call about keys answers with this.
+/// The ids of a tenant's signing keys. Every route for signing keys returns this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SigningKeys {
     /// The key that signs new tokens.
@@ -131,63 +131,63 @@ pub struct SigningKeys {
     pub verifying: Vec<String>,
 }
 
-/// A quota as it is set.
+/// A quota and its scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QuotaItem {
     /// `tenant`, `namespace` or `principal`.
     pub scope: String,
-    /// The namespace or the principal; the tenant itself otherwise.
+    /// The name of the tenant, namespace or principal.
     pub name: String,
-    /// What it allows.
+    /// The quota's limits.
     pub limits: QuotaLimits,
 }
 
-/// The body that takes something back.
+/// The request to revoke tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevocationSpec {
-    /// What.
+    /// The kind of revocation.
     #[schema(schema_with = kind_schema)]
     pub kind: RevokedKind,
-    /// Which; for a tenant its own name.
+    /// The id to revoke. For the kind `tenant`, this is the tenant's own name.
     pub id: String,
-    /// Why, for people.
+    /// A human-readable reason.
     #[serde(default)]
     pub reason: String,
 }
 
-/// The body that ends the sessions of a principal.
+/// The request to end a principal's sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeSpec {
-    /// Whose.
+    /// The principal.
     pub principal_id: String,
 }
 
 /// How many sessions were ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RevokeAnswer {
-    /// How many refresh tokens are good no more.
+    /// The number of refresh tokens that were revoked.
     pub revoked: u64,
 }
 
-/// The body that gives a tenant its first key and administrators.
+/// The request that gives a tenant its first key and administrators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InitializeSpec {
-    /// The tenant's name for people.
+    /// The tenant's display name.
     #[serde(default)]
     pub display_name: String,
     /// Identity providers whose tokens the tenant trusts.
     #[serde(default)]
     pub idp_issuers: Vec<IssuerRecord>,
-    /// Who administers the tenant first.
+    /// The principals of the tenant's first administrators.
     #[serde(default)]
     pub initial_admin_principals: Vec<String>,
-    /// Further rules. Only here may rules over the cluster and nodes be written.
+    /// Additional rules. Rules on the cluster and its nodes can be written only here.
     #[serde(default)]
     pub policies: Vec<Policy>,
-    /// Further gifts of roles.
+    /// Additional role assignments.
     #[serde(default)]
     pub groupings: Vec<Grouping>,
 }
@@ -199,17 +199,17 @@ pub struct InitializeAnswer {
     pub tenant_id: String,
     /// The id of its first key.
     pub kid: String,
-    /// Where its public keys are.
+    /// The URL of its public keys.
     pub jwks_url: String,
     /// Always `initialized`.
     pub status: String,
 }
 
-/// The body that asks for a token without an identity provider.
+/// The request for a token without an identity provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DevTokenSpec {
-    /// Whose token.
+    /// The token's principal.
     pub principal: String,
     /// Keep only these actions; empty keeps all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -223,8 +223,8 @@ pub struct DevTokenSpec {
     /// `felix-broker`, the default, or `felix-controlplane`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
-    /// How long it is good for; default 900, at most 30 days. A longer life than an hour makes the token good only on
-    /// connections from the same machine.
+    /// The token's lifetime: 900 seconds by default, and at most 30 days. A token that lives longer than an hour is
+    /// accepted only on connections from the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
 }
@@ -234,14 +234,14 @@ pub struct DevTokenSpec {
 pub struct TokenAnswer {
     /// The token.
     pub felix_token: String,
-    /// Seconds it is good for.
+    /// The token's lifetime in seconds.
     pub expires_in: u64,
     /// Always `Bearer`.
     pub token_type: String,
-    /// What continues the session, once; absent for a token without one.
+    /// A single-use token that refreshes the session. Absent if the token has no session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_token: Option<String>,
-    /// Seconds the session can be continued for.
+    /// The refresh token's lifetime in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_expires_in: Option<u64>,
 }
@@ -254,23 +254,23 @@ impl std::fmt::Debug for TokenAnswer {
     }
 }
 
-/// The whole catalogue, for a follower that begins.
+/// The whole catalogue, from which a follower starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogueSnapshot {
-    /// The form of what follows, as of an entry.
+    /// The format version, numbered like that of an entry.
     pub version: u16,
-    /// Everything that exists.
+    /// The catalogue.
     pub catalogue: Catalogue,
 }
 
-/// What happened after a revision.
+/// The ledger entries after a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogueChanges {
-    /// The entries, each making the next revision; empty when nothing happened, or when `resync` is set.
+    /// The entries, with consecutive revisions. Empty if nothing changed or `resync` is set.
     pub entries: Vec<Entry>,
     /// The newest revision. When it is past the last entry, there is more to fetch.
     pub revision: Revision,
-    /// The revision asked for is no longer, or not yet, in the feed: take a snapshot.
+    /// The requested revision is too old or too new for the feed, so the follower must fetch a snapshot.
     #[serde(default)]
     pub resync: bool,
 }

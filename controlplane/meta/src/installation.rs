@@ -1,4 +1,4 @@
-//! The tenant that holds a cluster's hosts, invitations and operators, apart from every application.
+//! The tenant that holds a cluster's hosts, invitations and operators, separate from any application.
 //!
 //! Only clusters of `felix-host` have it. Elsewhere, the bootstrap listener decides who has rights on the cluster.
 
@@ -12,15 +12,16 @@ use crate::record::Policy;
 
 /// The id of the installation's tenant.
 pub const TENANT: &str = "felix-system";
-/// Tells it from an application's tenant that had the id first. Display names of tenants never change.
+/// Distinguishes this tenant from an application's tenant that took the id first. A tenant's display name never
+/// changes.
 pub const DISPLAY_NAME: &str = "Hosts and operators of the cluster";
-/// Begins an operator's principal and roles in a token for another tenant.
+/// The prefix of an operator's principal and roles in a token for another tenant.
 pub const OPERATOR_PREFIX: &str = "operator:";
-/// Begins the account of a member of the control plane.
+/// The prefix of a control plane member's account.
 pub const MEMBER_PREFIX: &str = "member-";
-/// Begins the account of an invitation.
+/// The prefix of an invitation's account.
 pub const INVITATION_PREFIX: &str = "join-";
-/// Begins the principal of a broker.
+/// The prefix of a broker's principal.
 pub const NODE_PREFIX: &str = "node:";
 
 /// Administers the cluster, its operators and every tenant.
@@ -51,7 +52,7 @@ pub const ROLES: [(&str, &[&str]); 4] = [
     ),
 ];
 
-/// Begins the common name of every certificate authority that hosts create.
+/// The prefix of the common name of every certificate authority that hosts create.
 pub const AUTHORITY_NAME: &str = "Felix cluster CA";
 
 /// A host's default port for native clients. A host with another one moves all its ports by the same amount.
@@ -104,8 +105,8 @@ impl Catalogue {
         !account.keys.is_empty() && account.keys.iter().all(is_kept)
     }
 
-    /// Whether this rule gives a right on the cluster to a role of an application's tenant that nobody has. Each former
-    /// holder's tokens were revoked with the role, unless its account has moved.
+    /// Whether this rule gives a cluster right to an unassigned role in an application's tenant. Removing such a rule
+    /// needs no revocation: each former holder either had its tokens revoked with the role, or has moved its account.
     pub(crate) fn is_left_behind(&self, tenant: &str, rule: &Policy) -> bool {
         let entry = self.tenant(tenant).filter(|_| tenant != TENANT);
         let is_unheld =

@@ -1,14 +1,14 @@
 //! The catalogue: which tenants, namespaces, streams, caches, keys, rules and brokers exist.
 //!
-//! It is a fold over a log of events. [`Catalogue::decide`] says what a command would change and may refuse;
-//! [`Catalogue::apply`] makes a change that was decided and cannot. The control plane and every broker run the same
-//! `apply` over the same events, so there is one catalogue and no second opinion about it.
+//! The catalogue is built by replaying a log of events. [`Catalogue::decide`] turns a command into an event or refuses
+//! it. [`Catalogue::apply`] applies an event and cannot fail. The control plane and every broker apply the same events,
+//! so they all reach the same state.
 //!
-//! What never lives here: private keys (they are kept beside the ledger, see the server's `vault`), permissions (those
-//! are decided before a command gets here), sockets, files and clocks.
+//! This crate holds no private keys (see the server's `vault`) and checks no permissions (the server does that first).
+//! It uses no sockets, files or clocks.
 //!
-//! Begin with [`Catalogue`], then [`Command`] and [`Event`]; [`record`] has the JSON of everything that is stored, and
-//! [`http`] the bodies that only the API and its clients speak.
+//! Begin with [`Catalogue`], then [`Command`] and [`Event`]. [`record`] defines the stored JSON, and [`http`] defines
+//! the bodies that only the API and its clients use.
 
 pub mod audit;
 mod catalogue;

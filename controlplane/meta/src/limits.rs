@@ -1,4 +1,4 @@
-//! Bounds of the catalogue, each with its reason.
+//! The catalogue's limits, each with its reason.
 
 /// Streams and caches that one batch may create. One event must stay far below the largest ledger record.
 pub const BATCH_ITEMS_MAX: usize = 256;
@@ -30,16 +30,17 @@ pub const DELETIONS_KEPT: usize = 10_000;
 /// Moves of leadership alone that run at once. They copy nothing, but each pauses a shard briefly.
 pub const HANDOVERS_MAX: usize = 64;
 
-/// What an empty shard weighs in a rebalance, so that small shards are spread by number.
+/// The weight of an empty shard in a rebalance, so that small shards are spread by number.
 pub const SHARD_WEIGHT_MIB: u64 = 64;
 
-/// Shards that a refusal names.
+/// Shards listed in one error message.
 pub const SHARDS_NAMED_MAX: usize = 20;
 
 /// Shards of the internal `_groups` stream. Groups are hashed over them, so it never changes.
 pub const GROUPS_SHARDS: u32 = felix_model::routing::KAFKA_GROUP_SHARDS;
 
-/// Assignments after which an event takes no further stream. It covers a full broker and fits a ledger record.
+/// Once an event has this many assignments, no further stream is added. This covers a full broker and fits a ledger
+/// record.
 pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;
 
 /// Requests about shards in one call. With the longest names they still fit a request body.
@@ -54,13 +55,13 @@ pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
 /// Bytes of a region, and of each part of a rule. Group names of identity providers carry a URL.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
-/// Rules, and gifts of roles, in one tenant. All of them are walked when a token is minted.
+/// Rules in one tenant, and likewise role assignments. Minting a token scans all of them.
 pub const RULES_PER_TENANT_MAX: usize = 10_000;
 
 /// Keys that verify in one tenant. Rotation needs two, an emergency during a rotation three.
 pub const KEYS_PER_TENANT_MAX: usize = 8;
 
-/// Names looked at for "did you mean". A miss must not cost a walk over a huge namespace.
+/// Names compared for "did you mean". A failed lookup must not scan a huge namespace.
 pub const CLOSE_MATCH_CANDIDATES_MAX: usize = 4096;
 
 /// Identity providers of one tenant. Each may be asked for its keys.
@@ -69,7 +70,7 @@ pub const ISSUERS_PER_TENANT_MAX: usize = 64;
 /// `aud` values of one provider.
 pub const AUDIENCES_PER_ISSUER_MAX: usize = 16;
 
-/// Principals remembered for display in one tenant. Past it new ones sign in and are not remembered.
+/// Principals recorded for display in one tenant. Further principals can sign in but are not recorded.
 pub const PRINCIPALS_PER_TENANT_MAX: usize = 1_000_000;
 
 /// Service accounts of one tenant.
@@ -81,18 +82,18 @@ pub const SERVICE_ACCOUNT_NAME_BYTES_MAX: usize = 128;
 /// Keys of one service account. Rotation needs two; programs that share an account may each have one.
 pub const KEYS_PER_SERVICE_ACCOUNT_MAX: usize = 8;
 
-/// Sessions of all tenants together. One takes about a kilobyte of memory. When there are as many, a tenant that has more
-/// than its sure share gets no more room than it has.
+/// Sessions of all tenants together. Each takes about a kilobyte of memory. At this limit, a tenant cannot grow beyond
+/// [`SESSIONS_PER_TENANT_SURE`].
 pub const SESSIONS_MAX: usize = 1_000_000;
 
-/// Sessions of one tenant. One more ends those that were not refreshed for longest: nobody is turned away because others
-/// of his tenant signed in, and no tenant takes the room of others.
+/// Sessions of one tenant. At this limit, a sign-in ends the least recently refreshed sessions. So no sign-in is
+/// refused, and no tenant crowds out the others.
 pub const SESSIONS_PER_TENANT_MAX: usize = 100_000;
 
-/// Sessions that a tenant may have however many others have.
+/// Sessions that every tenant is guaranteed, regardless of other tenants.
 pub const SESSIONS_PER_TENANT_SURE: usize = 1_000;
 
-/// Of the sessions of a full tenant, one in so many ends at a time: looking for the oldest walks through all of them.
+/// A full tenant ends one in this many sessions at once, because finding the oldest scans all of them.
 pub const SESSIONS_ENDED_SHARE: usize = 100;
 
 /// Sessions of one principal. One more ends the oldest.
@@ -101,14 +102,14 @@ pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 256;
 /// Bytes of the id of a session, a service key or a token.
 pub const ID_BYTES_MAX: usize = 128;
 
-/// Texts in each list of a session: its groups, and what was asked for.
+/// Items in each list of a session: its groups and the requested narrowing.
 pub const SESSION_ITEMS_MAX: usize = 1024;
 
-/// Bytes of all texts of a session. A provider's token has at most 16 KiB, and its body may ask for as much again.
+/// Bytes of all those lists together. A provider's token has at most 16 KiB, and the request may add as much again.
 pub const SESSION_BYTES_MAX: usize = 64 * 1024;
 
-/// Revocations kept in one tenant. One more takes back every token of the tenant, which then all sign in again by
-/// their refresh tokens: refusing to revoke is no choice.
+/// Revocations kept in one tenant. A revocation must never be refused, so exceeding this revokes all of the tenant's
+/// tokens. Clients then get new ones with their refresh tokens.
 pub const REVOCATIONS_PER_TENANT_MAX: usize = 100_000;
 
 /// Longest life of a token of any kind, leeway included; felix-auth refuses longer ones.
@@ -117,44 +118,44 @@ pub const TOKEN_LIFE_MS_MAX: u64 = (30 * 24 + 2) * 3600 * 1000;
 /// Longest life of a token that was minted for a session. The exchange refuses to be configured with more.
 pub const SESSION_TOKEN_LIFE_MS_MAX: u64 = 24 * 3600 * 1000;
 
-/// How long a revocation may stay after it can concern no token, so that they are looked through seldom.
+/// How long a revocation may be kept after its tokens have expired, so that pruning is rare.
 pub const REVOCATION_PRUNE_SLACK_MS: u64 = 6 * 3600 * 1000;
 
-/// How far past its own moment a revocation reaches. It covers tokens that were minted meanwhile by who had not heard of
-/// it, here or at an instance whose clock is a little ahead; tokens that follow it are dated after it, which verifiers
-/// bear up to five seconds.
+/// How far a revocation's cutoff lies after its decision. This covers tokens minted before the revocation was seen,
+/// here or on an instance whose clock is slightly ahead. Later tokens are dated after the cutoff, and verifiers accept
+/// dates up to five seconds ahead.
 pub const REVOCATION_REACH_MS: u64 = 1_000;
 
-/// How far it reaches at most so as to come after the one before it.
+/// How far a cutoff may be pushed after its decision in order to follow the previous cutoff.
 pub const REVOCATION_REACH_MS_MAX: u64 = 4_000;
 
-/// How far in the future a revocation may reach. More would shut out tokens that are yet to be minted.
+/// How far in the future a requested cutoff may lie. A later one would block tokens that are not minted yet.
 pub const REVOCATION_AHEAD_MS_MAX: u64 = 60_000;
 
-/// Bytes of a reason that somebody gives.
+/// Bytes of the reason for a revocation or for ending a session.
 pub const REASON_BYTES_MAX: usize = 256;
 
 /// Quotas in one tenant.
 pub const QUOTAS_PER_TENANT_MAX: usize = 100_000;
 
-/// Records in one audit event that is not about a change.
+/// Records in one `Audited` event.
 pub const AUDITED_RECORDS_MAX: usize = 256;
 
 /// Templates of one namespace. A join looks one up by name; an application has one.
 pub const TEMPLATES_PER_NAMESPACE_MAX: usize = 64;
 
-/// Streams and caches of one room. One event makes them all, and each is a log.
+/// Streams and caches of one room. One event creates them all, and each is a log.
 pub const ROOM_ITEMS_MAX: usize = 32;
 
-/// Bytes of the scope of a room, as the gateway's protocol has it.
+/// Bytes of a room's scope, as in the gateway's protocol.
 pub const ROOM_SCOPE_BYTES_MAX: usize = 64;
 
-/// Rooms of a template that says nothing else.
+/// The default for a template's `rooms_max`.
 pub const ROOMS_PER_TEMPLATE_DEFAULT: u32 = 1000;
 
-/// Rooms that a template may allow at most.
+/// The highest `rooms_max` of a template.
 pub const ROOMS_PER_TEMPLATE_MAX: u32 = 10_000;
 
-/// Rooms of one tenant, of all its templates together. People open them without asking an administrator, and a broker
-/// is built for 10,000 shards in all.
+/// Rooms of one tenant, across all its templates. Users open rooms without an administrator, and a broker is built for
+/// 10,000 shards in all.
 pub const ROOMS_PER_TENANT_MAX: usize = 10_000;

@@ -1,4 +1,4 @@
-//! Looking things up by name, and what to say when they are not there.
+//! Looks up objects by name, and suggests close names for missing ones.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::catalogue::Catalogue;
 use crate::limits::CLOSE_MATCH_CANDIDATES_MAX;
 use crate::record::{CacheRecord, StreamRecord};
 
-/// A kind of thing in the catalogue.
+/// A kind of object in the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A tenant.
@@ -24,7 +24,7 @@ pub enum Kind {
     Key,
     /// A rule.
     Policy,
-    /// A gift of a role.
+    /// A role assignment.
     Grouping,
     /// An identity provider.
     Issuer,
@@ -64,12 +64,12 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Something that does not exist: the outermost part that is missing, so a missing namespace is not reported as a
+/// An object does not exist. The error names the outermost missing part, so a missing namespace is not reported as a
 /// missing stream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no {kind} `{name}`")]
 pub struct Missing {
-    /// What kind of thing.
+    /// The kind of object.
     pub kind: Kind,
     /// The name asked for.
     pub name: String,
@@ -85,7 +85,7 @@ impl Missing {
 }
 
 impl Catalogue {
-    /// A stream by its three names.
+    /// Finds a stream by tenant, namespace and name.
     ///
     /// # Errors
     /// [`Missing`] naming the tenant, namespace or stream that is not there.
@@ -101,7 +101,7 @@ impl Catalogue {
             .ok_or_else(|| Missing::new(Kind::Stream, stream))
     }
 
-    /// A cache by its three names.
+    /// Finds a cache by tenant, namespace and name.
     ///
     /// # Errors
     /// [`Missing`] naming the tenant, namespace or cache that is not there.
@@ -119,8 +119,8 @@ impl Catalogue {
 
     /// Streams of the namespace whose names are close to a misspelt one, best first, at most three.
     ///
-    /// Only names that `visible` accepts are offered: a suggestion must not tell what its reader may not see. A huge
-    /// namespace is looked at only in part.
+    /// Only names that `visible` accepts are offered, so that a suggestion reveals nothing that the caller may not see.
+    /// Only part of a huge namespace is searched.
     pub fn close_streams(
         &self,
         tenant: &str,
@@ -162,7 +162,7 @@ impl Catalogue {
     }
 }
 
-/// The candidates nearest to what was asked, best first.
+/// The candidates closest to `asked`, best first.
 fn close<'a>(
     asked: &str,
     candidates: impl Iterator<Item = &'a str>,

@@ -11,13 +11,13 @@ use crate::cluster::ResourceId;
 use crate::event::Event;
 use crate::shared::SharedMap;
 
-/// A reader that is further behind looks at everything, which then costs little for each change.
+/// How many changes are kept. A reader that is further behind rescans everything, which costs little per change.
 const KEPT: u64 = 4096;
 
 /// The latest changes, numbered. They are not part of the state: they are neither stored nor compared.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recent {
-    /// Shared by the states that count from the same start.
+    /// Identifies where `count` started. Only states that share it can be compared.
     origin: Arc<()>,
     count: u64,
     changed: SharedMap<u64, ResourceId>,
@@ -55,7 +55,7 @@ impl Recent {
         });
     }
 
-    /// Notes what an event changes besides records.
+    /// Records an event's changes to assignments and quotas.
     pub(crate) fn note_event(&mut self, event: &Event) {
         // Quotas limit the retention of every stream in their scope.
         if matches!(

@@ -1,8 +1,8 @@
-//! What is stored, and the bodies that create and change it.
+//! Stored records, and the request bodies that create and change them.
 //!
-//! Field names and the mix of spellings are those of the published API. A `Spec` is a create body, a `Patch` a change,
-//! a `Record` what exists. Specs and patches refuse fields they do not know, so that a misspelt setting is an error
-//! and not a default.
+//! Field names and their mixed spellings follow the published API. A `Spec` creates an object, a `Patch` changes it,
+//! and a `Record` is its stored state. Specs and patches refuse unknown fields, so that a misspelt setting is an error
+//! instead of a silent default.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use utoipa::ToSchema;
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TenantRecord {
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub tenant_id: TenantId,
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
 }
 
@@ -27,10 +27,10 @@ pub struct NamespaceRecord {
     /// The tenant it belongs to.
     #[schema(value_type = String)]
     pub tenant_id: TenantId,
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub namespace: Namespace,
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
 }
 
@@ -38,15 +38,15 @@ pub struct NamespaceRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceSpec {
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub namespace: Namespace,
-    /// Its name for people; the name itself when left out.
+    /// The display name. Defaults to the name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
 }
 
-/// What a stream is used for. Only `Stream` means something; the others are accepted for old callers.
+/// The kind of a stream. It has no effect: `Queue` and `Cache` are accepted only for older clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum StreamKind {
     /// A stream.
@@ -58,7 +58,7 @@ pub enum StreamKind {
     Cache,
 }
 
-/// When a record counts as written, as far as copies go.
+/// How many copies must have a record before it counts as written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum Consistency {
     /// When the leader has it.
@@ -68,7 +68,8 @@ pub enum Consistency {
     Quorum,
 }
 
-/// A published field without an effect of its own; what a reader misses or sees twice follows from how he reads.
+/// Accepted for compatibility with the published API. It has no effect: delivery guarantees depend on how a client
+/// reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum Delivery {
     /// At most once.
@@ -78,7 +79,7 @@ pub enum Delivery {
     AtLeastOnce,
 }
 
-/// When a durable stream asks the disk to make records safe from a power cut.
+/// When a durable stream flushes records to disk, so that they survive a power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
@@ -87,24 +88,24 @@ pub enum SyncMode {
     /// Every quarter of a second, in the background.
     #[default]
     Periodic,
-    /// Whenever the operating system likes.
+    /// When the operating system decides to.
     None,
 }
 
-/// What an in-memory stream does when a reader does not keep up.
+/// How an in-memory stream treats a reader that does not keep up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Overflow {
-    /// The reader loses the oldest records he has not read.
+    /// The reader loses its oldest unread records.
     DropOld,
     /// The reader loses the newest records.
     #[default]
     DropNew,
-    /// Publishers wait for the reader. One slow reader slows everybody.
+    /// Publishers wait for the reader, so one slow reader slows the whole stream.
     Block,
 }
 
-/// What happens to old records.
+/// The cleanup policy for old records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Cleanup {
@@ -117,7 +118,7 @@ pub enum Cleanup {
     CompactDelete,
 }
 
-/// Whose clock says when a record of Kafka's protocol came to be. Native records have the broker's always.
+/// The clock that timestamps records from Kafka clients. Native records always get the broker's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Timestamps {
@@ -134,14 +135,14 @@ impl Timestamps {
     }
 }
 
-/// How long records are kept. Each bound is per shard; null leaves it to the broker.
+/// How long records are kept. Each limit is per shard, and null means the broker's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
-    /// Oldest record kept, in seconds; not 0.
+    /// The maximum age of a record, in seconds. Must not be 0.
     #[serde(default)]
     pub max_age_seconds: Option<u64>,
-    /// Bytes of log kept; not 0.
+    /// The maximum size of a shard's log, in bytes. Must not be 0.
     #[serde(default)]
     pub max_size_bytes: Option<u64>,
 }
@@ -155,12 +156,12 @@ pub struct StreamRecord {
     /// The namespace it is in.
     #[schema(value_type = String)]
     pub namespace: Namespace,
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub stream: StreamName,
-    /// Always `Stream` for a stream that means something.
+    /// Normally `Stream`. It has no effect.
     pub kind: StreamKind,
-    /// Logs it is spread over.
+    /// The number of shards.
     pub shards: u32,
     /// Copies of each shard, the leader included.
     pub replication_factor: u32,
@@ -168,7 +169,7 @@ pub struct StreamRecord {
     pub retention: Retention,
     /// When a record counts as written.
     pub consistency: Consistency,
-    /// A published field without an effect.
+    /// Accepted for compatibility with the published API. It has no effect.
     pub delivery: Delivery,
     /// Whether it is kept on disk.
     pub durable: bool,
@@ -179,27 +180,28 @@ pub struct StreamRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schema(value_type = Option<String>)]
     pub routing: Routing,
-    /// When the disk is asked to make records safe from a power cut.
+    /// When records are flushed to disk.
     #[serde(default)]
     pub sync: SyncMode,
-    /// What an in-memory stream does with a slow reader.
+    /// How an in-memory stream treats a slow reader.
     #[serde(default)]
     pub overflow: Overflow,
-    /// What happens to old records.
+    /// The cleanup policy for old records.
     #[serde(default)]
     pub cleanup: Cleanup,
-    /// Whose time records of Kafka's protocol have.
+    /// The clock that timestamps records from Kafka clients.
     #[serde(default, skip_serializing_if = "Timestamps::is_default")]
     pub timestamps: Timestamps,
     /// Largest record in bytes, key and headers included.
     pub max_record_bytes: u32,
-    /// Topic settings as Kafka clients wrote them. They are only read back; the other fields take effect.
+    /// Topic settings as Kafka clients wrote them. They are stored only so that clients can read them back.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
-    /// Retention may also remove the events of shards that an older release exempted for their commits.
+    /// Whether retention also applies to shards that an older release exempted because they hold commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retention_covers_commits: bool,
-    /// Tells this stream from earlier ones of the same name. It is the revision that created it.
+    /// Distinguishes this stream from earlier ones of the same name. It derives from the revision that created the
+    /// stream.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
 }
@@ -208,12 +210,12 @@ pub struct StreamRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StreamSpec {
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub stream: StreamName,
     /// `Stream`.
     pub kind: StreamKind,
-    /// Logs it is spread over, from 1.
+    /// The number of shards, at least 1.
     pub shards: u32,
     /// Copies of each shard.
     #[serde(default = "one")]
@@ -222,11 +224,11 @@ pub struct StreamSpec {
     pub retention: Retention,
     /// When a record counts as written.
     pub consistency: Consistency,
-    /// A published field without an effect.
+    /// Accepted for compatibility with the published API. It has no effect.
     pub delivery: Delivery,
     /// Whether it is kept on disk.
     pub durable: bool,
-    /// The region to live in.
+    /// The stream's region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
     /// How keys choose a shard: `modulo`, `jump_hash` or `murmur2`; default `modulo`.
@@ -278,35 +280,35 @@ impl StreamSpec {
     }
 }
 
-/// A change to a stream. What is left out stays; `retention` is replaced whole.
+/// A change to a stream. Omitted fields keep their values, and `retention` is replaced as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StreamPatch {
     /// Copies of each shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// Both bounds together.
+    /// Replaces both retention limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
     /// When a record counts as written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<Consistency>,
-    /// A published field without an effect.
+    /// Accepted for compatibility with the published API. It has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<Delivery>,
     /// Whether it is kept on disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
-    /// When the disk is asked to make records safe from a power cut.
+    /// When records are flushed to disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
-    /// What an in-memory stream does with a slow reader.
+    /// How an in-memory stream treats a slow reader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overflow: Option<Overflow>,
-    /// What happens to old records.
+    /// The cleanup policy for old records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<Cleanup>,
-    /// Whose time records of Kafka's protocol have.
+    /// The clock that timestamps records from Kafka clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timestamps: Option<Timestamps>,
     /// Largest record in bytes.
@@ -315,11 +317,12 @@ pub struct StreamPatch {
     /// Topic settings for Kafka clients to read back. Null removes one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, Option<String>>,
-    /// Raises the number of shards, which moves keys to other shards. Never do this to a stream with commits: their
-    /// state stays behind, and only brokers know which streams have some.
+    /// Raises the number of shards, which moves keys to other shards. Never do this to a stream with commits, because
+    /// their state stays in the old shards. The control plane cannot check this: only brokers know which streams have
+    /// commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grow_shards_to: Option<u32>,
-    /// Confirms that retention may remove the events of shards that an older release exempted for their commits.
+    /// Confirms that retention may apply to shards that an older release exempted because they hold commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_covers_commits: Option<bool>,
 }
@@ -333,12 +336,12 @@ pub struct CacheRecord {
     /// The namespace it is in.
     #[schema(value_type = String)]
     pub namespace: Namespace,
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub cache: CacheName,
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
-    /// Logs it is spread over. Fixed at creation.
+    /// The number of shards. Fixed at creation.
     pub shards: u32,
     /// Copies of each shard.
     pub replication_factor: u32,
@@ -347,17 +350,16 @@ pub struct CacheRecord {
     /// Whether it is kept on disk. Fixed at creation.
     #[serde(default = "yes")]
     pub durable: bool,
-    /// When the disk is asked to make writes safe from a power cut. Fixed at creation.
+    /// When writes are flushed to disk. Fixed at creation.
     #[serde(default)]
     pub sync: SyncMode,
-    /// What a shard of a cache in memory may hold, in bytes; beyond it entries are evicted. Fixed at
-    /// creation.
+    /// The bytes that one shard of an in-memory cache may hold before entries are evicted. Fixed at creation.
     #[serde(default = "cache_memory")]
     pub memory_bytes: u64,
     /// Largest key and value together, in bytes. Fixed at creation.
     #[serde(default = "record_bytes")]
     pub max_record_bytes: u32,
-    /// Tells this cache from earlier ones of the same name.
+    /// Distinguishes this cache from earlier ones of the same name.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
 }
@@ -366,13 +368,13 @@ pub struct CacheRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CacheSpec {
-    /// Its name.
+    /// The name.
     #[schema(value_type = String)]
     pub cache: CacheName,
-    /// Its name for people; the name itself when left out.
+    /// The display name. Defaults to the name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
-    /// Logs it is spread over; 0 means 1.
+    /// The number of shards; 0 means 1.
     #[serde(default = "one")]
     pub shards: u32,
     /// Copies of each shard.
@@ -387,7 +389,7 @@ pub struct CacheSpec {
     /// Default `periodic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
-    /// What a shard of a cache in memory may hold, in bytes; default 64 MiB.
+    /// The bytes that one shard of an in-memory cache may hold; default 64 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
     /// Default 1 MiB.
@@ -395,7 +397,7 @@ pub struct CacheSpec {
     pub max_record_bytes: Option<u32>,
 }
 
-/// What a shard of a cache in memory holds when nothing else is said.
+/// The default size limit of one shard of an in-memory cache.
 pub const CACHE_MEMORY_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 
 impl CacheSpec {
@@ -426,7 +428,7 @@ pub struct CachePatch {
     /// When a write counts as done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<Consistency>,
-    /// Its name for people.
+    /// The display name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
 }
@@ -440,7 +442,7 @@ pub struct VerifyingKey {
     pub x: String,
 }
 
-/// A rule: whoever has this subject may do this to that.
+/// A rule that allows a subject to perform an action on an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
@@ -452,13 +454,13 @@ pub struct Policy {
     pub action: String,
 }
 
-/// A gift of a role.
+/// A role assignment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Grouping {
-    /// Who receives: a principal, a group of an identity provider, or another role.
+    /// The holder: a principal, a group of an identity provider, or another role.
     pub user: String,
-    /// The role given.
+    /// The assigned role.
     pub role: String,
 }
 

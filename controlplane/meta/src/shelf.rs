@@ -1,4 +1,4 @@
-//! A map that stays cheap to share when it holds very much.
+//! A map that is cheap to clone and change, even with millions of entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How much of a name says in which box it lies. Three characters of a random name make boxes of a few hundred when
-/// there are a million names.
+/// The name prefix that selects a box, which is one part of the map. With a million random names, three characters give
+/// boxes of a few hundred entries.
 type Label = [u8; 3];
 
 type Boxes<V> = BTreeMap<Label, Arc<BTreeMap<String, Arc<V>>>>;
 
 /// Records by name, in the order of the names' bytes.
 ///
-/// A clone costs one count. A change of a shared shelf copies the list of its boxes and one box, not everything: a
-/// tenant may have a million sessions, and every sign-in changes one. It serialises as a plain map.
+/// A clone only raises a reference count. Changing a shared shelf copies the list of boxes and one box. This matters
+/// because a tenant may have a million sessions, and every sign-in changes one. It serialises as a plain map.
 #[derive(Debug)]
 pub struct Shelf<V> {
     len: usize,
@@ -30,13 +30,13 @@ impl<V> Shelf<V> {
         self.len
     }
 
-    /// Whether there is none.
+    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The record of a name.
+    /// The record with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<V>> {
         self.boxes.get(&label(name))?.get(name)
@@ -55,7 +55,7 @@ impl<V> Shelf<V> {
             .flat_map(|names| names.iter().map(|(name, value)| (name.as_str(), value)))
     }
 
-    /// Puts a record, in place of the one of that name.
+    /// Inserts a record, replacing any with the same name.
     pub(crate) fn insert(&mut self, name: impl Into<String>, value: V) {
         let name = name.into();
         let boxes = Arc::make_mut(&mut self.boxes);
@@ -65,7 +65,7 @@ impl<V> Shelf<V> {
         }
     }
 
-    /// Takes a record away.
+    /// Removes a record.
     pub(crate) fn remove(&mut self, name: &str) -> Option<Arc<V>> {
         if !self.contains(name) {
             return None;
@@ -81,7 +81,7 @@ impl<V> Shelf<V> {
         Some(removed)
     }
 
-    /// Takes away every record that is not wanted, and copies only the boxes that change.
+    /// Keeps only the wanted records, and copies only the boxes that change.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&str, &V) -> bool) {
         let unwanted: Vec<String> = self
             .iter()
@@ -95,7 +95,7 @@ impl<V> Shelf<V> {
 }
 
 impl<V: Clone> Shelf<V> {
-    /// Changes the record of a name where it stands; does nothing when there is none.
+    /// Changes a record in place. Does nothing if it does not exist.
     pub(crate) fn change(&mut self, name: &str, change: impl FnOnce(&mut V)) {
         if !self.contains(name) {
             return;
@@ -110,7 +110,7 @@ impl<V: Clone> Shelf<V> {
     }
 }
 
-/// The first bytes of a name, filled up with zeros, which keeps the order of the names.
+/// The first bytes of a name, padded with zeros, so that labels sort like their names.
 fn label(name: &str) -> Label {
     let mut label = Label::default();
     label

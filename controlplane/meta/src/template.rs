@@ -1,8 +1,8 @@
-//! Templates of a namespace: what a room of an application consists of, said once.
+//! Templates, which describe the streams and caches of an application's rooms.
 //!
-//! A template has a prefix and names the streams and caches that each of its rooms has. The room of a scope has them
-//! under the names `{prefix}{scope}-{item}`: with the prefix `board-` and a stream `edits`, the room `plans` has the
-//! stream `board-plans-edits`. Items hold no `-`, so a name belongs to one room only.
+//! A template has a prefix and lists the items of a room: its streams and caches. Each is named
+//! `{prefix}{scope}-{item}`. With the prefix `board-` and a stream `edits`, the room `plans` has the stream
+//! `board-plans-edits`. Item names contain no `-`, so a name belongs to only one room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ pub struct TemplateRecord {
     /// The namespace its rooms are in.
     #[schema(value_type = String)]
     pub namespace: Namespace,
-    /// Its name.
+    /// The name.
     pub template: String,
-    /// What the names of its rooms' streams and caches begin with.
+    /// The prefix of the names of its rooms' streams and caches.
     pub prefix: String,
     /// The streams of a room; `stream` is the end of the name.
     pub streams: Vec<StreamSpec>,
@@ -41,7 +41,7 @@ pub struct TemplateRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TemplateSpec {
-    /// What the names of its rooms' streams and caches begin with.
+    /// The prefix of the names of its rooms' streams and caches.
     pub prefix: String,
     /// The streams of a room; `stream` is the end of the name and holds no `-`.
     #[serde(default)]
@@ -55,7 +55,7 @@ pub struct TemplateSpec {
 }
 
 impl TemplateSpec {
-    /// The template that the body says, in its place.
+    /// Builds the template record with this tenant, namespace and name.
     #[must_use]
     pub fn named(
         self,
@@ -76,10 +76,10 @@ impl TemplateSpec {
 }
 
 impl TemplateRecord {
-    /// The streams and caches of one room, under their whole names.
+    /// The streams and caches of one room, with their full names.
     ///
     /// # Errors
-    /// When the scope makes a name that none may have.
+    /// If the scope produces an invalid name.
     pub fn room(&self, scope: &str) -> Result<(Vec<StreamSpec>, Vec<CacheSpec>), BadName> {
         let mut streams = self.streams.clone();
         for spec in &mut streams {
@@ -92,8 +92,7 @@ impl TemplateRecord {
         Ok((streams, caches))
     }
 
-    /// The scope of the room that a stream or cache belongs to by its name; `None` when it is of no room of this
-    /// template.
+    /// The scope in the name of a room's stream or cache, or `None` if the name does not match this template.
     #[must_use]
     pub fn scope_of<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (scope, _) = name.strip_prefix(self.prefix.as_str())?.rsplit_once('-')?;
@@ -105,21 +104,22 @@ impl TemplateRecord {
     }
 }
 
-/// A template and the rooms that were opened by it.
+/// A template and the rooms opened from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateEntry {
-    /// What a room consists of.
+    /// The template.
     pub record: TemplateRecord,
-    /// The scopes of its rooms, as long as something of a room is left.
+    /// The scopes of its rooms. A room is listed while any of its streams or caches exists.
     #[serde(default, skip_serializing_if = "SharedSet::is_empty")]
     pub rooms: SharedSet<String>,
 }
 
-/// The templates of a namespace, by name. They change far more seldom than what is beside them, so they are shared.
+/// The templates of a namespace, by name. They change far less often than streams and caches, so clones share them.
 pub type Templates = BTreeMap<String, Arc<TemplateEntry>>;
 
 impl NamespaceEntry {
-    /// Forgets the room that a stream or cache belonged to when it was the last of it, so that the room's place is free.
+    /// Removes a room if the deleted stream or cache `gone` was its last item, so that it no longer counts towards the
+    /// limits.
     pub(crate) fn forget_if_empty(&mut self, gone: &str) {
         let of_room = self.templates.iter().find_map(|(name, entry)| {
             let scope = entry.record.scope_of(gone)?;

@@ -1,4 +1,4 @@
-//! The catalogue from outside: commands in, events out, states folded.
+//! Tests the catalogue through its public API: deciding commands and applying events.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 #[test]
-fn a_create_of_what_is_there_as_asked_is_unchanged_and_of_anything_else_a_conflict() {
+fn a_repeated_create_is_unchanged_unless_its_settings_conflict() {
     let state = with_stream();
     assert_eq!(
         state.decide(&create_stream(spec("s"))),
@@ -58,7 +58,7 @@ fn settings_that_a_create_does_not_name_are_not_compared() {
 }
 
 #[test]
-fn a_tenant_is_never_made_twice_but_a_namespace_may_be() {
+fn creating_a_tenant_twice_conflicts_but_a_namespace_does_not() {
     let state = with_namespace();
     assert!(matches!(
         state.decide(&tenant("t")),
@@ -68,7 +68,7 @@ fn a_tenant_is_never_made_twice_but_a_namespace_may_be() {
 }
 
 #[test]
-fn what_is_missing_is_named_from_the_outside_in() {
+fn a_failed_lookup_names_the_outermost_missing_part() {
     let state = with_stream();
     let missing = |tenant: &str, space: &str, stream: &str| {
         state
@@ -83,7 +83,7 @@ fn what_is_missing_is_named_from_the_outside_in() {
 }
 
 #[test]
-fn bodies_that_cannot_be_meant_are_refused() {
+fn invalid_stream_settings_and_batches_are_refused() {
     let state = with_namespace();
     let refused = |change: fn(&mut StreamSpec)| {
         let mut spec = spec("s");
@@ -142,7 +142,7 @@ fn a_stream_shows_the_published_fields_in_the_published_spelling() {
 }
 
 #[test]
-fn a_batch_makes_all_or_nothing() {
+fn a_batch_creates_all_or_nothing() {
     let mut state = with_stream();
     let mut conflicting = spec("s");
     conflicting.shards = 4;
@@ -155,7 +155,7 @@ fn a_batch_makes_all_or_nothing() {
         .decide(&batch(vec![spec("new"), spec("s")], vec![cache("c")]))
         .unwrap();
     let Decision::Change(event) = decided else {
-        panic!("nothing to do")
+        panic!("the batch changed nothing")
     };
     state.apply(&event);
     let Event::ResourcesCreated {
@@ -169,7 +169,7 @@ fn a_batch_makes_all_or_nothing() {
 }
 
 #[test]
-fn a_name_made_again_is_another_incarnation() {
+fn a_recreated_stream_gets_a_new_incarnation() {
     let mut state = with_stream();
     let first = state.stream("t", "ns", "s").unwrap().incarnation;
     run(&mut state, Command::DeleteStream(n("t"), n("ns"), n("s")));
@@ -236,7 +236,7 @@ fn a_tenant_is_initialized_exactly_once() {
 }
 
 #[test]
-fn what_goes_takes_what_it_owned_with_it_and_the_feeds_say_so() {
+fn deleting_a_tenant_deletes_its_contents_in_every_feed() {
     let mut state = with_stream();
     run(&mut state, batch(vec![], vec![cache("c")]));
     let Ok(Decision::Change(event)) = state.decide(&Command::DeleteTenant(n("t"))) else {
@@ -256,7 +256,7 @@ fn what_goes_takes_what_it_owned_with_it_and_the_feeds_say_so() {
 }
 
 #[test]
-fn an_entry_of_a_newer_form_is_refused_before_it_is_read() {
+fn an_entry_of_a_newer_version_is_refused_before_it_is_parsed() {
     let json = serde_json::json!({"version": ENTRY_VERSION + 1, "something": "else"});
     let too_new = EntryRefused::TooNew {
         found: ENTRY_VERSION + 1,
@@ -291,7 +291,7 @@ proptest! {
                         all.tenants + all.namespaces + all.streams + all.caches
                     };
                     prop_assert_eq!(count(&state), count(&before) + rows);
-                    // What was decided took effect: asked again, there is nothing more to do or nothing there any more.
+                    // The command took effect, so repeating it changes nothing or is refused.
                     prop_assert!(
                         !matches!(state.decide(&command), Ok(Decision::Change(_))),
                         "{:?} still wants a change", command
@@ -369,7 +369,7 @@ fn with_stream() -> Catalogue {
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "every caller has just made it"
+    reason = "every caller passes a temporary"
 )]
 fn run(state: &mut Catalogue, command: Command) {
     match state.decide(&command) {
@@ -378,7 +378,7 @@ fn run(state: &mut Catalogue, command: Command) {
     }
 }
 
-/// A name of whatever kind is wanted.
+/// Parses a name of the inferred type.
 fn n<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }

@@ -1,4 +1,4 @@
-//! Templates of namespaces and the rooms that are opened by them.
+//! Tests templates and the rooms opened from them.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -9,7 +9,7 @@ use felix_meta::{
 use felix_model::TimeMs;
 
 #[test]
-fn a_room_is_made_whole_in_one_event_and_once() {
+fn a_room_is_created_once_in_a_single_event() {
     let mut state = with_template(2);
     let event = run(&mut state, &open("plans"));
     let Event::RoomOpened {
@@ -30,7 +30,7 @@ fn a_room_is_made_whole_in_one_event_and_once() {
 }
 
 #[test]
-fn the_feeds_tell_of_a_room_what_they_tell_of_a_batch() {
+fn opening_a_room_adds_its_streams_and_caches_to_the_feeds() {
     let mut state = with_template(2);
     let Ok(Decision::Change(event)) = state.decide(&open("a")) else {
         panic!("refused");
@@ -43,7 +43,7 @@ fn the_feeds_tell_of_a_room_what_they_tell_of_a_batch() {
 }
 
 #[test]
-fn what_is_missing_of_a_room_is_made_and_what_somebody_changed_stays() {
+fn reopening_a_room_creates_missing_items_and_keeps_changed_ones() {
     let mut state = with_template(2);
     run(&mut state, &open("a"));
     let stream = state
@@ -66,7 +66,7 @@ fn what_is_missing_of_a_room_is_made_and_what_somebody_changed_stays() {
         streams, caches, ..
     } = run(&mut state, &open("a"))
     else {
-        panic!("another event");
+        panic!("expected RoomOpened");
     };
     assert_eq!((streams.len(), caches.len()), (0, 1));
     let kept = state.stream("t", "ns", "board-a-edits").unwrap();
@@ -74,7 +74,7 @@ fn what_is_missing_of_a_room_is_made_and_what_somebody_changed_stays() {
 }
 
 #[test]
-fn there_are_no_more_rooms_than_the_template_allows_and_an_empty_one_makes_room() {
+fn a_room_counts_towards_the_limit_until_its_last_item_is_deleted() {
     let mut state = with_template(2);
     run(&mut state, &open("a"));
     run(&mut state, &open("b"));
@@ -91,7 +91,10 @@ fn there_are_no_more_rooms_than_the_template_allows_and_an_empty_one_makes_room(
         &mut state,
         &Command::DeleteStream(n("t"), n("ns"), n("board-a-cursors")),
     );
-    assert!(state.decide(&open("c")).is_err(), "a cache of it is left");
+    assert!(
+        state.decide(&open("c")).is_err(),
+        "room a still has a cache"
+    );
     run(
         &mut state,
         &Command::DeleteCache(n("t"), n("ns"), n("board-a-presence")),
@@ -140,7 +143,7 @@ fn names_that_two_rooms_could_share_are_refused() {
 }
 
 #[test]
-fn a_template_is_bounded_and_so_is_a_scope() {
+fn invalid_templates_and_scopes_are_refused() {
     let state = with_template(2);
     let invalid = |spec: TemplateSpec| {
         let record = spec.named(n("t"), n("ns"), "board".into());
@@ -179,7 +182,7 @@ fn a_template_is_bounded_and_so_is_a_scope() {
 }
 
 #[test]
-fn a_prefix_stays_while_there_are_rooms_and_other_settings_may_change() {
+fn a_template_with_rooms_can_change_everything_but_its_prefix() {
     let mut state = with_template(2);
     run(&mut state, &open("a"));
     let moved = TemplateSpec {
@@ -199,17 +202,17 @@ fn a_prefix_stays_while_there_are_rooms_and_other_settings_may_change() {
         streams, caches, ..
     } = run(&mut state, &open("a"))
     else {
-        panic!("another event");
+        panic!("expected RoomOpened");
     };
     assert_eq!(
         (streams.len(), caches.len()),
         (0, 1),
-        "the room gets what is new"
+        "the room must get only the new cache"
     );
 }
 
 #[test]
-fn templates_fold_from_their_entries_and_read_back_from_a_snapshot() {
+fn templates_survive_replay_and_snapshots() {
     let mut state = Catalogue::default();
     let mut folded = Catalogue::default();
     let commands = beginning(2)

@@ -16,25 +16,25 @@ use super::{AuditRow, By};
 use crate::catalogue::Revision;
 use crate::event::Entry;
 
-/// What stands before the first link.
+/// The hash that precedes the first link.
 const GENESIS: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
-/// The name of the chain of the whole cluster.
+/// The name of the cluster-wide chain.
 const CLUSTER: &str = "cluster";
 
-/// A place in a chain.
+/// One link of an audit chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its number, from 1.
+    /// The sequence number, starting at 1.
     pub seq: u64,
-    /// The hash of the link before.
+    /// The hash of the previous link.
     pub prev: String,
-    /// Its own hash.
+    /// The hash of this item.
     pub hash: String,
 }
 
 impl Link {
-    /// The chain's end when this is its last link.
+    /// The head of a chain that ends with this link.
     #[must_use]
     pub fn head(&self) -> ChainHead {
         ChainHead {
@@ -47,9 +47,9 @@ impl Link {
 /// The end of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChainHead {
-    /// How many links there are.
+    /// The number of links.
     pub seq: u64,
-    /// The hash of the last.
+    /// The hash of the last link.
     pub hash: String,
 }
 
@@ -69,7 +69,7 @@ impl ChainHead {
         self.seq == 0
     }
 
-    /// The link that an entry makes behind this end, in a tenant's chain or in the cluster's.
+    /// The link that appends an entry to this chain. `tenant` is `None` for the cluster's chain.
     pub(super) fn next(&self, entry: &Entry, row: &AuditRow, tenant: Option<&TenantId>) -> Link {
         let link = Link {
             seq: self.seq.saturating_add(1),
@@ -81,41 +81,41 @@ impl ChainHead {
     }
 }
 
-/// One line of an audit, as the API answers it.
+/// One item of an audit log, as the API returns it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditItem {
-    /// Which chain it is of: `cluster` or `tenant:{name}`.
+    /// The chain that the item belongs to: `cluster` or `tenant:{name}`.
     pub chain: String,
-    /// Its number there, from 1.
+    /// The sequence number in that chain, starting at 1.
     pub seq: u64,
-    /// The revision of the catalogue it made.
+    /// The catalogue revision that the event created.
     #[schema(value_type = u64)]
     pub revision: Revision,
-    /// When, by the control plane's clock.
+    /// The time of the event, by the control plane's clock.
     #[schema(value_type = u64)]
     pub at_ms: TimeMs,
-    /// The tenant it is about; null when it is about the cluster.
+    /// The affected tenant, or null for a cluster-wide event.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub tenant_id: Option<TenantId>,
-    /// Who did it; null when the control plane did it by itself.
+    /// The caller, or null if the control plane acted on its own.
     #[serde(default)]
     pub by: Option<By>,
-    /// What happened.
+    /// The type of the event.
     pub what: String,
-    /// To what.
+    /// The name of the affected object.
     pub target: String,
-    /// What it was before; null when there was nothing.
+    /// The target before the change, or null if it did not exist.
     #[serde(default)]
     #[schema(value_type = Object)]
     pub before: Value,
-    /// What it is now; null when it is gone.
+    /// The target after the change, or null if it was deleted.
     #[serde(default)]
     #[schema(value_type = Object)]
     pub after: Value,
-    /// The hash of the line before in this chain.
+    /// The hash of the previous item in this chain.
     pub prev: String,
-    /// Its own hash.
+    /// The hash of this item.
     pub hash: String,
 }
 
@@ -137,14 +137,14 @@ impl AuditItem {
         }
     }
 
-    /// The line of an entry in the cluster's chain; `None` when it is in none.
+    /// The entry's item in the cluster's chain, or `None` if the entry is not audited.
     #[must_use]
     pub fn of_cluster(entry: &Entry) -> Option<Self> {
         let audit = entry.audit.as_ref()?;
         Some(Self::new(entry, &audit.row, &audit.cluster, None))
     }
 
-    /// The line of an entry in its tenant's chain; `None` when it is in none.
+    /// The entry's item in its tenant's chain, or `None` if it has no tenant or is not audited.
     #[must_use]
     pub fn of_tenant(entry: &Entry) -> Option<Self> {
         let audit = entry.audit.as_ref()?;
@@ -152,10 +152,10 @@ impl AuditItem {
         Some(Self::new(entry, &audit.row, link, Some(tenant)))
     }
 
-    /// The hash that this line should have.
+    /// Computes the hash that this item should have.
     #[must_use]
     pub fn expected_hash(&self) -> String {
-        // A line is made of texts, numbers and JSON values, which always have a JSON form.
+        // An item holds only strings, numbers and JSON values, so serialising it cannot fail.
         let mut line = serde_json::to_value(self).unwrap_or_default();
         if let Some(fields) = line.as_object_mut() {
             fields.remove("prev");
@@ -168,37 +168,37 @@ impl AuditItem {
     }
 }
 
-/// Where a chain does not hold.
+/// Why an audit chain failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainBroken {
-    /// A line is not the one that was chained.
+    /// An item's content does not match its hash.
     #[error("line {seq} of {chain} was changed: its hash is {found}, it should be {expected}")]
     Changed {
         /// The chain.
         chain: String,
-        /// Its number.
+        /// The item's sequence number.
         seq: u64,
-        /// The hash it carries.
+        /// The hash stored in the item.
         found: String,
-        /// The hash its content has.
+        /// The hash computed from its content.
         expected: String,
     },
-    /// A line does not follow the one before.
+    /// An item does not follow the previous one.
     #[error("line {seq} of {chain} does not follow line {before}")]
     Gap {
         /// The chain.
         chain: String,
-        /// Its number.
+        /// The item's sequence number.
         seq: u64,
-        /// The number of the line before.
+        /// The previous item's sequence number.
         before: u64,
     },
 }
 
-/// Checks that lines follow each other and a known end, and that each is what was chained; answers with the new end.
+/// Checks that `items` continue the chain from `after` and that each matches its hash. Returns the new head.
 ///
 /// # Errors
-/// [`ChainBroken`] at the first line that does not hold.
+/// [`ChainBroken`] for the first item that fails.
 pub fn verify<'a>(
     after: &ChainHead,
     items: impl IntoIterator<Item = &'a AuditItem>,
@@ -229,8 +229,8 @@ pub fn verify<'a>(
     Ok(head)
 }
 
-/// JSON with sorted keys and without white space. `serde_json` keeps the order of keys when another crate asks it to,
-/// so they are sorted here.
+/// JSON with sorted keys and no white space. The keys are sorted here, because another crate can turn on `serde_json`'s
+/// `preserve_order` feature.
 fn canonical(value: &Value) -> String {
     let mut out = String::new();
     write(&mut out, value);
@@ -274,7 +274,7 @@ fn write(out: &mut String, value: &Value) {
 fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })

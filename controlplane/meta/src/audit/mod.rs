@@ -1,8 +1,8 @@
-//! What auditors are told of every entry, and the chains that show when something of it was changed or left out.
+//! Audit rows for ledger entries, and the hash chains that reveal changed or missing rows.
 //!
-//! Each entry has a row, which is made when it is decided and never again, and a place in the chain of the whole
-//! cluster and of the tenant it is about. Every link is the hash of the row and of the link before, so whoever has
-//! kept one link can tell whether what came before it is still what it was.
+//! Each entry's row is built once, when the entry is decided. It is linked into the cluster's chain and into its
+//! tenant's chain. Each link hashes the row and the previous link, so an auditor who keeps one link can verify all
+//! earlier ones.
 
 mod chain;
 mod row;
@@ -17,80 +17,80 @@ use utoipa::ToSchema;
 use crate::catalogue::Catalogue;
 use crate::event::{Entry, Event};
 
-/// Who did something, and from where.
+/// The caller behind a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct By {
     /// The principal.
     pub principal: String,
-    /// The tenant he is of.
+    /// The principal's tenant.
     pub tenant: String,
-    /// The address he came from, without a port.
+    /// The caller's address, without a port.
     pub from: String,
-    /// The session his token was minted for.
+    /// The session of the caller's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// The principal that acted for him.
+    /// The actor, if the token was delegated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
-    /// The id of the request, as its answer and the log have it.
+    /// The request id, as it appears in the response and the log.
     pub request: String,
 }
 
-/// Something to remember that changed nothing. Equal ones that come close together are counted, not repeated.
+/// An audited action that did not change the catalogue. Equal records that are close in time are merged and counted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditRecord {
-    /// What happened: `login`, `refused` and so on.
+    /// The action, such as `login` or `refused`.
     pub what: String,
-    /// Who it was, as far as he proved it; empty when he proved nothing.
+    /// The authenticated principal, or empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub principal: String,
-    /// The address he came from, without a port.
+    /// The caller's address, without a port.
     pub from: String,
-    /// The code of the refusal, or what more there is to say.
+    /// The code of the refusal, or other details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// The id of the first request.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request: String,
-    /// How often.
+    /// How many times it happened.
     pub count: u64,
-    /// When first.
+    /// The time of the first occurrence.
     #[schema(value_type = u64)]
     pub first_ms: TimeMs,
-    /// When last.
+    /// The time of the last occurrence.
     #[schema(value_type = u64)]
     pub last_ms: TimeMs,
 }
 
-/// What auditors are told of an entry, beside who did it and when.
+/// Describes an entry's change for the audit log. The caller and the time are in the entry itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRow {
-    /// What happened: the type of the event.
+    /// The type of the event.
     pub what: String,
-    /// To what.
+    /// The name of the affected object.
     pub target: String,
-    /// What it was before; null when there was nothing.
+    /// The target before the change, or null if it did not exist.
     #[serde(default)]
     pub before: Value,
-    /// What it is now; null when it is gone.
+    /// The target after the change, or null if it was deleted.
     #[serde(default)]
     pub after: Value,
 }
 
-/// The row of an entry and its place in the chains.
+/// An entry's audit row and its links in the chains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
-    /// What happened.
+    /// The description of the change.
     pub row: AuditRow,
-    /// Its place in the chain of the cluster.
+    /// The link in the cluster's chain.
     pub cluster: Link,
-    /// Its place in the chain of the tenant it is about.
+    /// The link in the affected tenant's chain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Link>,
 }
 
 impl Catalogue {
-    /// The entry that an event makes when it is applied to this very state, with its place in the audit chains.
+    /// Builds the next ledger entry for an event, with its audit row and links. The entry is valid only for this state.
     #[must_use]
     pub fn entry(&self, at_ms: TimeMs, event: Event, by: Option<By>) -> Entry {
         let mut entry = Entry::new(self.revision().next(), at_ms, event);
@@ -108,14 +108,14 @@ impl Catalogue {
         entry
     }
 
-    /// The end of a tenant's audit chain; the beginning of a new one for a tenant that does not exist.
+    /// The head of a tenant's audit chain. An unknown tenant has an empty chain.
     #[must_use]
     pub fn chain_of(&self, tenant: &str) -> ChainHead {
         self.tenant(tenant)
             .map_or_else(ChainHead::default, |entry| entry.chain.clone())
     }
 
-    /// The end of the audit chain of the whole cluster.
+    /// The head of the cluster's audit chain.
     #[must_use]
     pub const fn cluster_chain(&self) -> &ChainHead {
         &self.chain

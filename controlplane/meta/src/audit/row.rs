@@ -1,4 +1,4 @@
-//! What auditors are told of an event.
+//! Builds the audit row of an event.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -7,13 +7,13 @@ use super::AuditRow;
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::event::Event;
 
-/// Fields that no auditor sees, whatever they are in.
+/// Fields that are removed from audit rows at any depth.
 const SECRETS: [&str; 1] = ["secret_sha256"];
 
-/// Fields of an event that a row has elsewhere.
+/// Event fields that an audit item already shows elsewhere.
 const ELSEWHERE: [&str; 2] = ["type", "tenant_id"];
 
-/// The row of an event that is to be applied to `before`.
+/// Builds the row for an event that is about to be applied to `before`.
 pub(super) fn of(before: &Catalogue, event: &Event) -> AuditRow {
     let mut fields = json(event);
     let what = fields
@@ -43,7 +43,7 @@ pub(super) fn of(before: &Catalogue, event: &Event) -> AuditRow {
     }
 }
 
-/// What was refused or done is the name of a row whose records all say so.
+/// The `what` of an `Audited` event's records, if they all have the same one. It then names the row.
 fn only_kind(event: &Event) -> Option<&str> {
     let Event::Audited { records, .. } = event else {
         return None;
@@ -55,7 +55,7 @@ fn only_kind(event: &Event) -> Option<&str> {
         .then_some(first)
 }
 
-/// Whether nothing is left of what the event is about.
+/// Whether the event deletes its target.
 const fn ends(event: &Event) -> bool {
     matches!(
         event,
@@ -71,7 +71,7 @@ const fn ends(event: &Event) -> bool {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "the rest is named by the next function"
+    reason = "`target_of_identity` handles the other events"
 )]
 fn target(event: &Event) -> String {
     match event {
@@ -132,7 +132,10 @@ fn target(event: &Event) -> String {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "what has no name has none")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "other events have no target"
+)]
 fn target_of_identity(event: &Event) -> String {
     match event {
         Event::IssuerSet { issuer, .. } => issuer.issuer.clone(),
@@ -159,10 +162,10 @@ fn path(namespace: &impl std::fmt::Display, name: &impl std::fmt::Display) -> St
     format!("{namespace}/{name}")
 }
 
-/// What the event changes or ends, as it is before.
+/// The event's target as it was before the event.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "the rest is looked up by the next function"
+    reason = "`earlier_identity` handles the other events"
 )]
 fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
     let tenant = event.tenant_id()?.as_ref();
@@ -219,7 +222,7 @@ fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "what begins was nothing before"
+    reason = "other events have no earlier value"
 )]
 fn earlier_identity(entry: &TenantEntry, event: &Event) -> Option<Value> {
     match event {
@@ -259,7 +262,7 @@ fn keys(entry: &TenantEntry) -> Value {
     serde_json::json!({ "current": entry.current_key, "verifying": verifying })
 }
 
-/// A record as JSON, without secrets. All records have a JSON form.
+/// A record as JSON, without secrets. Serialising a record cannot fail.
 fn json(record: &impl Serialize) -> Value {
     let mut value = serde_json::to_value(record).unwrap_or_default();
     scrub(&mut value);

@@ -1,4 +1,4 @@
-//! The rules for bodies about identity, revocations and quotas.
+//! Validates issuers, service accounts, sessions, revocations and quotas.
 
 use super::{Invalid, range, text};
 use crate::identity::{
@@ -14,7 +14,7 @@ pub(crate) fn issuer(issuer: &IssuerRecord) -> Result<(), Invalid> {
     text("issuer", &issuer.issuer, TEXT_BYTES_MAX)?;
     if issuer.issuer.contains(['#', '|']) {
         // A group is written `group:{issuer}#{name}`, and a principal is the hash of `{issuer}|{subject}`. Both must be
-        // readable in one way only, or one issuer's people could be taken for another's.
+        // unambiguous, or one issuer's users could be mistaken for another's.
         return Err(Invalid::Contradiction(
             "`issuer` must not contain `#` or `|`",
         ));
@@ -42,7 +42,7 @@ pub(crate) fn principal_record(principal: &PrincipalRecord) -> Result<(), Invali
     text("subject", &principal.subject, TEXT_BYTES_MAX)
 }
 
-/// A name like that of a stream: it stands in paths and in `sa:{name}`.
+/// An account name is restricted like a stream name, because it appears in paths and in `sa:{name}`.
 pub(crate) fn account_name(name: &str) -> Result<(), Invalid> {
     text("name", name, SERVICE_ACCOUNT_NAME_BYTES_MAX)?;
     let first = name
@@ -111,7 +111,7 @@ pub(crate) fn revocation(revocation: &RevocationRecord) -> Result<(), Invalid> {
     reason(&revocation.reason)
 }
 
-/// Why somebody did something; may be left empty.
+/// A reason may be empty.
 pub(crate) fn reason(reason: &str) -> Result<(), Invalid> {
     if reason.is_empty() {
         return Ok(());
@@ -138,7 +138,7 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
         }
         if bound.is_some() && meaningless.contains(&field) {
             return Err(Invalid::Contradiction(
-                "a namespace bounds no connections, and a principal no cache bytes or retention",
+                "a namespace's quota cannot limit connections, and a principal's cannot limit cache bytes or retention",
             ));
         }
     }
@@ -156,7 +156,7 @@ pub(crate) fn digest(field: &'static str, digest: &str) -> Result<(), Invalid> {
     Err(Invalid::NoDigest { field })
 }
 
-/// An id that we made: letters and digits, so that it can stand in a token beside other parts.
+/// Generated ids hold only letters and digits, so that a token can join them with other parts.
 fn id(field: &'static str, id: &str) -> Result<(), Invalid> {
     text(field, id, ID_BYTES_MAX)?;
     if id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {

@@ -1,4 +1,4 @@
-//! The rules for templates.
+//! Validates room templates.
 
 use felix_model::CacheName;
 use felix_model::limits::NAME_BYTES_MAX;
@@ -29,11 +29,11 @@ pub(crate) fn template(template: &TemplateRecord) -> Result<(), Invalid> {
         .try_for_each(|name| item(&template.prefix, name))
 }
 
-/// The longest scope must still make a name.
+/// Checks that an item still has a valid name in a room with the longest possible scope.
 fn item(prefix: &str, item: &str) -> Result<(), Invalid> {
     if item.contains('-') {
         return Err(Invalid::Contradiction(
-            "the streams and caches of a template are named without `-`, which ends the scope in a room's names",
+            "the names of a template's streams and caches must not contain `-`, because it separates them from the room's scope",
         ));
     }
     let found = prefix.len() + ROOM_SCOPE_BYTES_MAX + 1 + item.len();
@@ -50,7 +50,7 @@ fn item(prefix: &str, item: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// As the gateway checks the scope of a join: 1 to 64 ASCII letters, digits, `_` and `-`.
+/// Checks a scope as the gateway does on a join: 1 to 64 ASCII letters, digits, `_` and `-`.
 pub(crate) fn room_scope(scope: &str) -> Result<(), Invalid> {
     text("scope", scope, ROOM_SCOPE_BYTES_MAX)?;
     if scope

@@ -71,13 +71,13 @@ pub struct Assignment {
     /// The whole next replica set, sorted, while a change is open. Otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joining: Vec<BrokerId>,
-    /// The replica that the leader shall hand over to, once it has caught up.
+    /// The replica that the leader should hand over to, once that replica has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<BrokerId>,
     /// The latest generation that an operator started by accepting the loss of records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_generation: Option<Generation>,
-    /// How often an operator has done that.
+    /// How many times an operator has accepted such a loss.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub losses: u32,
     /// The move in progress.
@@ -105,7 +105,7 @@ impl Assignment {
         }
     }
 
-    /// Names another leader, and gives up a change of the set that would leave it out.
+    /// Changes the leader, and cancels an open change of the replica set that excludes the new leader.
     pub(super) fn set_leader(&mut self, leader: BrokerId) {
         self.leader = leader;
         self.successor = None;
@@ -114,7 +114,7 @@ impl Assignment {
         }
     }
 
-    /// Gives it the generation that it needs to follow `current`; `None` if nothing changed.
+    /// Sets the generation that this assignment needs to follow `current`. Returns `None` if nothing changed.
     pub(super) fn after(mut self, current: &Self) -> Option<Self> {
         if (self.leader, &self.replicas, &self.joining)
             != (current.leader, &current.replicas, &current.joining)
@@ -134,7 +134,7 @@ impl Assignment {
 /// The assignments of all shards of a stream or cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Tells it from earlier ones of the same name.
+    /// Distinguishes it from earlier streams or caches of the same name.
     pub incarnation: Incarnation,
     /// By shard index.
     pub shards: Vec<Assignment>,
@@ -175,11 +175,11 @@ pub struct ShardRequest {
     pub shard: ShardIndex,
     /// The generation of the assignment that the leader saw.
     pub generation: Generation,
-    /// What it asks for.
+    /// The requested change.
     pub change: ShardChange,
 }
 
-/// What a broker may ask for.
+/// A change to a shard that a broker may request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardChange {
@@ -192,7 +192,7 @@ pub enum ShardChange {
     Seated,
     /// The leader cannot serve. The next live replica leads, if there is one.
     Resign,
-    /// A replica that has caught up shall lead. Ignored unless it is live.
+    /// Makes a replica that has caught up the leader. Ignored unless that replica is live.
     HandOver {
         /// The next leader.
         to: BrokerId,
@@ -207,7 +207,7 @@ pub enum ShardChange {
         /// The next replica set, if a change was open.
         joining: Vec<BrokerId>,
     },
-    /// How far the copy of a move has come.
+    /// Reports how much of a moving shard has been copied.
     Copied {
         /// From 0 to 100.
         percent: u8,

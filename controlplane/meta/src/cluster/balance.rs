@@ -1,4 +1,4 @@
-//! Chooses the moves that empty draining and lost brokers and even out the load.
+//! Chooses moves that empty draining or lost brokers, and moves that even out the load.
 //!
 //! A rebalance ends, because every move improves one of these without harming an earlier one: the spread of a shard
 //! over zones, bytes per broker, a stream's leaders per broker, all leaders per broker.
@@ -66,7 +66,7 @@ struct Balancer<'a> {
     cluster: &'a Cluster,
     /// The loads once every running and planned move is done.
     loads: Loads,
-    /// The same for the stream or cache at hand.
+    /// The future loads for only the current stream or cache.
     own: Loads,
     /// Includes the planned moves.
     incoming: Incoming,
@@ -105,7 +105,7 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// Shards in memory stay, because they would lose their content.
+    /// In-memory shards are not moved, because they would lose their content.
     fn balance(&mut self) {
         let catalogue = self.catalogue;
         let is_durable = |resource: &ResourceId| catalogue.is_durable(resource);

@@ -47,7 +47,7 @@ pub struct BrokerSpec {
     pub standalone_data: bool,
 }
 
-/// What a broker sends to register.
+/// A broker's request to register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Registration {
     /// Its name, addresses and disk.
@@ -71,7 +71,7 @@ impl From<BrokerSpec> for Registration {
     }
 }
 
-/// What the operator wants of a broker. It outlasts restarts.
+/// The mode that the operator has set for a broker. It survives restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BrokerMode {
@@ -84,7 +84,7 @@ pub enum BrokerMode {
     Removed,
 }
 
-/// The control plane's verdict on a broker.
+/// A broker's state, as the control plane sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BrokerState {
@@ -92,7 +92,7 @@ pub enum BrokerState {
     Live,
     /// Its heartbeats stopped. It keeps its place in replica sets.
     Down,
-    /// Its name registered with another disk. Its replicas are rebuilt elsewhere.
+    /// Another disk has registered under its name. Its replicas are rebuilt elsewhere.
     Replaced,
     /// It has been down for so long that spare brokers take over its replicas.
     Lost,

@@ -31,11 +31,11 @@ pub enum ClusterCommand {
     ChangeShards(BrokerId, Vec<ShardRequest>),
     /// Give up the replicas of a shard that are not live, with any records that only they hold.
     Promote(ResourceId, ShardIndex),
-    /// Make the assignments that earlier events left open, and take moves further.
+    /// Make the assignments that earlier events left open, and advance running moves.
     Repair,
     /// Make a broker the leader of a shard, copying the shard to it if needed.
     Move(ResourceId, ShardIndex, NodeId),
-    /// Take a move back.
+    /// Cancel a move.
     CancelMove(ResourceId, ShardIndex),
     /// Start the moves that drains, lost brokers and a rebalance call for.
     StartMoves {
@@ -52,16 +52,16 @@ pub enum ClusterCommand {
     Finalize(std::collections::BTreeSet<String>),
     /// Start a new epoch if the ledger is behind what a broker has seen.
     Restored {
-        /// What the broker has seen.
+        /// The latest position that the broker has seen.
         seen: Position,
-        /// The time, which names the epoch.
+        /// The current time, which becomes the new epoch.
         now: TimeMs,
     },
     /// Assign shards again after a restore.
     EndRecovery,
     /// Forget all brokers and assignments. The broker that brings the restored records founds the cluster again.
     Restore,
-    /// Decide another command with what heartbeats have told the control plane.
+    /// Decide the inner command, using the data from heartbeats.
     Observing(Observed, Box<Self>),
 }
 
@@ -105,10 +105,10 @@ pub enum ClusterConflict {
     /// The destination leads the shard.
     #[error("broker `{0}` leads the shard already")]
     AlreadyLeader(NodeId),
-    /// One change at a time.
+    /// The shard already has a change in progress.
     #[error("the shard is moving or changing its replicas; see `felixctl shard moves`")]
     AlreadyMoving,
-    /// Nobody could send the shard.
+    /// The shard has no live leader or no live majority to copy from.
     #[error("the shard needs a live leader and a live majority to move; see `felixctl broker ls`")]
     LeaderUnavailable,
     /// There is nothing to cancel.
@@ -119,7 +119,7 @@ pub enum ClusterConflict {
         "the control plane was restored and is learning assignments from the brokers; try again in ten seconds"
     )]
     Recovering,
-    /// A broker recalls an assignment that the ledger cannot have forgotten.
+    /// A broker sent a recall, but the ledger was never restored.
     #[error(
         "the control plane was not restored from a backup, so it takes no assignments from brokers"
     )]
@@ -135,7 +135,7 @@ pub enum ClusterConflict {
 }
 
 impl ClusterConflict {
-    /// The code of the HTTP answer.
+    /// The error code in the HTTP response.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -294,7 +294,7 @@ impl Catalogue {
         Ok(())
     }
 
-    /// What every stream and cache asks of `cluster`.
+    /// The placement demands of every stream and cache.
     pub(super) fn demands(&self, cluster: &Cluster) -> impl Iterator<Item = Demand> {
         let streams = self.streams().map(|stream| Demand::of_stream(stream));
         let caches = self.caches().map(|cache| Demand::of_cache(cache));
@@ -303,7 +303,7 @@ impl Catalogue {
             .chain(caches)
     }
 
-    /// What one stream or cache asks for.
+    /// The placement demand of one stream or cache.
     pub(super) fn demand(&self, resource: &ResourceId) -> Option<Demand> {
         let [_, tenant, namespace, name] = resource.parts();
         match resource {
@@ -334,7 +334,7 @@ impl Catalogue {
     }
 }
 
-/// Incarnations add the epoch to a revision, and JavaScript must read them exactly.
+/// An incarnation is the epoch plus a revision, and must fit a JavaScript number exactly.
 const EPOCH_MAX: u64 = 1 << 52;
 
 pub(super) fn listing(assigned: Vec<Assigned>) -> Option<Event> {
@@ -390,7 +390,7 @@ impl Cluster {
             .filter_map(|id| Some(self.broker(*id)?.spec.node_id.clone()))
             .collect();
         if replicas.is_empty() {
-            // A lost broker's successor comes first, because its disk may have been restored from a backup.
+            // Prefer a lost broker's replacement, because its disk may have been restored from a backup.
             let successors = lost
                 .iter()
                 .filter_map(|name| self.broker_named(name.as_str()));

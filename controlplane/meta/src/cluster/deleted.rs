@@ -12,7 +12,7 @@ use crate::shared::{SharedMap, SharedSet};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deleted {
     all: SharedSet<(Incarnation, ResourceId)>,
-    /// The same, numbered in the order of deletion.
+    /// The same deletions, numbered in order.
     order: SharedMap<u64, (Incarnation, ResourceId)>,
 }
 

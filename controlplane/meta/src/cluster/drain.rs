@@ -44,7 +44,7 @@ impl Catalogue {
         Ok(Some(Event::BrokerChanged { broker }))
     }
 
-    /// Names the durable shards of a broker that match, if there are any.
+    /// Lists the broker's durable shards for which `matches` holds, or returns `None` if there are none.
     fn name_shards(
         &self,
         broker: BrokerId,

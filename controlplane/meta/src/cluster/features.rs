@@ -8,13 +8,13 @@ use crate::event::Event;
 /// Brokers can hand a shard over, and can read the events of moves and drains.
 pub(super) const SHARD_MOVES: &str = "shard_moves";
 
-/// Brokers keep and exchange what they need to recover from full, damaged and restored disks.
+/// Brokers store and exchange the state needed to recover from full, damaged and restored disks.
 pub const DISK_RECOVERY: &str = "disk_recovery";
 
 /// Hosts keep their accounts in the [installation's tenant](crate::installation), and their authority can be rotated.
 pub const INSTALLATION_TENANT: &str = "installation_tenant";
 
-/// The features of this release. A name is never taken back.
+/// The features of this release. A name is never removed.
 pub const FEATURES: [&str; 3] = [DISK_RECOVERY, INSTALLATION_TENANT, SHARD_MOVES];
 
 impl Cluster {

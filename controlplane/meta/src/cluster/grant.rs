@@ -65,8 +65,9 @@ impl Cluster {
         Ok(self.may_recall(broker, current, &next).then_some(next))
     }
 
-    /// A shard is recalled by a broker that the ledger lists for it. After several forgotten moves, each holder names the
-    /// next. Only when all listed brokers are gone for good may a later holder name itself.
+    /// A broker may recall a shard if the ledger lists it as a member. After several forgotten moves, each holder
+    /// recalls the assignment that names the next holder. An unlisted broker may name itself only if all listed brokers
+    /// are gone for good.
     fn may_recall(&self, broker: BrokerId, current: &Assignment, recalled: &Assignment) -> bool {
         let may_return = |id| {
             self.broker(id).is_some_and(|it| {
@@ -131,7 +132,7 @@ impl Cluster {
     }
 }
 
-/// Takes an assignment that a broker remembers, if it is well formed and newer than the current one.
+/// Accepts an assignment that a broker remembers, if it is well formed and newer than the current one.
 fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> {
     for set in [&mut recalled.replicas, &mut recalled.joining] {
         set.sort_unstable();
@@ -149,7 +150,7 @@ fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> 
     if recalled.generation > current.generation {
         return Some(recalled);
     }
-    // Within a generation, one broker may have seen the seating and another not.
+    // Within one generation, only some brokers may have seen `joining` become the replica set.
     if recalled.leader == current.leader
         && recalled.replicas == current.joining
         && recalled.joining.is_empty()

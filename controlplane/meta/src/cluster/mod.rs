@@ -1,7 +1,7 @@
 //! Registered brokers and the shards assigned to them.
 //!
-//! `decide`, `planner` and `balance` compute assignments, events list them, and this module only stores them. Placement rules can
-//! therefore change without changing replayed history.
+//! `decide`, `planner` and `balance` compute assignments, events list them, and this module only stores them. Placement
+//! rules can therefore change without changing replayed history.
 
 mod assignment;
 mod balance;
@@ -43,7 +43,7 @@ use crate::shared::SharedMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     brokers: SharedMap<BrokerId, BrokerRecord>,
-    /// The broker that was given everything created up to that revision.
+    /// The founding broker, and the revision up to which all streams and caches were assigned to it.
     founder: Option<(BrokerId, Revision)>,
     #[serde(default, skip_serializing_if = "is_default")]
     id: Option<String>,
@@ -69,12 +69,12 @@ pub struct Cluster {
     observing: Observing,
 }
 
-/// What the control plane may do to assignments.
+/// Whether shard placement is paused, rebalancing or recovering.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PlacementStatus {
-    /// It starts no move by itself.
+    /// The control plane starts no moves by itself.
     pub paused: bool,
-    /// It starts moves until the load is even.
+    /// The control plane starts moves until the load is even.
     pub rebalancing: bool,
     /// The ledger was restored. Existing shards are left alone while brokers report their assignments.
     pub recovering: bool,
@@ -181,7 +181,7 @@ impl Cluster {
         self.brokers.get(&id)
     }
 
-    /// A broker's name for people, which says whether it was removed or got another disk.
+    /// A broker's name for display, marked if the broker was removed or its disk was replaced.
     #[must_use]
     pub fn label(&self, id: BrokerId) -> String {
         match self.broker(id) {
@@ -260,7 +260,7 @@ impl Cluster {
         self.placements.changed_since(&before.placements)
     }
 
-    /// Stores what the event that makes `revision` says about brokers and assignments.
+    /// Applies an event's changes to brokers and assignments. `revision` is the revision that the event creates.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "other events change only assignments"

@@ -46,7 +46,7 @@ pub enum MoveReason {
 }
 
 impl Move {
-    /// Moves the part that `from` has in a shard. If `to` holds a copy already, only leadership moves.
+    /// Moves the role of `from` in a shard to `to`. If `to` already holds a copy, only leadership moves.
     pub(super) fn new(
         shard: &Assignment,
         from: BrokerId,
@@ -164,7 +164,7 @@ impl Cluster {
             .collect();
         next.sort_unstable();
         shard.joining.clear();
-        // The copy of a dead or removed member is the better one to drop.
+        // If a member is dead or removed, its copy should be dropped instead.
         let keeps_a_dead_copy =
             next.len() < shard.replicas.len() && !next.iter().all(|id| self.keeps_copies(*id));
         if !self.is_eligible(step.to)

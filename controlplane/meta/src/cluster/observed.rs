@@ -1,4 +1,4 @@
-//! Lets a decision use what heartbeats have told the control plane, such as the room on each disk.
+//! Lets a decision use data from heartbeats, such as the free space on each disk.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +21,8 @@ pub(super) struct Observing {
     pub(super) incoming: Incoming,
 }
 
-/// MiB of the copies that each broker is receiving. Copies that are leaving do not count against it, because their
-/// space is freed only when their moves end.
+/// MiB of the copies that each broker is receiving. Outgoing copies are not subtracted, because their space is freed
+/// only when their moves end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Incoming(BTreeMap<BrokerId, u64>);
 

@@ -7,7 +7,7 @@ use super::{Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, Resou
 use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
 
-/// What a stream or cache asks of the cluster.
+/// The shards and copies that a stream or cache needs.
 pub(super) struct Demand {
     pub(super) resource: ResourceId,
     incarnation: Incarnation,
@@ -47,7 +47,7 @@ impl Demand {
 
     pub(super) fn of_groups(cluster: &Cluster) -> Self {
         let resource = ResourceId::Stream(StreamId::kafka_groups());
-        // Once it has several copies, removing a broker must not take it back to one.
+        // Once `_groups` has several copies, removing a broker must not reduce it to one.
         let has_copies = |shard: &Assignment| shard.replicas.len() > 1;
         let is_replicated = cluster
             .placement(&resource)
@@ -109,7 +109,8 @@ struct Planner<'a> {
     cluster: &'a Cluster,
     /// Includes the assignments planned so far.
     loads: Loads,
-    /// Only those of the stream or cache being planned. Its shards are busy together, so they are spread first.
+    /// The loads of only the stream or cache being planned. Its shards are busy at the same time, so spreading them
+    /// comes first.
     own: Loads,
     /// Includes the copies planned so far.
     incoming: Incoming,
@@ -207,7 +208,7 @@ impl Planner<'_> {
         let wanted = self.replica_set(&shard, demand.copies);
         // A copy that no spare broker has room for stays where it is.
         let drops_copy = wanted.len() < shard.replicas.len().min(demand.copies as usize);
-        // A removed leader hands over first. Otherwise its copy would stay in place of one that lasts.
+        // A removed leader must hand over first. Otherwise the smaller set would keep its copy and drop a lasting one.
         let keeps_removed =
             wanted.len() < shard.replicas.len() && !self.cluster.keeps_copies(shard.leader);
         if keeps_removed || (drops_copy && self.cluster.spares(&shard).next().is_some()) {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::catalogue::Catalogue;
 use crate::check;
-use crate::decide::{Conflict, Refused, room};
+use crate::decide::{Conflict, Refused, check_limit};
 use crate::event::Event;
 use crate::limits::{BROKER_ID_CLAIMED_MAX, BROKERS_MAX};
 
@@ -45,7 +45,8 @@ impl Catalogue {
         };
         let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
-        // Clients already know a node that has data by its old id. Releases without this feature cannot read a new one.
+        // Clients already know a node with data by its old id. Releases without `DISK_RECOVERY` cannot read a cluster
+        // id.
         let is_new = founder && !spec.standalone_data && features.contains(DISK_RECOVERY);
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,
@@ -79,7 +80,7 @@ impl Cluster {
         if let Some(known) = self.brokers.values().find(same) {
             return Ok(known.id);
         }
-        room("brokers", self.brokers.len(), BROKERS_MAX)?;
+        check_limit("brokers", self.brokers.len(), BROKERS_MAX)?;
         let is_free = |id: &BrokerId| {
             (1..=BROKER_ID_CLAIMED_MAX).contains(&id.0) && self.broker(*id).is_none()
         };

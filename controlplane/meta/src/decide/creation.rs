@@ -9,7 +9,7 @@ use super::named;
 use crate::catalogue::NamespaceEntry;
 use crate::record::{CACHE_MEMORY_BYTES_DEFAULT, CacheRecord, CacheSpec, StreamRecord, StreamSpec};
 
-/// Where and when new things come to be.
+/// The tenant, namespace and incarnation of new streams and caches.
 pub(super) struct Creation<'a> {
     pub(super) tenant: &'a TenantId,
     pub(super) namespace: &'a Namespace,
@@ -27,7 +27,7 @@ impl Creation<'_> {
         for spec in specs {
             match space.streams.get(spec.stream.as_ref()) {
                 None => new.push(Arc::new(self.stream(spec))),
-                Some(held) if is_as_asked(held, &self.stream(spec), spec) => {}
+                Some(held) if matches_request(held, &self.stream(spec), spec) => {}
                 Some(_) => differing.push(format!("stream `{}`", spec.stream)),
             }
         }
@@ -46,7 +46,7 @@ impl Creation<'_> {
             match space.caches.get(spec.cache.as_ref()) {
                 None => new.push(Arc::new(wanted)),
                 Some(held) => {
-                    keep_unnamed(&mut wanted, held, spec);
+                    keep_omitted(&mut wanted, held, spec);
                     if wanted != **held {
                         differing.push(format!("cache `{}`", spec.cache));
                     }
@@ -99,9 +99,8 @@ impl Creation<'_> {
     }
 }
 
-/// Takes over from an existing cache what a create does not name: settings of later versions, and the
-/// name for people.
-fn keep_unnamed(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) {
+/// Copies the settings that a create request omits from the existing cache: the display name and any newer settings.
+fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) {
     wanted.incarnation = held.incarnation;
     if spec.display_name.is_none() {
         wanted.display_name.clone_from(&held.display_name);
@@ -112,9 +111,9 @@ fn keep_unnamed(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
     wanted.max_record_bytes = spec.max_record_bytes.unwrap_or(held.max_record_bytes);
 }
 
-/// Whether an existing stream is what a create asks for. Settings of later versions count only when the request names
-/// them, so that an older caller's repeat of a create is a repeat.
-fn is_as_asked(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
+/// Whether an existing stream matches a create request. Newer settings are compared only if the request sets them, so
+/// that an older client can repeat its create.
+fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;
     wanted.routing = spec.routing.unwrap_or(held.routing);

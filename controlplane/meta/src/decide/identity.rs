@@ -1,8 +1,8 @@
-//! Who may sign in, and what is taken back when something ends.
+//! Decides commands about issuers, principals, revocations and quotas, and builds the revocations that changes cause.
 
 use felix_model::{TenantId, TimeMs};
 
-use super::{Conflict, Decision, Refused, room, same_or_conflict};
+use super::{Conflict, Decision, Refused, check_limit, same_or_conflict};
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
 use crate::command::Command;
@@ -21,7 +21,7 @@ use crate::record::Grouping;
 impl Catalogue {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the rest is decided by the next function"
+        reason = "`decide_service` handles the other commands"
     )]
     pub(super) fn decide_identity(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
@@ -86,7 +86,7 @@ impl Catalogue {
             return Ok(Decision::Unchanged);
         }
         if held.is_none() {
-            room(
+            check_limit(
                 "identity providers",
                 entry.issuers.len(),
                 ISSUERS_PER_TENANT_MAX,
@@ -121,11 +121,11 @@ impl Catalogue {
         if !entry.issuers.contains_key(issuer) {
             return Err(Missing::new(Kind::Issuer, issuer).into());
         }
-        let one = taken_back(RevokedKind::Issuer, issuer, "the issuer was removed", now);
+        let one = new_revocation(RevokedKind::Issuer, issuer, "the issuer was removed", now);
         Ok(Decision::Change(Event::IssuerRemoved {
             tenant_id: tenant.clone(),
             issuer: issuer.to_owned(),
-            revocations: fitting(entry, tenant, vec![one], now),
+            revocations: with_cutoffs(entry, tenant, vec![one], now),
         }))
     }
 
@@ -163,13 +163,13 @@ impl Catalogue {
         }
         let entry = self.find_tenant(tenant.as_ref())?;
         if revocation.kind == RevokedKind::Tenant && revocation.id != tenant.as_ref() {
-            let problem = "a revocation of a whole tenant names that tenant";
+            let problem = "to revoke a whole tenant, `id` must be that tenant's name";
             return Err(Invalid::Contradiction(problem).into());
         }
-        // One of an earlier moment is meant to leave alone what was minted since.
+        // A backdated revocation keeps its cutoff, so that tokens minted since then stay valid.
         if revocation.not_before_ms >= revocation.at_ms {
-            let reach = reach(entry, revocation.at_ms);
-            revocation.not_before_ms = revocation.not_before_ms.max(reach);
+            let cutoff = cutoff(entry, revocation.at_ms);
+            revocation.not_before_ms = revocation.not_before_ms.max(cutoff);
         }
         Ok(Decision::Change(Event::Revoked {
             tenant_id: tenant.clone(),
@@ -195,7 +195,7 @@ impl Catalogue {
         match entry.quotas.get(scope) {
             Some(held) if held == *limits => return Ok(Decision::Unchanged),
             Some(_) => {}
-            None => room("quotas", entry.quotas.len(), QUOTAS_PER_TENANT_MAX)?,
+            None => check_limit("quotas", entry.quotas.len(), QUOTAS_PER_TENANT_MAX)?,
         }
         Ok(Decision::Change(Event::QuotaSet {
             tenant_id: tenant.clone(),
@@ -224,14 +224,14 @@ impl Catalogue {
     }
 }
 
-/// Whether a principal is to be remembered: he is not known, and there is room.
+/// Whether to record a principal: it is unknown, and the tenant is below its limit.
 pub(super) fn new_principal(entry: &TenantEntry, principal: &PrincipalRecord) -> bool {
     !entry.principals.contains(&principal.principal_id)
         && entry.principals.len() < PRINCIPALS_PER_TENANT_MAX
 }
 
-/// A revocation that follows from a change made now; [`fitting`] gives it its reach.
-pub(super) fn taken_back(
+/// A revocation caused by a change at `now`. [`with_cutoffs`] sets its cutoff.
+pub(super) fn new_revocation(
     kind: RevokedKind,
     id: &str,
     reason: &str,
@@ -246,26 +246,27 @@ pub(super) fn taken_back(
     }
 }
 
-/// Until when a revocation reaches that is decided now: past what is minted meanwhile on what was known before, and past
-/// every one before it, because tokens that follow those are dated after them and may be ahead of the clock.
-fn reach(entry: &TenantEntry, now: TimeMs) -> TimeMs {
+/// The cutoff (`not_before_ms`) for a revocation decided at `now`. It lies slightly in the future, to cover tokens that
+/// are being minted from the old state. It also follows every earlier cutoff, because new tokens are dated after those
+/// and may be ahead of the clock.
+fn cutoff(entry: &TenantEntry, now: TimeMs) -> TimeMs {
     let soon = now.0.saturating_add(REVOCATION_REACH_MS);
     let last = now.0.saturating_add(REVOCATION_REACH_MS_MAX);
     let past = entry.revocations.latest().0.saturating_add(1);
     TimeMs(soon.max(past.min(last)))
 }
 
-/// The revocations, each with its reach, and one of the whole tenant when there is no room for them.
-pub(super) fn fitting(
+/// Sets each revocation's cutoff. Adds a tenant-wide revocation if the tenant would exceed its limit on revocations.
+pub(super) fn with_cutoffs(
     entry: &TenantEntry,
     tenant: &TenantId,
     mut revocations: Vec<RevocationRecord>,
     now: TimeMs,
 ) -> Vec<RevocationRecord> {
     revocations.extend(overflow(entry, tenant, revocations.len(), now));
-    let reach = reach(entry, now);
+    let cutoff = cutoff(entry, now);
     for revocation in &mut revocations {
-        revocation.not_before_ms = reach;
+        revocation.not_before_ms = cutoff;
     }
     revocations
 }
@@ -279,55 +280,56 @@ fn overflow(
     let full = entry.revocations.len().saturating_add(more) > REVOCATIONS_PER_TENANT_MAX;
     let reason = "too many revocations to keep each";
     full.then(|| RevocationRecord {
-        not_before_ms: reach(entry, now),
-        ..taken_back(RevokedKind::Tenant, tenant.as_ref(), reason, now)
+        not_before_ms: cutoff(entry, now),
+        ..new_revocation(RevokedKind::Tenant, tenant.as_ref(), reason, now)
     })
 }
 
-/// What a holder of rules loses with one of them. A name without a mark may be a principal or a role.
-pub(super) fn of_holder(
+/// The revocations caused by removing a rule of `holder`. A name without a prefix may be a principal or a role.
+pub(super) fn rule_revocations(
     entry: &TenantEntry,
     tenant: &TenantId,
     holder: &str,
     reason: &str,
     now: TimeMs,
 ) -> Vec<RevocationRecord> {
-    let role = taken_back(RevokedKind::Role, holder, reason, now);
+    let role = new_revocation(RevokedKind::Role, holder, reason, now);
     let revocations = match is_no_principal(holder) {
         true => vec![role],
         false => vec![
-            taken_back(RevokedKind::Principal, holder, reason, now),
+            new_revocation(RevokedKind::Principal, holder, reason, now),
             role,
         ],
     };
-    fitting(entry, tenant, revocations, now)
+    with_cutoffs(entry, tenant, revocations, now)
 }
 
-/// What is taken back with a gift of a role: tokens of the principal that had it, and of everybody who holds the role
-/// when a group or a role had it, because who is in those is not known here.
-pub(super) fn of_grouping(
+/// The revocations caused by removing a role assignment. If a principal had the role, its tokens are revoked. If a
+/// group or another role had it, the tokens of all holders of the role are revoked, because the members are not known
+/// here.
+pub(super) fn grouping_revocations(
     entry: &TenantEntry,
     tenant: &TenantId,
     grouping: &Grouping,
     now: TimeMs,
 ) -> Vec<RevocationRecord> {
     let reason = "a role was taken away";
-    let role = || taken_back(RevokedKind::Role, &grouping.role, reason, now);
+    let role = || new_revocation(RevokedKind::Role, &grouping.role, reason, now);
     let given_on = entry.groupings.iter().any(|one| one.role == grouping.user);
     let revocations = match (is_no_principal(&grouping.user), given_on) {
         (true, _) => vec![role()],
-        (false, false) => vec![taken_back(
+        (false, false) => vec![new_revocation(
             RevokedKind::Principal,
             &grouping.user,
             reason,
             now,
         )],
         (false, true) => vec![
-            taken_back(RevokedKind::Principal, &grouping.user, reason, now),
+            new_revocation(RevokedKind::Principal, &grouping.user, reason, now),
             role(),
         ],
     };
-    fitting(entry, tenant, revocations, now)
+    with_cutoffs(entry, tenant, revocations, now)
 }
 
 fn is_no_principal(name: &str) -> bool {
@@ -348,7 +350,7 @@ fn ends_sessions(entry: &TenantEntry, revocation: &RevocationRecord) -> usize {
     }
 }
 
-/// Refuses an id that exists.
+/// The error for an id that is already in use.
 pub(super) fn taken(kind: Kind, id: &str) -> Refused {
     let id = id.to_owned();
     Conflict::IdTaken { kind, id }.into()

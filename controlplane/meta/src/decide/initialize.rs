@@ -1,6 +1,6 @@
-//! How a tenant begins.
+//! Decides the initialisation of a tenant.
 
-use super::{Conflict, Decision, Refused, room};
+use super::{Conflict, Decision, Refused, check_limit};
 use crate::catalogue::Catalogue;
 use crate::check;
 use crate::command::Command;
@@ -8,7 +8,7 @@ use crate::event::Event;
 use crate::limits::{ISSUERS_PER_TENANT_MAX, RULES_PER_TENANT_MAX};
 
 impl Catalogue {
-    /// Decides about [`Command::InitializeTenant`]; changes nothing for any other.
+    /// Decides [`Command::InitializeTenant`]. Any other command gives `Unchanged`.
     pub(super) fn initialize_tenant(&self, command: &Command) -> Result<Decision, Refused> {
         let Command::InitializeTenant {
             tenant,
@@ -31,7 +31,7 @@ impl Catalogue {
             ("role assignments", groupings.len(), RULES_PER_TENANT_MAX),
             ("identity providers", issuers.len(), ISSUERS_PER_TENANT_MAX),
         ] {
-            room(what, count, limit + 1)?;
+            check_limit(what, count, limit + 1)?;
         }
         let held = self.tenant(tenant.tenant_id.as_ref());
         if held.is_some_and(|entry| entry.initialized) {

@@ -1,11 +1,11 @@
-//! Service accounts.
+//! Decides commands about service accounts.
 
 use std::sync::Arc;
 
 use felix_model::{TenantId, TimeMs};
 
-use super::identity::{fitting, taken, taken_back};
-use super::{Decision, Refused, room, same_or_conflict};
+use super::identity::{new_revocation, taken, with_cutoffs};
+use super::{Decision, Refused, check_limit, same_or_conflict};
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check;
 use crate::command::Command;
@@ -19,7 +19,7 @@ use crate::lookup::{Kind, Missing};
 impl Catalogue {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the rest is decided by the next function"
+        reason = "`decide_session` handles the other commands"
     )]
     pub(super) fn decide_service(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
@@ -34,12 +34,17 @@ impl Catalogue {
                 now_ms,
             } => {
                 let entry = self.find_tenant(tenant_id.as_ref())?;
-                let revocations = match self
-                    .has_moved(tenant_id.as_str(), find_account(entry, name)?)
-                {
-                    true => Vec::new(),
-                    false => of_account(entry, tenant_id, name, "the account was deleted", *now_ms),
-                };
+                let revocations =
+                    match self.has_moved(tenant_id.as_str(), find_account(entry, name)?) {
+                        true => Vec::new(),
+                        false => account_revocations(
+                            entry,
+                            tenant_id,
+                            name,
+                            "the account was deleted",
+                            *now_ms,
+                        ),
+                    };
                 Ok(Decision::Change(Event::ServiceAccountDeleted {
                     tenant_id: tenant_id.clone(),
                     name: name.clone(),
@@ -80,7 +85,7 @@ impl Catalogue {
             let alike = held.display_name == display_name;
             return same_or_conflict(alike, Kind::ServiceAccount, name);
         }
-        room(
+        check_limit(
             "service accounts",
             entry.service_accounts.len(),
             SERVICE_ACCOUNTS_PER_TENANT_MAX,
@@ -108,7 +113,7 @@ impl Catalogue {
             return Ok(Decision::Unchanged);
         }
         let revocations = match disabled {
-            true => of_account(entry, tenant, name, "the account was disabled", now),
+            true => account_revocations(entry, tenant, name, "the account was disabled", now),
             false => Vec::new(),
         };
         Ok(Decision::Change(Event::ServiceAccountDisabled {
@@ -131,7 +136,7 @@ impl Catalogue {
         if entry.service_accounts.find_key(&key.key_id).is_some() {
             return Err(taken(Kind::ServiceKey, &key.key_id));
         }
-        room(
+        check_limit(
             "keys in this service account",
             account.keys.len(),
             KEYS_PER_SERVICE_ACCOUNT_MAX,
@@ -159,7 +164,7 @@ impl Catalogue {
             tenant_id: tenant.clone(),
             name: name.to_owned(),
             key_id: key_id.to_owned(),
-            revocations: of_account(entry, tenant, name, "a key was removed", now),
+            revocations: account_revocations(entry, tenant, name, "a key was removed", now),
         }))
     }
 }
@@ -174,7 +179,7 @@ pub(super) fn find_account<'a>(
         .ok_or_else(|| Missing::new(Kind::ServiceAccount, name))
 }
 
-fn of_account(
+fn account_revocations(
     entry: &TenantEntry,
     tenant: &TenantId,
     name: &str,
@@ -182,6 +187,6 @@ fn of_account(
     now: TimeMs,
 ) -> Vec<RevocationRecord> {
     let principal = service_principal(name);
-    let one = taken_back(RevokedKind::Principal, &principal, reason, now);
-    fitting(entry, tenant, vec![one], now)
+    let one = new_revocation(RevokedKind::Principal, &principal, reason, now);
+    with_cutoffs(entry, tenant, vec![one], now)
 }

@@ -1,8 +1,8 @@
-//! Sessions: how they begin, go on and end.
+//! Decides commands that open, refresh and end sessions.
 
 use felix_model::{TenantId, TimeMs};
 
-use super::identity::{fitting, new_principal, taken, taken_back};
+use super::identity::{new_principal, new_revocation, taken, with_cutoffs};
 use super::service::find_account;
 use super::{Conflict, Decision, Refused};
 use crate::catalogue::{Catalogue, TenantEntry};
@@ -17,10 +17,10 @@ use crate::limits::{
 use crate::lookup::{Kind, Missing};
 
 impl Catalogue {
-    /// Decides about sessions. Every other command was decided before it came here.
+    /// Decides commands about sessions. The callers have handled all other commands.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "every other command was decided before it came here"
+        reason = "the callers handle the other commands"
     )]
     pub(super) fn decide_session(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
@@ -38,7 +38,7 @@ impl Catalogue {
                 now_ms,
             } => {
                 check::digest("secret_sha256", secret_sha256)?;
-                let held = self.session_now(tenant_id, session_id, *now_ms)?;
+                let held = self.find_live_session(tenant_id, session_id, *now_ms)?;
                 if held.generation != *expected_generation {
                     return Err(Conflict::SessionMovedOn {
                         session_id: session_id.clone(),
@@ -47,7 +47,8 @@ impl Catalogue {
                     }
                     .into());
                 }
-                // Every refresh token is good for as long as the first one was, as long as the session itself may last.
+                // Each refresh token gets the same lifetime as the previous one, but expires no later than
+                // `ends_at_ms`.
                 let life = held.expires_at_ms.0.saturating_sub(held.refreshed_at_ms.0);
                 let expires = TimeMs(now_ms.0.saturating_add(life));
                 Ok(Decision::Change(Event::SessionRefreshed {
@@ -89,20 +90,20 @@ impl Catalogue {
         check::session(session)?;
         principal.map_or(Ok(()), check::principal_record)?;
         let entry = self.find_tenant(tenant.as_ref())?;
-        vouched_for(entry, session)?;
+        check_authenticator(entry, session)?;
         if entry.sessions.get(&session.session_id).is_some() {
             return Err(taken(Kind::Session, &session.session_id));
         }
         let now = session.created_at_ms;
-        let mut ended = oldest_beyond_room(entry, &session.principal_id);
+        let mut ended = excess_sessions(entry, &session.principal_id);
         if ended.is_empty() {
             let all = self.tenants().map(|(_, tenant)| tenant.sessions.len());
-            ended = longest_ago(entry, too_many(entry.sessions.len(), all.sum()), now);
+            ended = stalest_sessions(entry, too_many(entry.sessions.len(), all.sum()), now);
         }
         let revocations: Vec<_> = ended
             .iter()
             .filter(|id| may_have_tokens(entry, id, now))
-            .map(|id| taken_back(RevokedKind::Session, id, "too many sessions", now))
+            .map(|id| new_revocation(RevokedKind::Session, id, "too many sessions", now))
             .collect();
         Ok(Decision::Change(Event::SessionOpened {
             tenant_id: tenant.clone(),
@@ -112,7 +113,7 @@ impl Catalogue {
                 .cloned(),
             revocations: match revocations.is_empty() {
                 true => Vec::new(),
-                false => fitting(entry, tenant, revocations, now),
+                false => with_cutoffs(entry, tenant, revocations, now),
             },
             ended,
         }))
@@ -130,17 +131,17 @@ impl Catalogue {
         if entry.sessions.get(session_id).is_none() {
             return Err(Missing::new(Kind::Session, session_id).into());
         }
-        let one = taken_back(RevokedKind::Session, session_id, reason, now);
+        let one = new_revocation(RevokedKind::Session, session_id, reason, now);
         Ok(Decision::Change(Event::SessionEnded {
             tenant_id: tenant.clone(),
             session_id: session_id.to_owned(),
             reason: reason.to_owned(),
-            revocations: fitting(entry, tenant, vec![one], now),
+            revocations: with_cutoffs(entry, tenant, vec![one], now),
         }))
     }
 
-    /// A session that can still be refreshed. One that cannot is not told from one that never was.
-    fn session_now(
+    /// Finds a session that can still be refreshed. An expired session gives the same error as an unknown one.
+    fn find_live_session(
         &self,
         tenant: &TenantId,
         session_id: &str,
@@ -156,8 +157,8 @@ impl Catalogue {
     }
 }
 
-/// Refuses a session of whom nobody vouches for any more: his provider or account may have gone while he signed in.
-fn vouched_for(entry: &TenantEntry, session: &SessionRecord) -> Result<(), Refused> {
+/// Checks that the session's issuer or service account is still valid. It may have been removed during the sign-in.
+fn check_authenticator(entry: &TenantEntry, session: &SessionRecord) -> Result<(), Refused> {
     if let Some(issuer) = &session.issuer
         && !entry.issuers.contains_key(issuer)
     {
@@ -168,7 +169,7 @@ fn vouched_for(entry: &TenantEntry, session: &SessionRecord) -> Result<(), Refus
     };
     let account = find_account(entry, name)?;
     if session.principal_id != service_principal(name) {
-        let problem = "the session of a service account is that of its own principal";
+        let problem = "a service account's session must have that account's principal";
         return Err(Invalid::Contradiction(problem).into());
     }
     if account.disabled {
@@ -177,7 +178,8 @@ fn vouched_for(entry: &TenantEntry, session: &SessionRecord) -> Result<(), Refus
     Ok(())
 }
 
-/// How many sessions of a tenant must end so that it can have one more, when it has so many and all tenants have so many.
+/// How many of a tenant's `held` sessions must end before it can open another. `all` counts the sessions of all
+/// tenants.
 fn too_many(held: usize, all: usize) -> usize {
     let allowed = match all < SESSIONS_MAX {
         true => SESSIONS_PER_TENANT_MAX,
@@ -189,8 +191,8 @@ fn too_many(held: usize, all: usize) -> usize {
     }
 }
 
-/// So many sessions of a tenant that are good no more or were refreshed longest ago.
-fn longest_ago(entry: &TenantEntry, count: usize, now: TimeMs) -> Vec<String> {
+/// Picks `count` sessions to end: expired ones first, then the least recently refreshed.
+fn stalest_sessions(entry: &TenantEntry, count: usize, now: TimeMs) -> Vec<String> {
     if count == 0 {
         return Vec::new();
     }
@@ -214,7 +216,7 @@ fn longest_ago(entry: &TenantEntry, count: usize, now: TimeMs) -> Vec<String> {
     ended
 }
 
-/// Whether a token that was minted for a session can still be good.
+/// Whether a token minted for this session may still be valid.
 fn may_have_tokens(entry: &TenantEntry, session_id: &str, now: TimeMs) -> bool {
     let session = entry.sessions.get(session_id);
     session.is_some_and(|session| {
@@ -226,8 +228,8 @@ fn may_have_tokens(entry: &TenantEntry, session_id: &str, now: TimeMs) -> bool {
     })
 }
 
-/// The sessions of a principal that must end so that he can have one more: those refreshed longest ago.
-fn oldest_beyond_room(entry: &TenantEntry, principal: &str) -> Vec<String> {
+/// The least recently refreshed sessions that must end before a principal can open another.
+fn excess_sessions(entry: &TenantEntry, principal: &str) -> Vec<String> {
     let mut held: Vec<(TimeMs, &str)> = entry
         .sessions
         .of(principal)
@@ -246,11 +248,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_makes_room_in_itself_and_its_sure_share_depends_on_nobody() {
+    fn a_full_tenant_ends_its_own_sessions_and_keeps_its_guaranteed_share() {
         assert_eq!(too_many(SESSIONS_PER_TENANT_MAX - 1, SESSIONS_MAX - 1), 0);
         let share = SESSIONS_PER_TENANT_MAX / SESSIONS_ENDED_SHARE;
         assert_eq!(too_many(SESSIONS_PER_TENANT_MAX, 0), share);
-        // Others took all there is.
+        // Other tenants have used up the overall limit.
         assert_eq!(too_many(SESSIONS_PER_TENANT_SURE - 1, SESSIONS_MAX), 0);
         let sure = SESSIONS_PER_TENANT_SURE;
         assert_eq!(too_many(sure, SESSIONS_MAX), sure / SESSIONS_ENDED_SHARE);

@@ -1,8 +1,8 @@
-//! Templates and the rooms that are opened by them.
+//! Decides commands about templates and their rooms.
 
 use felix_model::{Namespace, TenantId};
 
-use super::{Conflict, Creation, Decision, Refused, room};
+use super::{Conflict, Creation, Decision, Refused, check_limit};
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
 use crate::event::Event;
@@ -27,7 +27,7 @@ impl Catalogue {
                 .into());
             }
         } else {
-            room(
+            check_limit(
                 "templates",
                 space.templates.len(),
                 TEMPLATES_PER_NAMESPACE_MAX,
@@ -38,7 +38,7 @@ impl Catalogue {
                 && (other.prefix.starts_with(&template.prefix)
                     || template.prefix.starts_with(&other.prefix))
         };
-        // With one prefix inside another a name could belong to two rooms.
+        // If one prefix started with another, a name could belong to two rooms.
         if let Some(other) = space.templates.values().find(|one| meets(&one.record)) {
             return Err(Conflict::PrefixTaken {
                 prefix: template.prefix.clone(),
@@ -81,19 +81,19 @@ impl Catalogue {
             namespace,
             incarnation: self.next_incarnation(),
         };
-        // What is there already stays as it is: the room is somebody's by now, and this only completes it.
+        // Existing streams and caches may be in use, so they stay unchanged even if their settings differ.
         let (streams, _) = creation.new_streams(space, &streams);
         let (caches, _) = creation.new_caches(space, &caches);
         if streams.is_empty() && caches.is_empty() {
             return Ok(Decision::Unchanged);
         }
         if !held.rooms.contains(scope) {
-            room(
+            check_limit(
                 "rooms of this template",
                 held.rooms.len(),
                 held.record.rooms_max as usize,
             )?;
-            room("rooms", rooms_of(entry), ROOMS_PER_TENANT_MAX)?;
+            check_limit("rooms", rooms_of(entry), ROOMS_PER_TENANT_MAX)?;
         }
         Ok(Decision::Change(Event::RoomOpened {
             tenant_id: tenant.clone(),
@@ -106,7 +106,7 @@ impl Catalogue {
         }))
     }
 
-    /// A template by its three names.
+    /// Finds a template by tenant, namespace and name.
     ///
     /// # Errors
     /// [`Missing`] naming the tenant, namespace or template that is not there.

@@ -26,13 +26,13 @@ use crate::shared::SharedMap;
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHealth {
     catalogue: Catalogue,
-    /// For each shard, a position of the catalogue that has its present generation. Older reports do not cover it.
+    /// For each shard, a catalogue position that includes its current generation. Older reports do not cover the shard.
     assigned_at: SharedMap<ResourceId, Vec<Position>>,
     reports: BTreeMap<BrokerId, Arc<BrokerReport>>,
 }
 
 impl ClusterHealth {
-    /// The catalogue by which it judges.
+    /// The catalogue that shards are judged against.
     #[must_use]
     pub const fn catalogue(&self) -> &Catalogue {
         &self.catalogue
@@ -96,7 +96,7 @@ impl ClusterHealth {
         self.report(broker).is_some_and(|report| report.is_full)
     }
 
-    /// Whether a copy counts as in sync. One of unknown state does, unless its leader's report had to leave shards out.
+    /// Whether a copy counts as in sync. A copy in an unknown state does, unless its leader's report is partial.
     #[must_use]
     pub fn is_in_sync(&self, shard: &Assignment, copy: &CopyReport) -> bool {
         let is_doubtful = copy.broker != shard.leader

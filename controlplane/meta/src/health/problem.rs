@@ -1,4 +1,4 @@
-//! Words each problem of a shard, with the command that mends it.
+//! Describes each problem of a shard, with the command that fixes it.
 
 use felix_model::ShardIndex;
 use serde::Serialize;
@@ -8,14 +8,14 @@ use crate::cluster::{Assignment, BrokerId, ResourceId};
 
 const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
 
-/// What is wrong with a shard.
+/// A problem with a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// The kind of problem, for programs. A code never changes its meaning.
     pub code: &'static str,
     /// The cause. It does not name the shard, so that shards can be grouped by it.
     pub reason: String,
-    /// What to do.
+    /// The action that fixes it.
     pub advice: String,
 }
 
@@ -78,7 +78,7 @@ impl Subject<'_> {
             return Problem::new(
                 "not_reported",
                 format!("leader {leader} has more problems than one report holds"),
-                "mend the others that `felixctl doctor` lists",
+                "fix the other problems that `felixctl doctor` lists",
             );
         }
         Problem::new(

@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
 use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
 
-/// Lists only exceptions. Any other shard that the broker led at `seen` is served, and its reachable copies are current.
+/// A broker's report on the shards it leads. It lists only exceptions: any other shard that the broker led at `seen` is
+/// served, and its reachable copies are current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BrokerReport {
     /// The disk that the broker registered with.
@@ -26,7 +27,7 @@ pub struct BrokerReport {
     /// The brokers to which it has no connection.
     #[serde(default)]
     pub unreachable: Vec<BrokerId>,
-    /// Directories with records that it cut from a log and kept.
+    /// Directories that hold records which the broker cut from a log.
     #[serde(default)]
     pub set_aside: Vec<String>,
     /// The first lines of its `losses.txt`, which lists acknowledged data that no copy has any more.
@@ -48,7 +49,7 @@ pub struct BrokerReport {
 }
 
 impl BrokerReport {
-    /// Whether its lists are no longer than a broker makes them.
+    /// Whether its lists are within the limits that brokers observe.
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
         // Two replica sets, each with one more member during a move.
@@ -72,7 +73,7 @@ pub struct ShardReport {
     /// Why it is not fully served.
     #[serde(default, skip_serializing_if = "is_default")]
     pub fault: Option<Fault>,
-    /// The error behind the fault, for people.
+    /// A human-readable description of the error behind the fault.
     #[serde(default, skip_serializing_if = "is_default")]
     pub detail: String,
     /// The copies that are not current.
@@ -122,7 +123,7 @@ pub enum CopyState {
     Down,
     /// It holds other records than the leader, or damaged ones.
     Diverged,
-    /// The leader has not said.
+    /// The leader has not reported on it.
     #[serde(other)]
     Unknown,
 }

@@ -21,11 +21,11 @@ pub enum ShardState {
     Full,
     /// It is not served.
     Unavailable,
-    /// Its leader has not said.
+    /// Its leader has not reported on it.
     Unknown,
 }
 
-/// What is known of one shard.
+/// The health of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardHealth {
     /// Its state.
@@ -43,7 +43,7 @@ pub struct ShardHealth {
 }
 
 impl ShardHealth {
-    /// Whether the leader's next report is likely to say something else.
+    /// Whether the problem is likely to be gone in the leader's next report.
     #[must_use]
     pub fn is_settling(&self) -> bool {
         let code = self.problem.as_ref().map(|problem| problem.code);
@@ -175,7 +175,7 @@ impl Subject<'_> {
         Some((state, self.fault(fault, detail)))
     }
 
-    /// Without a report, only heartbeats and the number of brokers tell anything.
+    /// Judges a shard without a report, using only heartbeats and the number of brokers.
     fn unreported(self, health: &ShardHealth) -> (ShardState, Problem) {
         let cluster = self.health.catalogue.cluster();
         // During an upgrade, an older member of the control plane may not pass a newer broker's reports on.

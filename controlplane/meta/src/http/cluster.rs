@@ -14,12 +14,13 @@ pub struct Registered {
     /// A revision that includes the registration.
     #[schema(value_type = u64)]
     pub revision: Revision,
-    /// The highest `progress` that this disk has sent before, or 0. A disk that has come less far was restored.
+    /// The highest `progress` that this disk has sent before, or 0. A disk with a lower counter was restored from a
+    /// backup.
     #[serde(default)]
     pub progress: u64,
 }
 
-/// A broker's sign of life.
+/// A broker's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Heartbeat {
     /// The disk it registered with.
@@ -39,7 +40,7 @@ pub struct Heartbeat {
 /// The space on the file system that holds a broker's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskSpace {
-    /// What the broker can still use.
+    /// The bytes that the broker can still use.
     pub free_bytes: u64,
     /// The size of the file system.
     pub total_bytes: u64,

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use crate::identity::{IssuerRecord, SessionAsk};
 
-/// A text that is a secret: it is sent, and shows itself nowhere else.
+/// A secret string. It is serialised, but hidden from debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 pub struct Hidden(pub String);
@@ -25,25 +25,25 @@ pub const TOKEN_TYPE_JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 /// The `grant_type` of a delegation (RFC 8693).
 pub const GRANT_TYPE_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 
-/// The body that exchanges a provider's token or a service account's key for a Felix token. Every field may be left
-/// out, and so may the body.
+/// The request to exchange a provider's token or a service account's key for a Felix token. The body and all its fields
+/// are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExchangeSpec {
-    /// Keep only these actions. An empty list keeps none, which is for `permissions` beside it.
+    /// Keep only these actions. An empty list keeps none; use it together with `permissions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested: Option<Vec<String>>,
     /// Narrow every grant to these objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Vec<String>>,
-    /// Narrow to these `action:object` pairs; only with an empty `requested` and without `resources`. An empty list
-    /// asks for a token that is good only for opening a connection, on which others' tokens then act.
+    /// Narrow to these `action:object` pairs. This needs an empty `requested` and no `resources`. An empty list gives a
+    /// token that can only open a connection, which then carries requests with other tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<String>>,
     /// `felix-broker`, the default, or `felix-controlplane`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
-    /// The Felix token of who may act with the minted one.
+    /// The Felix token of the actor that may use the new token through delegation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor_token: Option<Hidden>,
     /// Its type: [`TOKEN_TYPE_JWT`].
@@ -51,18 +51,18 @@ pub struct ExchangeSpec {
     pub actor_token_type: Option<String>,
 }
 
-/// The body that continues a session.
+/// The request to refresh a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RefreshSpec {
-    /// The refresh token. It is spent by this.
+    /// The refresh token. It can be used only once.
     pub refresh_token: Hidden,
-    /// The audience of the session, if it is said at all.
+    /// The session's audience. Optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
 }
 
-/// The body that ends a session by its refresh token.
+/// The request to end a session, identified by its refresh token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeTokenSpec {
@@ -70,13 +70,13 @@ pub struct RevokeTokenSpec {
     pub refresh_token: Hidden,
 }
 
-/// The body that mints a token with which the caller acts for somebody else (RFC 8693).
+/// The request for a token with which the caller acts for another principal (RFC 8693).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DelegateSpec {
     /// [`GRANT_TYPE_EXCHANGE`].
     pub grant_type: String,
-    /// The token of who is acted for; its audience is `felix-broker`.
+    /// The token of the principal to act for. Its audience is `felix-broker`.
     pub subject_token: Hidden,
     /// Its type: [`TOKEN_TYPE_JWT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,7 +86,7 @@ pub struct DelegateSpec {
     pub permissions: Option<Vec<String>>,
 }
 
-/// A token with which somebody acts for somebody else.
+/// A token with which an actor acts for another principal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DelegateAnswer {
     /// The token.
@@ -95,7 +95,7 @@ pub struct DelegateAnswer {
     pub issued_token_type: String,
     /// Always `Bearer`.
     pub token_type: String,
-    /// Seconds it is good for.
+    /// The token's lifetime in seconds.
     pub expires_in: u64,
 }
 
@@ -106,13 +106,13 @@ pub struct Issuers {
     pub items: Vec<IssuerRecord>,
 }
 
-/// The body that makes a service account.
+/// The request to create a service account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceAccountSpec {
     /// Its name in the tenant.
     pub name: String,
-    /// Its name for people; the name itself when left out.
+    /// The display name. Defaults to the name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
 }
@@ -121,7 +121,7 @@ pub struct ServiceAccountSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceAccountPatch {
-    /// Whether it is shut out.
+    /// Whether the account is disabled.
     pub disabled: bool,
 }
 
@@ -130,11 +130,11 @@ pub struct ServiceAccountPatch {
 pub struct ServiceAccountItem {
     /// Its name in the tenant.
     pub name: String,
-    /// The name under which it is given rights.
+    /// The principal id that rules and role assignments use for this account.
     pub principal_id: String,
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
-    /// Whether it is shut out.
+    /// Whether the account is disabled.
     pub disabled: bool,
     /// Its keys, oldest first.
     pub keys: Vec<ServiceKeyItem>,
@@ -143,12 +143,12 @@ pub struct ServiceAccountItem {
 /// A key of a service account, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceKeyItem {
-    /// Its id.
+    /// The id.
     pub key_id: String,
-    /// When it was made, unix ms.
+    /// When the key was created, in Unix milliseconds.
     #[schema(value_type = u64)]
     pub created_at_ms: TimeMs,
-    /// From when on it is good no more; never when null.
+    /// When the key expires, or null if it never does.
     #[schema(value_type = Option<u64>)]
     pub expires_at_ms: Option<TimeMs>,
 }
@@ -160,11 +160,11 @@ pub struct ServiceKeys {
     pub items: Vec<ServiceKeyItem>,
 }
 
-/// The body that makes a key for a service account; it may be left out.
+/// The request to create a key for a service account. The body is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceKeySpec {
-    /// From when on it is good no more, unix ms; never when left out.
+    /// When the key expires, in Unix milliseconds. By default it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub expires_at_ms: Option<TimeMs>,
@@ -173,11 +173,11 @@ pub struct ServiceKeySpec {
 /// A new key of a service account. Its text is shown here and never again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceKeyAnswer {
-    /// Its id.
+    /// The id.
     pub key_id: String,
-    /// What the account signs in with, as the bearer of an exchange.
+    /// The secret key. The account sends it as the bearer token of an exchange.
     pub key: Hidden,
-    /// From when on it is good no more; never when null.
+    /// When the key expires, or null if it never does.
     #[schema(value_type = Option<u64>)]
     pub expires_at_ms: Option<TimeMs>,
 }
@@ -187,32 +187,32 @@ pub struct ServiceKeyAnswer {
 pub struct SessionItem {
     /// Its id, as tokens carry it in `sid`.
     pub session_id: String,
-    /// Whose it is.
+    /// The principal that signed in.
     pub principal_id: String,
-    /// The provider that vouched for him.
+    /// The identity provider that authenticated the principal.
     pub issuer: Option<String>,
-    /// Who he is there.
+    /// The principal's subject at the identity provider.
     pub subject: Option<String>,
     /// The service account that signed in.
     pub service_account: Option<String>,
-    /// The groups the provider said he was in, as rules name them.
+    /// The principal's groups at the identity provider, in the form that rules use.
     pub groups: Vec<String>,
-    /// Whom its tokens are for.
+    /// The audience of its tokens.
     pub audience: String,
     /// How its tokens were narrowed.
     #[schema(value_type = Object)]
     pub ask: SessionAsk,
-    /// Who may act for him.
+    /// The actor that may act for the principal.
     pub may_act: Option<String>,
-    /// When he signed in, unix ms.
+    /// When the principal signed in, in Unix milliseconds.
     #[schema(value_type = u64)]
     pub created_at_ms: TimeMs,
-    /// When it was last continued, unix ms.
+    /// When the session was last refreshed, in Unix milliseconds.
     #[schema(value_type = u64)]
     pub refreshed_at_ms: TimeMs,
-    /// From when on it cannot be continued, unix ms.
+    /// When the refresh token expires, in Unix milliseconds.
     #[schema(value_type = u64)]
     pub expires_at_ms: TimeMs,
-    /// The address he signed in from.
+    /// The address that the sign-in came from.
     pub from: String,
 }

@@ -1,4 +1,4 @@
-//! What the events of this part do to a tenant.
+//! Applies identity events to a tenant.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use crate::event::Event;
 use crate::shared::SharedSet;
 
 impl TenantEntry {
-    /// Makes a change of this part; does nothing for any other event.
+    /// Applies an identity event, and ignores any other.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the rest is made by the next function"
+        reason = "`apply_service` handles the other events"
     )]
     pub(crate) fn apply_identity(&mut self, event: &Event) {
         match event {
@@ -54,7 +54,7 @@ impl TenantEntry {
         }
     }
 
-    /// Adds what follows from a change.
+    /// Adds the revocations that a change causes.
     pub(crate) fn add_revocations(&mut self, revocations: &[RevocationRecord]) {
         revocations
             .iter()
@@ -63,7 +63,7 @@ impl TenantEntry {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "only events of sessions come here"
+        reason = "the caller passes only session events"
     )]
     fn apply_session(&mut self, event: &Event) {
         match event {
@@ -110,7 +110,7 @@ impl TenantEntry {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "every other event was made before it came here"
+        reason = "the callers handle the other events"
     )]
     fn apply_service(&mut self, event: &Event) {
         match event {
@@ -169,7 +169,7 @@ impl TenantEntry {
         of_account.iter().for_each(|id| self.sessions.end(id));
     }
 
-    /// A name that is given to somebody else later must not bring what its first owner could do.
+    /// Removes a principal's rules and roles, so that a later account of the same name does not inherit them.
     fn forget_rules_of(&mut self, principal: &str) {
         if self.groupings.iter().any(|one| one.user == principal) {
             let kept: SharedSet<_> = self
@@ -191,7 +191,7 @@ impl TenantEntry {
         }
     }
 
-    /// Revoking somebody outright ends his sessions, so that he has to sign in again and is looked at anew.
+    /// Ends the sessions that an explicit revocation covers, so that their principals must authenticate again.
     fn end_revoked(&mut self, revocation: &RevocationRecord) {
         match revocation.kind {
             RevokedKind::Principal => self.sessions.end_of(&revocation.id),

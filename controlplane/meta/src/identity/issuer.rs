@@ -1,4 +1,4 @@
-//! Identity providers, and the people they vouch for.
+//! Identity providers, and the principals that they authenticate.
 
 use felix_model::TimeMs;
 use serde::{Deserialize, Serialize};
@@ -12,25 +12,25 @@ pub struct IssuerRecord {
     pub issuer: String,
     /// The `aud` values that are meant for this tenant; at least one.
     pub audiences: Vec<String>,
-    /// Where its discovery document is, when not at the issuer's well-known path.
+    /// The URL of its discovery document, if that is not at the issuer's well-known path.
     #[serde(default)]
     pub discovery_url: Option<String>,
-    /// Where its keys are; without discovery then.
+    /// The URL of its keys. Setting this skips discovery.
     #[serde(default)]
     pub jwks_url: Option<String>,
-    /// Which claims say who somebody is.
+    /// The claims that identify the user.
     #[serde(default)]
     pub claim_mappings: ClaimMappings,
 }
 
-/// Which claims of a provider's token mean what.
+/// The claims of a provider's token that hold the subject and the groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimMappings {
     /// The claim that names the person; default `sub`.
     #[serde(default = "subject_claim")]
     pub subject_claim: String,
-    /// The claim that lists his groups; default `groups`.
+    /// The claim that lists the user's groups; default `groups`.
     #[serde(default = "groups_claim")]
     pub groups_claim: String,
 }
@@ -44,16 +44,16 @@ impl Default for ClaimMappings {
     }
 }
 
-/// Somebody a provider vouched for. Kept for display: everywhere else he is his id, which is a hash.
+/// A user that an identity provider has authenticated. The record is kept for display, because the user's id is a hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PrincipalRecord {
     /// Lower-case hex SHA-256 of `{issuer}|{subject}`.
     pub principal_id: String,
-    /// Who vouched for him.
+    /// The identity provider.
     pub issuer: String,
-    /// Who he is there.
+    /// The principal's subject at the identity provider.
     pub subject: String,
-    /// When he first came.
+    /// When the principal first signed in.
     #[schema(value_type = u64)]
     pub first_seen_ms: TimeMs,
 }

@@ -1,7 +1,7 @@
-//! Who may sign in, who has signed in, and what was taken back.
+//! Identity providers, service accounts, sessions, revocations and quotas.
 //!
-//! Brokers get only what they need of this: revocations and quotas. Sessions, principals and service accounts stay
-//! with the control plane; see [`crate::Catalogue::for_nodes`].
+//! Sessions, principals and service accounts stay in the control plane. Brokers get the rest; see
+//! [`crate::Catalogue::for_nodes`].
 
 mod apply;
 mod issuer;

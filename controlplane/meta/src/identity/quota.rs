@@ -1,4 +1,4 @@
-//! How much somebody may use.
+//! Quotas for tenants, namespaces and principals.
 
 use felix_model::Namespace;
 use serde::{Deserialize, Serialize};
@@ -6,15 +6,15 @@ use utoipa::ToSchema;
 
 use crate::shelf::Shelf;
 
-/// Whom a quota is for.
+/// The scope that a quota applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(tag = "scope", content = "name", rename_all = "snake_case")]
 pub enum QuotaScope {
     /// The whole tenant together.
     Tenant,
-    /// All who work in one namespace, together.
+    /// All clients in one namespace together.
     Namespace(Namespace),
-    /// One principal, on all his connections together.
+    /// All connections of one principal together.
     Principal(String),
 }
 
@@ -28,7 +28,7 @@ impl std::fmt::Display for QuotaScope {
     }
 }
 
-/// What a quota allows. Every bound may be absent, which means that this quota does not bound it.
+/// The limits of a quota. An absent limit means that this quota does not restrict that resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaLimits {
@@ -41,23 +41,23 @@ pub struct QuotaLimits {
     /// Subscriptions and watches open at a time.
     #[serde(default)]
     pub subscriptions: Option<u64>,
-    /// Connections open at a time. It means nothing for a namespace.
+    /// Connections open at a time. Not allowed for a namespace.
     #[serde(default)]
     pub connections: Option<u64>,
-    /// Bytes that the caches may hold together. It means nothing for a principal.
+    /// Bytes that the caches may hold together. Not allowed for a principal.
     #[serde(default)]
     pub cache_bytes: Option<u64>,
-    /// Bytes that one shard of a stream may keep; the smaller of this and the stream's own bound holds. It means
-    /// nothing for a principal.
+    /// Bytes that one shard of a stream may keep. The smaller of this and the stream's own limit applies. Not allowed
+    /// for a principal.
     #[serde(default)]
     pub stream_retention_bytes: Option<u64>,
-    /// The age limit that a Kafka topic gets when its creator sets no `retention.ms`. It means nothing for a principal.
+    /// The age limit that a Kafka topic gets when its creator sets no `retention.ms`. Not allowed for a principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_retention_seconds: Option<u64>,
 }
 
 impl QuotaLimits {
-    /// The bounds of both: of each the smaller one.
+    /// Combines two quotas, taking the smaller value of each limit.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -83,13 +83,13 @@ impl QuotaLimits {
         }
     }
 
-    /// Whether it bounds nothing.
+    /// Whether no limit is set.
     #[must_use]
     pub fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Each bound with its name.
+    /// Each limit with its name.
     #[must_use]
     pub const fn named(&self) -> [(&'static str, Option<u64>); 7] {
         [
@@ -126,13 +126,13 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    /// How many there are.
+    /// The number of quotas.
     #[must_use]
     pub fn len(&self) -> usize {
         usize::from(self.tenant.is_some()) + self.namespaces.len() + self.principals.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -148,22 +148,22 @@ impl Quotas {
         }
     }
 
-    /// Those of namespaces, by name.
+    /// The quotas of namespaces, by name.
     pub fn namespaces(&self) -> impl Iterator<Item = (&str, QuotaLimits)> {
         self.namespaces.iter().map(|(name, held)| (name, **held))
     }
 
-    /// Those of principals, by id.
+    /// The quotas of principals, by id.
     pub fn principals(&self) -> impl Iterator<Item = (&str, QuotaLimits)> {
         self.principals.iter().map(|(id, held)| (id, **held))
     }
 
-    /// What holds for somebody somewhere: of every bound the smallest of the tenant's, the namespace's and the
+    /// The limits for a principal in a namespace. Each is the smallest of the tenant's, the namespace's and the
     /// principal's.
     ///
-    /// Each of the three counts on its own: two principals of a tenant that allows 10 connections have 10 together.
-    /// Whoever enforces a bound counts for each scope that has one and refuses when the first is reached; this is
-    /// what he could use if nobody else used anything.
+    /// This is the most that the principal could use if it were alone. Usage is counted per scope: if a tenant allows
+    /// 10 connections, its principals share those 10. The enforcing code must count each scope that has a limit, and
+    /// refuse when any of them is reached.
     #[must_use]
     pub fn effective(&self, namespace: Option<&str>, principal: Option<&str>) -> QuotaLimits {
         let of_namespace = namespace.and_then(|name| self.namespaces.get(name));

@@ -1,4 +1,4 @@
-//! What was taken back before it ran out.
+//! Revocations, which invalidate tokens before they expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::limits::{REVOCATION_PRUNE_SLACK_MS, SESSION_TOKEN_LIFE_MS_MAX, TOKEN_LIFE_MS_MAX};
 use crate::shelf::Shelf;
 
-/// After how long every token that a revocation of a kind could be about has run out by itself.
+/// The longest lifetime of a token that a revocation of this kind can cover.
 const fn life_ms(kind: RevokedKind) -> u64 {
     match kind {
         RevokedKind::Session => SESSION_TOKEN_LIFE_MS_MAX,
@@ -22,35 +22,35 @@ const fn life_ms(kind: RevokedKind) -> u64 {
     }
 }
 
-/// The kinds as the API's description has them.
+/// The OpenAPI schema of [`RevokedKind`].
 pub(crate) fn kind_schema() -> utoipa::openapi::schema::Object {
     utoipa::openapi::schema::ObjectBuilder::new()
         .schema_type(utoipa::openapi::schema::Type::String)
         .enum_values(Some(RevokedKind::ALL.map(RevokedKind::name)))
-        .description(Some("What a revocation is about."))
+        .description(Some("The kind of a revocation."))
         .build()
 }
 
-/// Tokens minted at or before a moment are good no more.
+/// Invalidates matching tokens that were minted at or before a cutoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RevocationRecord {
-    /// What it is about.
+    /// The kind of revocation.
     #[schema(schema_with = kind_schema)]
     pub kind: RevokedKind,
-    /// Which of that kind.
+    /// The id of the revoked principal, session, token, role, issuer or tenant.
     pub id: String,
-    /// Tokens minted at or before it are refused. It lies a second after the moment at which it was decided, so that it
-    /// covers what was minted meanwhile on what was known before; tokens that follow it are dated after it.
+    /// The cutoff: tokens minted at or before it are refused. It lies about a second after the decision, to cover
+    /// tokens that were being minted from the old state. Later tokens are dated after it.
     #[schema(value_type = u64)]
     pub not_before_ms: TimeMs,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When it was said.
+    /// When the revocation was decided.
     #[schema(value_type = u64)]
     pub at_ms: TimeMs,
 }
 
-/// All revocations of a tenant that may still concern a token.
+/// All revocations of a tenant that may still cover an unexpired token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revocations {
@@ -60,10 +60,10 @@ pub struct Revocations {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredKind")]
 struct OfKind {
-    /// No record is older than this. It says when to prune, so it belongs to the state: two copies prune alike.
+    /// No record is older than this. It decides when to prune, so it is stored: all copies must prune alike.
     #[serde(rename = "oldest_ms")]
     oldest: TimeMs,
-    /// Until when the furthest of the records reaches.
+    /// The latest cutoff among the records.
     #[serde(skip_serializing)]
     latest: TimeMs,
     records: Shelf<RevocationRecord>,
@@ -88,19 +88,19 @@ impl From<StoredKind> for OfKind {
 }
 
 impl Revocations {
-    /// How many there are.
+    /// The number of revocations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.kinds.values().map(|kind| kind.records.len()).sum()
     }
 
-    /// Whether there is none.
+    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty()
     }
 
-    /// The one about this, if any.
+    /// The revocation with this kind and id, if any.
     #[must_use]
     pub fn get(&self, kind: RevokedKind, id: &str) -> Option<&Arc<RevocationRecord>> {
         self.kinds.get(&kind)?.records.get(id)
@@ -121,15 +121,15 @@ impl Revocations {
             .flat_map(|kind| kind.records.iter().map(|(_, record)| record))
     }
 
-    /// Until when the furthest of all reaches.
+    /// The latest cutoff of all revocations.
     #[must_use]
     pub fn latest(&self) -> TimeMs {
         let latest = self.kinds.values().map(|kind| kind.latest);
         latest.max().unwrap_or_default()
     }
 
-    /// Adds one. It never takes back less than the one of the same kind and id did, and one of the whole tenant stands
-    /// for all that are no newer. Those that can concern no token any more go.
+    /// Adds a revocation and prunes outdated ones. The cutoff for a kind and id never moves back. A tenant-wide
+    /// revocation replaces all revocations with the same or an earlier cutoff.
     pub(crate) fn add(&mut self, record: &RevocationRecord) {
         let mut record = record.clone();
         if let Some(held) = self.get(record.kind, &record.id)
@@ -152,8 +152,8 @@ impl Revocations {
         kind.records.insert(record.id.clone(), record);
     }
 
-    /// Forgets those whose tokens have run out. It looks through a kind only when its oldest is well past that, so
-    /// that a busy tenant does not walk through all of them at every sign-out.
+    /// Removes revocations whose tokens have all expired. A kind is scanned only when its oldest record is well
+    /// overdue, so that a busy tenant does not pay for a scan at every sign-out.
     fn prune(&mut self, now: TimeMs) {
         for (kind, held) in &mut self.kinds {
             let life = life_ms(*kind);

@@ -1,4 +1,4 @@
-//! Accounts of programs, with keys that we issue ourselves.
+//! Service accounts, and the keys that Felix issues for them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::shelf::Shelf;
 
-/// A program that signs in with a key of ours instead of a provider's token.
+/// The account of a program that signs in with a Felix key instead of a provider's token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceAccountRecord {
     /// Its name in the tenant.
     pub name: String,
-    /// Its name for people.
+    /// The display name.
     pub display_name: String,
-    /// Whether it is shut out. Its keys stay and work again when it is let in.
+    /// Whether the account is disabled. Its keys are kept, and work again once it is enabled.
     pub disabled: bool,
-    /// What it may sign in with, oldest first.
+    /// Its keys, oldest first.
     pub keys: Vec<ServiceKey>,
 }
 
 impl ServiceAccountRecord {
-    /// The name under which it is given rights.
+    /// The principal id that rules and role assignments use for this account.
     #[must_use]
     pub fn principal_id(&self) -> String {
         service_principal(&self.name)
@@ -35,16 +35,16 @@ pub fn service_principal(account: &str) -> String {
     format!("sa:{account}")
 }
 
-/// A key of a service account. The secret itself is known only to whom it was given.
+/// A key of a service account. Only the hash of its secret is stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceKey {
     /// Its id, unique in the tenant.
     pub key_id: String,
-    /// Lower-case hex SHA-256 of the secret. The secret is 32 random bytes, so its hash cannot be searched for.
+    /// Lower-case hex SHA-256 of the secret. The secret is 32 random bytes, so it cannot be guessed from the hash.
     pub secret_sha256: String,
-    /// When it was made.
+    /// When the key was created.
     pub created_at_ms: TimeMs,
-    /// From when on it is good no more; never when `None`.
+    /// When the key expires, or `None` if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<TimeMs>,
 }
@@ -61,7 +61,7 @@ impl fmt::Debug for ServiceKey {
 
 /// All service accounts of a tenant, by name and by the ids of their keys. Serialises as its records by name.
 ///
-/// A key is found by its id and not by walking the accounts, so that the time it takes tells nobody how many there are.
+/// Keys are indexed by id, so the time of a lookup does not reveal how many accounts exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceAccounts {
     records: Shelf<ServiceAccountRecord>,
@@ -69,13 +69,13 @@ pub struct ServiceAccounts {
 }
 
 impl ServiceAccounts {
-    /// How many there are.
+    /// The number of accounts.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.records.is_empty()
@@ -92,7 +92,7 @@ impl ServiceAccounts {
         self.records.iter()
     }
 
-    /// The key of an id, and whose it is.
+    /// Finds a key and its account by the key's id.
     #[must_use]
     pub fn find_key(&self, key_id: &str) -> Option<(&ServiceAccountRecord, &ServiceKey)> {
         let account = self.records.get(self.of_key.get(key_id)?)?;

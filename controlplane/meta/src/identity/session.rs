@@ -1,4 +1,4 @@
-//! Sessions: what a refresh token stands for.
+//! Sessions, which refresh tokens continue.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,41 +9,41 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::shelf::Shelf;
 
-/// One sign-in that goes on by refreshing.
+/// One sign-in, kept alive by refreshing.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRecord {
     /// Its id: letters and digits.
     pub session_id: String,
-    /// Whose it is.
+    /// The principal that signed in.
     pub principal_id: String,
-    /// The provider that vouched for him.
+    /// The identity provider that authenticated the principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
     /// The service account that signed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<String>,
-    /// The groups the provider said he was in, as rules name them.
+    /// The principal's groups at the identity provider, in the form that rules use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Whom its tokens are for. It never changes.
+    /// The audience of its tokens. It never changes.
     pub audience: String,
     /// How its tokens were narrowed. It never changes.
     #[serde(default)]
     pub ask: SessionAsk,
-    /// Who may act for him.
+    /// The actor that may act for the principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_act: Option<String>,
-    /// When he signed in.
+    /// When the principal signed in.
     pub created_at_ms: TimeMs,
     /// When it was last refreshed.
     pub refreshed_at_ms: TimeMs,
-    /// From when on it cannot be refreshed, unless it is refreshed before.
+    /// When the session expires, unless it is refreshed first.
     pub expires_at_ms: TimeMs,
-    /// How often it was refreshed. A refresh token names the generation it was made for, so one used twice shows.
+    /// How many times it was refreshed. A refresh token names its generation, which reveals a token that is used twice.
     pub generation: u64,
     /// Lower-case hex SHA-256 of the refresh token's secret.
     pub secret_sha256: String,
-    /// The address he signed in from.
+    /// The address that the sign-in came from.
     pub from: String,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Debug for SessionRecord {
     }
 }
 
-/// What an exchange asked for, in the words of its body.
+/// The narrowing that an exchange requested, with the field names of its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionAsk {
     /// Only these actions.
@@ -66,7 +66,7 @@ pub struct SessionAsk {
     /// Only over these objects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Only these `action:object` pairs. An empty list that was asked for is not the same as none.
+    /// Only these `action:object` pairs. An empty list grants nothing, while `None` does not narrow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<String>>,
 }
@@ -79,13 +79,13 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// How many there are, expired ones among them.
+    /// The number of sessions, including expired ones.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.records.is_empty()

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::World;
 
 #[test]
-fn a_rotation_waits_for_a_host_that_is_down_and_not_for_a_broker_that_is_no_host() {
+fn a_rotation_waits_for_a_down_host_but_not_for_a_plain_broker() {
     let mut world = World::new(3);
     world.down(2);
     let mut catalogue = with_authority(world);

@@ -1,4 +1,4 @@
-//! The health of shards by their leaders' reports, and the progress that is stored for a broker that is down.
+//! Tests shard health from leaders' reports, and the progress counter that is stored when a broker goes down.
 
 use felix_meta::Observed;
 use felix_meta::health::{BrokerReport, ClusterHealth, Fault, ShardReport};

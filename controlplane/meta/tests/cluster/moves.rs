@@ -204,7 +204,7 @@ fn a_rebalance_spreads_copies_over_zones_and_leaders_over_brokers() {
 }
 
 #[test]
-fn a_rebalance_goes_by_bytes_and_leaves_memory_streams_alone() {
+fn a_rebalance_evens_out_bytes_and_leaves_memory_streams_alone() {
     let mut world = World::new(1);
     world.create("s", 1, 1).unwrap();
     world.create("memory", 4, 1).unwrap();
@@ -222,7 +222,7 @@ fn a_rebalance_goes_by_bytes_and_leaves_memory_streams_alone() {
 }
 
 #[test]
-fn moves_wait_until_every_broker_has_them_and_older_brokers_are_refused_afterwards() {
+fn moves_need_the_feature_on_every_broker_and_then_older_brokers_are_refused() {
     let old = |n| {
         ClusterCommand::Register(Registration {
             features: [].into(),
@@ -399,7 +399,7 @@ impl World {
     }
 }
 
-/// What brokers rely on in every change that is no promotion and no recall.
+/// Checks the invariants that brokers rely on in every change except a promotion or a recall.
 pub(super) fn check_change(old: &Assignment, new: &Assignment) {
     let is_seating =
         new.replicas == old.joining && new.joining.is_empty() && new.leader == old.leader;

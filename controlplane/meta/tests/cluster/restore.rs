@@ -1,4 +1,4 @@
-//! A ledger that is restored from a backup, under brokers that know more.
+//! Tests a ledger that is restored from a backup while its brokers have newer state.
 
 use felix_meta::{ClusterConflict, Position, Registration};
 

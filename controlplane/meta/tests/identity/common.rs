@@ -8,7 +8,7 @@ use felix_model::TimeMs;
 
 pub(crate) const ISSUER: &str = "https://login.example";
 
-/// A name of whatever kind is wanted.
+/// Parses a name of the inferred type.
 pub(crate) fn n<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
@@ -51,7 +51,7 @@ pub(crate) fn run(state: &mut Catalogue, command: &Command) -> Event {
     entry.event
 }
 
-/// Decides and applies, and answers with what was written.
+/// Decides and applies a command, and returns its entry.
 pub(crate) fn entry(
     state: &mut Catalogue,
     command: &Command,

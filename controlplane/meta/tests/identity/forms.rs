@@ -1,17 +1,17 @@
-//! Forms that must stay readable.
+//! Stored formats that must stay readable.
 
 use felix_meta::audit::{self, AuditItem, ChainHead};
 use felix_meta::{Catalogue, ENTRY_VERSION, Entry};
 
-/// An audit in the form that readers of it were told, one line a line, chained by another program than ours; and its end.
+/// An audit log in the documented format, one item per line, hashed by an independent program. Its head follows.
 const AUDIT_1: &str = include_str!("../fixtures/audit-v1.jsonl");
 const AUDIT_1_HEAD: &str = "1907938588f1804824c7732bf38b2468c3324234121cccce75174875ffddbe9c";
 
-/// Entries as the first form wrote them, one a line.
+/// Entries of format version 1, one per line.
 const FORM_1: &str = include_str!("../fixtures/entries-v1.jsonl");
 
 #[test]
-fn entries_of_the_first_form_are_still_read() {
+fn entries_of_version_1_are_still_read() {
     let mut state = Catalogue::default();
     let mut kinds = std::collections::BTreeSet::new();
     for line in FORM_1.lines() {
@@ -22,7 +22,11 @@ fn entries_of_the_first_form_are_still_read() {
         kinds.insert(json["event"]["type"].as_str().unwrap().to_owned());
         state.apply_entry(&entry);
     }
-    assert_eq!(kinds.len(), 17, "every event of that form: {kinds:?}");
+    assert_eq!(
+        kinds.len(),
+        17,
+        "expected every event type of version 1: {kinds:?}"
+    );
     assert_eq!(state.revision().0, 22);
     let entry = state.tenant("t").unwrap();
     assert_eq!(entry.current_key, "k2");
@@ -33,7 +37,7 @@ fn entries_of_the_first_form_are_still_read() {
 }
 
 #[test]
-fn a_new_entry_says_its_form() {
+fn a_new_entry_carries_its_version() {
     let event = felix_meta::Event::TenantDeleted {
         tenant_id: "t".parse().unwrap(),
     };
@@ -46,9 +50,9 @@ fn a_new_entry_says_its_form() {
 }
 
 #[test]
-fn an_audit_chained_long_ago_or_elsewhere_holds() {
+fn an_audit_log_hashed_by_another_program_verifies() {
     let lines: Result<Vec<AuditItem>, _> = AUDIT_1.lines().map(serde_json::from_str).collect();
-    // A field that is added to a line, or a form that changes, would say of every old one that it was tampered with.
+    // Adding a field to an item or changing its format would make every old item look tampered with.
     let end = audit::verify(&ChainHead::default(), &lines.unwrap()).unwrap();
     assert_eq!((end.seq, end.hash.as_str()), (5, AUDIT_1_HEAD));
 }

@@ -1,4 +1,4 @@
-//! Identity, revocations, quotas and audit from outside.
+//! Tests identity, revocations, quotas and audit through the public API.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

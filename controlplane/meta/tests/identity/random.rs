@@ -1,4 +1,4 @@
-//! Random commands: whatever comes, what must never be is not.
+//! Checks that invariants hold after any sequence of random commands.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn no_session_outlives_who_vouched_for_it_and_no_rule_whom_it_was_given_to(
+    fn no_session_or_role_outlives_its_issuer_or_account(
         commands in prop::collection::vec(command(), 1..80),
     ) {
         let mut state = Catalogue::default();
@@ -29,7 +29,7 @@ proptest! {
                 Ok(Some(entry)) => log.push(entry),
                 Ok(None) | Err(_) => prop_assert_eq!(&before, &state),
             }
-            hold(&state)?;
+            check_invariants(&state)?;
         }
         let json = serde_json::to_string(&state).unwrap();
         prop_assert_eq!(&serde_json::from_str::<Catalogue>(&json).unwrap(), &state, "snapshot");
@@ -44,13 +44,13 @@ proptest! {
             read.push(audit::AuditItem::of_cluster(&entry).unwrap());
         }
         prop_assert_eq!(&folded, &state, "the same events make the same state");
-        prop_assert_eq!(at_node, state.for_nodes(), "nodes fold to the stripped state");
+        prop_assert_eq!(at_node, state.for_nodes(), "nodes must reach the stripped state");
         let end = audit::verify(&audit::ChainHead::default(), &read);
         prop_assert_eq!(end.as_ref(), Ok(state.cluster_chain()));
     }
 }
 
-fn hold(state: &Catalogue) -> Result<(), TestCaseError> {
+fn check_invariants(state: &Catalogue) -> Result<(), TestCaseError> {
     for (_, tenant) in state.tenants() {
         let mut by_principal = 0;
         let mut principals = BTreeSet::new();
@@ -143,7 +143,7 @@ fn command() -> impl Strategy<Value = Command> {
             }
         ),
         2 => (t(), who()).prop_map(|(t, who)| {
-            // Rules for an account that is gone may be written ahead; only those are of interest that were there.
+            // A role may be assigned to an account that does not exist, which would break the check in this test.
             let who = if who == "sa:bot" { "p1" } else { who };
             Command::AddGrouping(n(t), grouping(who, "role:r"))
         }),

@@ -1,4 +1,4 @@
-//! How far revocations reach.
+//! Tests the cutoffs of revocations.
 
 use felix_meta::limits::{REVOCATION_REACH_MS, REVOCATION_REACH_MS_MAX};
 use felix_meta::{Catalogue, Command, RevokedKind};
@@ -7,16 +7,19 @@ use felix_model::TimeMs;
 use super::common::{ISSUER, grouping, n, open, policy, run, state};
 
 #[test]
-fn whatever_takes_back_reaches_past_what_is_minted_meanwhile_on_what_was_known_before() {
+fn every_revocation_has_a_cutoff_slightly_in_the_future() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
     run(&mut state, &Command::AddPolicy(n("t"), policy("role:r")));
-    let gift = grouping("p1", "role:r");
-    run(&mut state, &Command::AddGrouping(n("t"), gift.clone()));
+    let assignment = grouping("p1", "role:r");
+    run(
+        &mut state,
+        &Command::AddGrouping(n("t"), assignment.clone()),
+    );
     let mut at = 1_000_000;
     for command in [
         end("s1"),
-        Command::RemoveGrouping(n("t"), gift, TimeMs(1)),
+        Command::RemoveGrouping(n("t"), assignment, TimeMs(1)),
         Command::RemovePolicy(n("t"), policy("role:r"), TimeMs(1)),
         Command::RemoveServiceKey {
             tenant_id: n("t"),
@@ -44,16 +47,16 @@ fn whatever_takes_back_reaches_past_what_is_minted_meanwhile_on_what_was_known_b
 }
 
 #[test]
-fn of_two_revocations_at_one_moment_the_second_covers_what_was_minted_after_the_first() {
+fn a_second_revocation_at_the_same_time_covers_tokens_minted_after_the_first() {
     let mut state = state();
     run(&mut state, &dated(revoke("p1"), 1_000_000));
-    // Whoever follows the first is dated right after it.
+    // A token minted after the first revocation is dated just past its cutoff.
     let minted = TimeMs(latest(&state).0 + 1);
     run(&mut state, &dated(revoke("p2"), 1_000_000));
     let held = state.tenant("t").unwrap();
     let second = held.revocations.get(RevokedKind::Principal, "p2").unwrap();
     assert!(minted <= second.not_before_ms, "{second:?}");
-    // And by a clock that is behind as well, as far as verifiers bear.
+    // This also holds for a clock that is behind, within the verifiers' leeway.
     run(&mut state, &dated(revoke("p3"), 998_500));
     let held = state.tenant("t").unwrap();
     let third = held.revocations.get(RevokedKind::Principal, "p3").unwrap();
@@ -61,7 +64,7 @@ fn of_two_revocations_at_one_moment_the_second_covers_what_was_minted_after_the_
 }
 
 #[test]
-fn a_clock_that_was_far_ahead_once_shuts_out_nobody_else() {
+fn a_far_future_cutoff_delays_later_cutoffs_only_up_to_the_limit() {
     let mut state = state();
     let ahead = Command::Revoke {
         tenant_id: n("t"),
@@ -82,14 +85,17 @@ fn a_clock_that_was_far_ahead_once_shuts_out_nobody_else() {
 }
 
 #[test]
-fn how_far_the_furthest_reaches_is_known_again_from_a_snapshot() {
+fn the_latest_cutoff_is_recomputed_from_a_snapshot() {
     let mut state = state();
     run(&mut state, &dated(revoke("p1"), 1_000_000));
     let json = serde_json::to_value(&state).unwrap();
     let read: Catalogue = serde_json::from_value(json.clone()).unwrap();
     assert_eq!((latest(&read), &read), (latest(&state), &state));
     let text = json.to_string();
-    assert!(!text.contains("latest"), "the stored form is as it was");
+    assert!(
+        !text.contains("latest"),
+        "the stored format must not change"
+    );
 }
 
 fn latest(state: &Catalogue) -> TimeMs {

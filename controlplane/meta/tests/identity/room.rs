@@ -1,4 +1,4 @@
-//! How much room the sessions of a tenant have.
+//! Tests the limit on a tenant's sessions.
 
 use felix_meta::limits::{
     SESSION_TOKEN_LIFE_MS_MAX, SESSIONS_ENDED_SHARE, SESSIONS_PER_TENANT_MAX,
@@ -7,11 +7,11 @@ use felix_meta::{Catalogue, Event};
 
 use super::common::{n, open, run, session, state};
 
-/// Well after every token of the sessions that fill a tenant has run out.
+/// A time when all tokens of the sessions from `fill` have expired.
 const LATER: u64 = 1_000_000 + SESSION_TOKEN_LIFE_MS_MAX;
 
 #[test]
-fn a_full_tenant_lets_its_people_in_and_ends_the_sessions_refreshed_longest_ago() {
+fn a_sign_in_to_a_full_tenant_ends_its_least_recently_refreshed_sessions() {
     let mut state = state();
     fill(&mut state, "t", SESSIONS_PER_TENANT_MAX);
     let event = run(&mut state, &open("t", "new", "somebody", LATER));
@@ -22,16 +22,16 @@ fn a_full_tenant_lets_its_people_in_and_ends_the_sessions_refreshed_longest_ago(
         panic!("{event:?}");
     };
     assert_eq!(ended.len(), SESSIONS_PER_TENANT_MAX / SESSIONS_ENDED_SHARE);
-    assert!(revocations.is_empty(), "no token of theirs can be good");
+    assert!(revocations.is_empty(), "their tokens have all expired");
     let sessions = &state.tenant("t").unwrap().sessions;
     assert!(sessions.get("new").is_some());
-    assert!(sessions.get("t0").is_none(), "the oldest");
+    assert!(sessions.get("t0").is_none(), "the oldest session must end");
     let youngest = format!("t{}", SESSIONS_PER_TENANT_MAX - 1);
     assert!(sessions.get(&youngest).is_some());
     assert!(sessions.len() < SESSIONS_PER_TENANT_MAX);
 }
 
-/// Sessions of so many people, each refreshed a little after the one before.
+/// Opens sessions for `count` principals, each refreshed a little after the previous one.
 fn fill(state: &mut Catalogue, tenant: &str, count: usize) {
     for number in 0..count {
         let mut session = session(

@@ -1,4 +1,4 @@
-//! What each command does and takes back.
+//! Tests the effect of each identity command, and the revocations that it causes.
 
 use felix_meta::limits::{
     KEYS_PER_SERVICE_ACCOUNT_MAX, REVOCATION_PRUNE_SLACK_MS, REVOCATION_REACH_MS,
@@ -17,14 +17,18 @@ use super::common::{
 };
 
 #[test]
-fn a_refresh_token_is_good_once() {
+fn a_refresh_token_works_only_once() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
     run(&mut state, &refresh("t", "s1", 0, 20));
     let held = state.tenant("t").unwrap().sessions.get("s1").unwrap();
     assert_eq!((held.generation, held.refreshed_at_ms), (1, TimeMs(20)));
     assert_eq!(held.secret_sha256, digest(3));
-    assert_eq!(held.expires_at_ms, TimeMs(1020), "as long again as before");
+    assert_eq!(
+        held.expires_at_ms,
+        TimeMs(1020),
+        "the lifetime stays the same"
+    );
     let replayed = state.decide(&refresh("t", "s1", 0, 30));
     assert!(
         matches!(
@@ -36,7 +40,7 @@ fn a_refresh_token_is_good_once() {
 }
 
 #[test]
-fn a_session_that_ran_out_is_not_told_from_one_that_never_was() {
+fn an_expired_session_gives_the_same_error_as_an_unknown_one() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
     let late = state.decide(&refresh("t", "s1", 0, 1010)).unwrap_err();
@@ -49,7 +53,7 @@ fn a_session_that_ran_out_is_not_told_from_one_that_never_was() {
 }
 
 #[test]
-fn the_session_refreshed_longest_ago_makes_room_for_one_more() {
+fn a_principal_at_its_limit_loses_its_least_recently_refreshed_session() {
     let mut state = state();
     for n in 0..SESSIONS_PER_PRINCIPAL_MAX {
         run(&mut state, &open("t", &format!("s{n}"), "p1", 10));
@@ -66,7 +70,7 @@ fn the_session_refreshed_longest_ago_makes_room_for_one_more() {
 }
 
 #[test]
-fn nobody_signs_in_by_a_provider_or_account_that_is_gone_or_shut_out() {
+fn a_removed_issuer_or_disabled_account_cannot_open_a_session() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
     run(&mut state, &open("t", "s2", "sa:bot", 10));
@@ -108,7 +112,7 @@ fn nobody_signs_in_by_a_provider_or_account_that_is_gone_or_shut_out() {
 }
 
 #[test]
-fn a_deleted_service_account_leaves_nothing_to_one_of_the_same_name() {
+fn a_recreated_service_account_inherits_nothing() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "sa:bot", 10));
     run(
@@ -132,7 +136,7 @@ fn a_deleted_service_account_leaves_nothing_to_one_of_the_same_name() {
 }
 
 #[test]
-fn removing_a_key_of_an_account_ends_what_was_opened_with_it() {
+fn removing_a_key_ends_the_accounts_sessions() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "sa:bot", 10));
     let remove = Command::RemoveServiceKey {
@@ -216,7 +220,7 @@ fn a_members_tokens_outlive_its_move_only_if_it_brought_every_key() {
 }
 
 #[test]
-fn taking_a_role_away_takes_back_the_tokens_that_hold_something_by_it() {
+fn removing_a_role_assignment_revokes_the_tokens_that_depend_on_it() {
     let mut state = state();
     for user in ["p1", "group:x#staff", "role:lead", "lead"] {
         run(
@@ -229,7 +233,7 @@ fn taking_a_role_away_takes_back_the_tokens_that_hold_something_by_it() {
         &Command::AddGrouping(n("t"), grouping("p2", "lead")),
     );
     let remove = |user: &str| Command::RemoveGrouping(n("t"), grouping(user, "role:r"), TimeMs(9));
-    let takes_back = |command: &Command| {
+    let revokes = |command: &Command| {
         let Ok(Decision::Change(Event::GroupingRemoved { revocations, .. })) =
             state.decide(command)
         else {
@@ -240,19 +244,19 @@ fn taking_a_role_away_takes_back_the_tokens_that_hold_something_by_it() {
     };
     let principal = |id: &str| (RevokedKind::Principal, id.to_owned());
     let role = || (RevokedKind::Role, "role:r".to_owned());
-    assert_eq!(takes_back(&remove("p1")), [principal("p1")]);
-    assert_eq!(takes_back(&remove("group:x#staff")), [role()]);
-    assert_eq!(takes_back(&remove("role:lead")), [role()]);
-    let reason = "a name that is itself given as a role may be held by anybody";
+    assert_eq!(revokes(&remove("p1")), [principal("p1")]);
+    assert_eq!(revokes(&remove("group:x#staff")), [role()]);
+    assert_eq!(revokes(&remove("role:lead")), [role()]);
+    let reason = "`lead` is also a role, so its holders are unknown";
     assert_eq!(
-        takes_back(&remove("lead")),
+        revokes(&remove("lead")),
         [principal("lead"), role()],
         "{reason}"
     );
 }
 
 #[test]
-fn removing_a_rule_takes_back_the_tokens_of_its_holders() {
+fn removing_a_rule_revokes_the_tokens_of_its_holders() {
     let mut state = state();
     run(&mut state, &Command::AddPolicy(n("t"), policy("role:r")));
     run(&mut state, &Command::AddPolicy(n("t"), policy("p1")));
@@ -269,7 +273,7 @@ fn removing_a_rule_takes_back_the_tokens_of_its_holders() {
 }
 
 #[test]
-fn revoking_a_principal_ends_his_sessions_and_says_how_many() {
+fn revoking_a_principal_ends_and_counts_its_sessions() {
     let mut state = state();
     for id in ["s1", "s2"] {
         run(&mut state, &open("t", id, "p1", 10));
@@ -289,7 +293,7 @@ fn revoking_a_principal_ends_his_sessions_and_says_how_many() {
 }
 
 #[test]
-fn a_revocation_reaches_neither_back_behind_an_earlier_one_nor_far_into_the_future() {
+fn a_cutoff_cannot_move_back_or_lie_far_in_the_future() {
     let mut state = state();
     run(&mut state, &revoke(RevokedKind::Token, "j", 5000));
     let mut earlier = revoke(RevokedKind::Token, "j", 6000);
@@ -315,7 +319,7 @@ fn a_revocation_reaches_neither_back_behind_an_earlier_one_nor_far_into_the_futu
 }
 
 #[test]
-fn a_revocation_of_the_whole_tenant_stands_for_all_that_came_before() {
+fn revoking_the_whole_tenant_replaces_all_earlier_revocations() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
     run(&mut state, &revoke(RevokedKind::Token, "j", 5000));
@@ -327,7 +331,7 @@ fn a_revocation_of_the_whole_tenant_stands_for_all_that_came_before() {
 }
 
 #[test]
-fn one_revocation_more_than_are_kept_takes_back_the_whole_tenant() {
+fn exceeding_the_limit_on_revocations_revokes_the_whole_tenant() {
     let mut state = state();
     let one = |id: usize| RevocationRecord {
         kind: RevokedKind::Token,
@@ -344,12 +348,12 @@ fn one_revocation_more_than_are_kept_takes_back_the_whole_tenant() {
     assert_eq!(held.len(), REVOCATIONS_PER_TENANT_MAX);
     run(&mut state, &revoke(RevokedKind::Token, "one more", 20));
     let held = &state.tenant("t").unwrap().revocations;
-    assert_eq!(held.len(), 1, "it stands for all");
+    assert_eq!(held.len(), 1, "the tenant's revocation replaces all others");
     assert!(held.get(RevokedKind::Tenant, "t").is_some());
 }
 
 #[test]
-fn a_revocation_is_kept_until_no_token_can_be_older() {
+fn a_revocation_is_kept_until_its_tokens_have_expired() {
     let mut state = state();
     run(&mut state, &revoke(RevokedKind::Principal, "p1", 1000));
     run(&mut state, &revoke(RevokedKind::Session, "s1", 1000));
@@ -367,7 +371,7 @@ fn a_revocation_is_kept_until_no_token_can_be_older() {
 }
 
 #[test]
-fn the_smallest_quota_holds() {
+fn the_smallest_quota_applies() {
     let mut state = state();
     let namespace = NamespaceSpec {
         namespace: n("ns"),
@@ -404,12 +408,12 @@ fn the_smallest_quota_holds() {
     assert_eq!(
         state.tenant("t").unwrap().quotas.len(),
         2,
-        "its quota went with it"
+        "the namespace's quota must be deleted with it"
     );
 }
 
 #[test]
-fn a_quota_that_only_tightens_is_refused_where_it_would_loosen() {
+fn tighten_quota_refuses_a_looser_limit() {
     let mut state = state();
     let tighten = |connections| Command::TightenQuota {
         tenant_id: n("t"),
@@ -431,7 +435,7 @@ fn a_quota_that_only_tightens_is_refused_where_it_would_loosen() {
 }
 
 #[test]
-fn an_issuer_that_is_only_added_takes_nobodys_place() {
+fn add_issuer_refuses_changed_settings_and_another_tenants_issuer() {
     let mut state = state();
     for command in beginning("u") {
         run(&mut state, &command);
@@ -451,7 +455,7 @@ fn an_issuer_that_is_only_added_takes_nobodys_place() {
 }
 
 #[test]
-fn a_quota_that_means_nothing_is_refused() {
+fn an_invalid_quota_is_refused() {
     let state = state();
     let refused = |scope, limits| {
         matches!(
@@ -479,7 +483,7 @@ fn a_quota_that_means_nothing_is_refused() {
 }
 
 #[test]
-fn in_an_emergency_one_key_takes_the_place_of_all() {
+fn replace_keys_leaves_only_the_new_key() {
     let mut state = state();
     run(&mut state, &Command::StageKey(n("t"), verifying("k2")));
     assert!(matches!(
@@ -493,7 +497,7 @@ fn in_an_emergency_one_key_takes_the_place_of_all() {
 }
 
 #[test]
-fn bodies_about_identity_that_cannot_be_meant_are_refused() {
+fn invalid_identity_commands_are_refused() {
     let state = state();
     let invalid = |command: Command| matches!(state.decide(&command), Err(Refused::Invalid(_)));
     let set = |change: fn(&mut felix_meta::IssuerRecord)| {
@@ -535,7 +539,7 @@ fn bodies_about_identity_that_cannot_be_meant_are_refused() {
 }
 
 #[test]
-fn an_audit_chain_shows_every_change_of_what_it_holds() {
+fn an_audit_chain_reveals_changed_and_missing_items() {
     let mut state = state();
     let before = state.chain_of("t");
     let by = By {
@@ -583,7 +587,7 @@ fn an_audit_chain_shows_every_change_of_what_it_holds() {
     let text = serde_json::to_string(&items).unwrap();
     assert!(
         !text.contains(&digest(2)) && !text.contains(&digest(3)),
-        "no secret's hash is in it"
+        "the audit log must not contain hashes of secrets"
     );
     let as_answered: Vec<audit::AuditItem> = serde_json::from_str(&text).unwrap();
     assert_eq!(
@@ -604,12 +608,15 @@ fn an_audit_chain_shows_every_change_of_what_it_holds() {
 }
 
 #[test]
-fn a_tenant_made_again_begins_its_own_chain_and_the_clusters_goes_on() {
+fn a_recreated_tenant_starts_a_new_chain_while_the_cluster_chain_continues() {
     let mut state = state();
     let delete = Command::DeleteTenant(n("t"));
     let last = entry(&mut state, &delete, 1).unwrap().unwrap();
     let seq = audit::AuditItem::of_tenant(&last).unwrap().seq;
-    assert_eq!(seq, 5, "its end is the last line of its chain");
+    assert_eq!(
+        seq, 5,
+        "the deletion is the last item of the tenant's chain"
+    );
     let again = Command::CreateTenant(felix_meta::TenantRecord {
         tenant_id: n("t"),
         display_name: String::new(),
