@@ -19,14 +19,14 @@ use crate::routes::{self, Request};
 type Build<'a> = dyn Fn(&str) -> RequestBuilder + Sync + 'a;
 type Outcome = (String, Result<(StatusCode, Vec<u8>), HttpFailed>);
 
-/// Every client in a process that was given the same list shares what it finds out about it.
+/// Clients in one process with the same list share what they learn about its addresses.
 static BY_LIST: Mutex<BTreeMap<String, Arc<Addresses>>> = Mutex::new(BTreeMap::new());
 
 /// The addresses of one control plane: those that were given, and those learned from it.
 #[derive(Debug)]
 pub struct Addresses {
     given: Vec<String>,
-    /// In the order of trying.
+    /// All addresses, in the order in which they are tried.
     known: Mutex<Vec<String>>,
     /// The address in use, until it fails.
     current: watch::Sender<Option<String>>,
@@ -56,8 +56,8 @@ impl Addresses {
         urls.map(|url| url.trim().trim_end_matches('/'))
     }
 
-    /// Sends the request that `build` makes for an address. Other addresses are tried while that cannot apply a change
-    /// twice. Returns the outcome and the address that it came from.
+    /// Sends the request that `build` makes for an address. It tries other addresses only if that cannot apply a change
+    /// twice. Returns the last address tried and its outcome.
     #[inline(never)]
     pub fn send<'a>(
         &'a self,
@@ -102,11 +102,12 @@ impl Addresses {
         }
     }
 
-    /// Asks for the other members' addresses in the background, unless that was done recently. Older control planes do
-    /// not tell them.
+    /// Fetches the other members' addresses in the background, unless that was done recently. Older control planes do
+    /// not provide them.
     pub fn learn(self: &Arc<Self>, client: &Client, token: &str) {
         let mut last = self.last_learned.lock();
-        // A control plane on this machine is lost together with this process, and may be a proxy that must not be bypassed.
+        // Learn nothing from a loopback address. A local control plane fails together with this process, and the
+        // address may be a proxy that must not be bypassed.
         if last.is_some_and(|last| last.elapsed() < LEARN_INTERVAL)
             || self.given.iter().all(|url| Self::is_loopback(url))
         {
@@ -140,7 +141,7 @@ impl Addresses {
     }
 
     fn replace_learned(&self, from: &str, mut learned: Vec<String>) {
-        // Members behind a proxy that ends TLS name `http` addresses.
+        // Members behind a proxy that terminates TLS advertise `http` addresses.
         learned.retain(|url| url.starts_with("https://") || !from.starts_with("https://"));
         let mut known = self.known.lock();
         known.retain(|url| self.given.contains(url) || learned.contains(url));
@@ -182,7 +183,7 @@ impl Addresses {
     }
 }
 
-/// Probes the addresses, each a little after the one before. If none is ready, returns one that at least answers.
+/// Probes the addresses with staggered starts. If none is ready, returns one that at least answers.
 async fn first_ready(client: &Client, urls: Vec<String>) -> Result<String, HttpFailed> {
     let (mut waiting, mut probes) = (urls.into_iter(), JoinSet::new());
     let (mut unready, mut failures) = (None, Vec::new());

@@ -26,12 +26,12 @@ pub struct Api {
     pub(crate) caller: Caller,
 }
 
-/// What a create came to.
+/// The result of a create call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Made<T> {
-    /// `false` when it was there already, exactly as asked.
+    /// `false` if it already existed with these settings.
     pub created: bool,
-    /// The thing as it is now.
+    /// The object's current state.
     pub item: T,
 }
 
@@ -52,7 +52,7 @@ impl Api {
         Self::with_trust(url, token, &Trust::roots(Some(roots)))
     }
 
-    /// Prepares calls to an address that may be `https`, trusting whom `trust` says and presenting what it says.
+    /// Prepares calls to an address that may be `https`, with the roots and client certificate in `trust`.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address, the roots or the certificate cannot be used.
@@ -60,7 +60,7 @@ impl Api {
         Caller::new(url, token, trust).map(|caller| Self { caller })
     }
 
-    /// The same calls in the name of somebody else, over the same connections.
+    /// A client with another token that shares these connections.
     #[must_use]
     pub fn with_token(&self, token: TokenSource) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl Api {
         self.caller.url()
     }
 
-    /// The token that is held for calls, if it is one that is replaced while they are made.
+    /// The token, if it is a renewable one.
     pub(crate) const fn held(&self) -> Option<&Held> {
         match self.caller.token() {
             TokenSource::Held(held) => Some(held),
@@ -85,7 +85,7 @@ impl Api {
     /// Whether the control plane is ready to serve.
     ///
     /// # Errors
-    /// [`CallFailed`] when it is not, or cannot be asked.
+    /// [`CallFailed`] if it is not ready or cannot be reached.
     pub async fn ready(&self) -> Result<(), CallFailed> {
         self.caller.send_only(routes::ready()).await
     }
@@ -95,7 +95,7 @@ impl Api {
         self.all(routes::tenants()).await
     }
 
-    /// Makes a tenant, without keys. An existing one is a conflict.
+    /// Creates a tenant without keys. An existing tenant is a conflict.
     pub async fn create_tenant(
         &self,
         tenant: &TenantRecord,
@@ -113,7 +113,7 @@ impl Api {
         self.all(routes::tenant(tenant).namespaces()).await
     }
 
-    /// Makes a namespace.
+    /// Creates a namespace.
     pub async fn create_namespace(
         &self,
         tenant: &TenantId,
@@ -153,7 +153,7 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Makes a stream. It is usable when this returns.
+    /// Creates a stream. It is usable when this returns.
     pub async fn create_stream(
         &self,
         tenant: &TenantId,
@@ -207,7 +207,7 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Makes a cache.
+    /// Creates a cache.
     pub async fn create_cache(
         &self,
         tenant: &TenantId,
@@ -240,7 +240,7 @@ impl Api {
         self.caller.send_only(route).await
     }
 
-    /// Makes streams and caches, all of them or none.
+    /// Creates streams and caches atomically.
     pub async fn create_resources(
         &self,
         tenant: &TenantId,
@@ -257,12 +257,12 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Makes a key that verifies and does not sign yet.
+    /// Creates a key that verifies tokens but does not sign yet.
     pub async fn stage_signing_key(&self, tenant: &TenantId) -> Result<SigningKeys, CallFailed> {
         self.caller.read(routes::tenant(tenant).stage_key()).await
     }
 
-    /// Lets a staged key sign.
+    /// Makes a staged key the signing key.
     pub async fn activate_signing_key(
         &self,
         tenant: &TenantId,
@@ -272,7 +272,7 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Lets a key verify no more.
+    /// Removes a key, so that its tokens no longer verify.
     pub async fn retire_signing_key(
         &self,
         tenant: &TenantId,
@@ -282,8 +282,8 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Exchanges the credential these calls are made with, a provider's token or a service account's key, for a Felix
-    /// token.
+    /// Exchanges this client's credential for a Felix token. The credential is a provider's token or a service
+    /// account's key.
     ///
     /// # Errors
     /// [`CallFailed`]; the refusal does not say whether the tenant exists.
@@ -317,12 +317,12 @@ impl Api {
         self.caller.send_only(route).await
     }
 
-    /// The gifts of roles that the caller may see.
+    /// The role assignments that the caller may see.
     pub async fn groupings(&self, tenant: &TenantId) -> Result<Vec<Grouping>, CallFailed> {
         self.all(routes::tenant(tenant).groupings()).await
     }
 
-    /// Gives a role.
+    /// Assigns a role.
     pub async fn add_grouping(
         &self,
         tenant: &TenantId,
@@ -332,7 +332,7 @@ impl Api {
         self.caller.send_only(route).await
     }
 
-    /// Takes a role away.
+    /// Removes a role assignment.
     pub async fn remove_grouping(
         &self,
         tenant: &TenantId,
@@ -342,25 +342,25 @@ impl Api {
         self.caller.send_only(route).await
     }
 
-    /// The whole catalogue, with everything that was acknowledged to anybody before this call.
+    /// The whole catalogue, including every change that was acknowledged before this call.
     pub async fn catalogue(&self) -> Result<CatalogueSnapshot, CallFailed> {
         self.caller
             .read_snapshot(snapshot_route().linearizable())
             .await
     }
 
-    /// The whole catalogue as the process that answers knows it, which may be a moment behind.
+    /// The whole catalogue from the answering instance's own copy, which may be slightly behind.
     pub async fn catalogue_as_known(&self) -> Result<CatalogueSnapshot, CallFailed> {
         self.caller.read_snapshot(snapshot_route()).await
     }
 
-    /// What happened after a revision and was acknowledged to anybody before this call.
+    /// The changes after a revision, read linearizably so that no acknowledged change is hidden.
     pub async fn changes_since(&self, since: Revision) -> Result<serde_json::Value, CallFailed> {
         let route = routes::changes(&since).linearizable();
         self.caller.read(route).await
     }
 
-    /// What happened after a revision, waiting for something to happen.
+    /// The changes after a revision. Long-polls if there are none yet.
     pub async fn await_changes(&self, since: Revision) -> Result<serde_json::Value, CallFailed> {
         let wait_ms = POLL_WAIT.as_millis().to_string();
         let mut route = routes::changes(&since).query("wait_ms", &wait_ms);
@@ -379,14 +379,14 @@ impl Api {
             let (_, page): (_, Page<T>) = self.caller.call(request).await?;
             items.extend(page.items);
             match page.next_cursor {
-                // A cursor that stands still would be asked for without end.
+                // A cursor that does not advance would repeat the same page.
                 Some(next) if cursor.as_ref() != Some(&next) => cursor = Some(next),
                 _ => return Ok(items),
             }
         }
         Err(CallFailed::Malformed {
             url: self.caller.url().to_owned(),
-            detail: format!("a listing goes on after {PAGES_MAX} pages"),
+            detail: format!("a listing has more than {PAGES_MAX} pages"),
         })
     }
 
@@ -406,7 +406,7 @@ pub(crate) fn below(tenant: &TenantId, namespace: &Namespace) -> NamespaceRoutes
     routes::tenant(tenant).namespace(namespace.as_str())
 }
 
-/// Reads the answer of a changes call, looking at the form of each entry before its content.
+/// Parses the answer of a changes call, checking each entry's format version first.
 pub(crate) fn read_changes(
     body: &serde_json::Value,
 ) -> Result<CatalogueChanges, felix_meta::EntryRefused> {

@@ -1,4 +1,4 @@
-//! The bootstrap listener: day zero and tokens without an identity provider.
+//! Calls the bootstrap listener, which initialises tenants and mints tokens without an identity provider.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Bootstrap {
     /// Gives a tenant its first key and administrators. Works once per tenant.
     ///
     /// # Errors
-    /// [`CallFailed`]; code `already_initialized` when it was done before.
+    /// [`CallFailed`], with the code `already_initialized` if the tenant is already initialised.
     pub async fn initialize(
         &self,
         tenant: &TenantId,
@@ -45,7 +45,7 @@ impl Bootstrap {
         self.send(routes::initialize(tenant, spec)).await
     }
 
-    /// Asks for a token of a principal, with what his roles give him.
+    /// Requests a token for a principal, with the permissions of its roles.
     ///
     /// # Errors
     /// [`CallFailed`]; code `not_enabled` unless the control plane hands out such tokens.

@@ -1,4 +1,4 @@
-//! One HTTP call and what can become of it.
+//! Makes one HTTP call to the control plane and classifies its failures.
 
 use std::sync::Arc;
 
@@ -16,47 +16,47 @@ use crate::trust::Trust;
 /// Why an address cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEndpoint {
-    /// It is no URL.
+    /// It is not a URL.
     #[error("`{url}` is not a URL: {detail}")]
     NotAUrl {
-        /// What was given.
+        /// The given URL.
         url: String,
-        /// What is wrong with it.
+        /// The cause.
         detail: String,
     },
-    /// It is no `http` or `https` URL.
-    #[error("`{url}` has scheme `{scheme}`; this client speaks http and https")]
+    /// Its scheme is neither `http` nor `https`.
+    #[error("`{url}` has scheme `{scheme}`; use http or https")]
     Scheme {
-        /// What was given.
+        /// The given URL.
         url: String,
         /// Its scheme.
         scheme: String,
     },
-    /// It is an `https` URL, and nothing says whose certificates to trust.
+    /// It is an `https` URL, but no trusted roots were given.
     #[error("`{url}` is https, so a file of trusted roots is needed (controlplane_ca)")]
     NoRoots {
-        /// What was given.
+        /// The given URL.
         url: String,
     },
     /// The trusted roots cannot be used.
     #[error("the trusted roots cannot be used: {detail}")]
     BadRoots {
-        /// What is wrong with them.
+        /// The cause.
         detail: String,
     },
-    /// The certificate to present cannot be used.
+    /// The client certificate cannot be used.
     #[error("the client certificate and its key cannot be used: {detail}")]
     BadIdentity {
-        /// What is wrong with them.
+        /// The cause.
         detail: String,
     },
     /// It carries a user name or a password, which would end up in logs.
     #[error("the URL carries credentials; give the token separately")]
     Credentials,
-    /// The HTTP client could not be made.
+    /// The HTTP client could not be built.
     #[error("the HTTP client could not be made: {detail}")]
     Client {
-        /// What it says.
+        /// The cause.
         detail: String,
     },
 }
@@ -64,9 +64,9 @@ pub enum BadEndpoint {
 /// Whether a call that failed may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// It was not carried out: repeat it after a pause.
+    /// It was not carried out. Repeat it after a pause.
     Safe,
-    /// It may have been carried out: look before repeating it.
+    /// It may have been carried out. Check the state before repeating it.
     LookFirst,
     /// Repeating it gives the same answer.
     Useless,
@@ -78,17 +78,17 @@ pub enum CallFailed {
     /// The control plane could not be reached; nothing was sent.
     #[error("control plane {url} cannot be reached: {detail}")]
     Unreachable {
-        /// Its address.
+        /// The control plane's address.
         url: String,
-        /// What happened.
+        /// The cause.
         detail: String,
     },
     /// The request was sent and no answer came, so it may or may not have been carried out.
     #[error("control plane {url} did not answer: {detail}; the change may have been made")]
     NoAnswer {
-        /// Its address.
+        /// The control plane's address.
         url: String,
-        /// What happened.
+        /// The cause.
         detail: String,
     },
     /// The control plane refused.
@@ -101,12 +101,12 @@ pub enum CallFailed {
         /// The message of the error body.
         message: String,
     },
-    /// The answer is not one of a control plane.
-    #[error("the answer of {url} is not one of a control plane: {detail}")]
+    /// The answer does not look like a control plane's.
+    #[error("{url} did not answer like a control plane: {detail}")]
     Malformed {
-        /// Its address.
+        /// The control plane's address.
         url: String,
-        /// What is wrong with it.
+        /// The cause.
         detail: String,
     },
     /// The token could not be read from its file.
@@ -114,7 +114,7 @@ pub enum CallFailed {
     TokenFile {
         /// The file.
         path: String,
-        /// What happened.
+        /// The cause.
         detail: String,
     },
 }
@@ -136,7 +136,7 @@ impl CallFailed {
         }
     }
 
-    /// Whether the control plane says that the thing does not exist.
+    /// Whether the control plane answered `not_found`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: 404, code, .. } if code == "not_found")
@@ -181,7 +181,7 @@ fn check_url(url: &str, trust: &Trust) -> Result<String, BadEndpoint> {
 
 fn locate(base: &str, target: &str) -> String {
     let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-    // A URL resolves dots, so such a name would lead to another route.
+    // URL parsing resolves `.` and `..`, so such a name would select another route.
     let parts = path.split('/').filter(|part| !matches!(*part, "." | ".."));
     format!("{base}{}{query}", parts.collect::<Vec<_>>().join("/"))
 }
@@ -231,7 +231,7 @@ impl Caller {
         }
     }
 
-    /// Sends a request and reads the JSON of a good answer.
+    /// Sends a request and parses the JSON of a successful answer.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         request: Request,
@@ -259,7 +259,7 @@ impl Caller {
         serde_json::from_slice(bytes).map_err(|error| self.malformed(error.to_string()))
     }
 
-    /// Sends a request whose good answer has no body worth reading.
+    /// Sends a request and ignores the body of a successful answer.
     pub(crate) async fn send_only<T>(&self, route: Route<T>) -> Result<(), CallFailed> {
         self.send(route.request).await.map(|_| ())
     }
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_fault_must_be_looked_at_before_a_repeat_but_busy_need_not() {
+    fn a_busy_server_is_safe_to_retry_but_a_server_fault_is_not() {
         let refused = |status, code: &str| CallFailed::Refused {
             status,
             code: code.into(),
@@ -383,13 +383,13 @@ mod tests {
     }
 
     #[test]
-    fn a_request_stays_below_the_address_whatever_its_names_are() {
+    fn dot_segments_cannot_escape_the_base_path() {
         let url = locate("http://cp/felix", "/v1/a%2Fb/../c?since=1");
         assert_eq!(url.as_str(), "http://cp/felix/v1/a%2Fb/c?since=1");
     }
 
     #[tokio::test]
-    async fn an_address_where_nobody_listens_is_unreachable() {
+    async fn a_closed_port_is_unreachable() {
         let free = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()

@@ -1,7 +1,7 @@
-//! A process's own credential for the control plane, renewed before it runs out and when it is refused.
+//! Renews a process's own credential for the control plane, before it expires and when it is refused.
 //!
-//! A refresh token is good for one use, so the next one is on disk before anything else happens with it. A renewal that is
-//! refused is told loudly and leaves everything else as it is: what the process knows of the catalogue goes on being used.
+//! A refresh token works only once, so its successor is written to disk before the new token is used. A refused renewal
+//! is logged as an error and changes nothing else: the process keeps using its copy of the catalogue.
 
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -24,66 +24,68 @@ pub struct Credential {
     held: Held,
     files: CredentialFiles,
     renewal: Renewal,
-    /// The next refresh token while it could not be written down.
+    /// The next refresh token, if writing it to disk failed.
     unsaved: Mutex<Option<String>>,
-    /// The token that was in its file when it was looked at last.
+    /// The token that the token file held when it was last read.
     given: Mutex<Option<String>>,
 }
 
-/// Where a credential is written down.
+/// The files that hold a credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CredentialFiles {
     /// The refresh token. Each renewal replaces it.
     pub refresh: PathBuf,
-    /// The token, if it is in a file: it is read only, and another one in it is taken where the refresh token is refused.
+    /// The token file, if any. It is never written. If the refresh token is refused, a new token in this file is used.
     pub token: Option<PathBuf>,
 }
 
-/// What became of one renewal, for whoever counts them.
+/// The outcome of one renewal, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CredentialEvent {
-    /// Another token is held.
+    /// The token was replaced.
     Renewed,
     /// The renewal failed, or was refused.
     Failed,
 }
 
-/// What a process is given to speak to the control plane with.
+/// The credentials that a process is configured with.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
-    /// The token itself. Whoever gave it may hold another later.
+    /// The token. The caller may replace it later.
     pub token: Option<Held>,
-    /// The file that holds the token, where it is not given itself.
+    /// The file that holds the token, used if `token` is `None`.
     pub token_file: Option<PathBuf>,
-    /// The file that holds a refresh token of it.
+    /// The file that holds its refresh token.
     pub refresh_token_file: Option<PathBuf>,
 }
 
-/// Why a process cannot speak to the control plane. Nothing was sent.
+/// Why a process's credentials cannot be used. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum NoCredential {
-    /// The file with the token.
+    /// The token file cannot be read.
     #[error("{}: {source}", file.display())]
     File {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// There is something to renew a token with, and no token.
-    #[error("a refresh token needs the token beside it, which says of whom it is")]
+    /// A refresh token was given without a token.
+    #[error(
+        "a refresh token was given without a token; give the token too, because it names the tenant"
+    )]
     NoToken,
-    /// The token does not say of which tenant it is.
-    #[error("the token is none: {0}")]
+    /// The token does not name a tenant.
+    #[error("the token is invalid: {0}")]
     Token(#[from] felix_auth::TokenRefused),
-    /// The control plane's address, or the roots.
+    /// The control plane's address or the trusted roots cannot be used.
     #[error(transparent)]
     Endpoint(#[from] BadEndpoint),
 }
 
 impl Given {
-    /// The source of tokens for calls, with what keeps it fresh where there is a refresh token. Without one whoever
-    /// gave the token, or writes its file, renews it.
+    /// The token source for calls, and a [`Credential`] that renews it if there is a refresh token. Without a refresh
+    /// token, the caller or the writer of the token file must renew the token.
     pub fn source(
         self,
         url: &str,
@@ -121,7 +123,7 @@ impl Given {
         Ok((TokenSource::Held(held), Some(credential)))
     }
 
-    /// The files that everybody can read. They are not refused, because Kubernetes mounts secrets that way by default.
+    /// The world-readable files. They are not refused, because Kubernetes mounts secrets that way by default.
     fn exposed_files(&self) -> impl Iterator<Item = &PathBuf> {
         let files = self.token_file.iter().chain(&self.refresh_token_file);
         files.filter(|file| {
@@ -134,13 +136,13 @@ impl Given {
 /// Why a renewal failed.
 #[derive(Debug, thiserror::Error)]
 enum NotRenewed {
-    /// The file with the refresh token.
+    /// The refresh token's file cannot be read or written.
     #[error("{file}: {source}")]
     File {
         file: PathBuf,
         source: std::io::Error,
     },
-    /// The control plane.
+    /// The call to the control plane failed.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }
@@ -171,43 +173,47 @@ impl Credential {
         }
     }
 
-    /// Renews the token at once if two thirds of its life have passed, so that a process that was down for long comes up.
-    /// A failure is no reason not to start while the token is good.
-    pub async fn freshen(&self, tell: impl Fn(CredentialEvent)) {
+    /// Renews the token now if two thirds of its lifetime have passed, so that a process can start after a long
+    /// downtime. A failure is ignored, because the token may still be valid.
+    pub async fn freshen(&self, report: impl Fn(CredentialEvent)) {
         if self.held.is_due() {
-            self.renew_now(tell).await;
+            self.renew_now(report).await;
         }
     }
 
-    /// Renews the token once, whatever its age: for a process whose first call was refused. Whether another is held.
-    pub async fn renew_now(&self, tell: impl Fn(CredentialEvent)) -> bool {
-        self.renew_and_tell(&tell).await.is_ok()
+    /// Renews the token regardless of its age, for a process whose first call was refused. Returns whether it
+    /// succeeded.
+    pub async fn renew_now(&self, report: impl Fn(CredentialEvent)) -> bool {
+        self.renew_and_report(&report).await.is_ok()
     }
 
-    /// Renews the token for as long as the process runs. It ends when it is dropped.
-    pub async fn keep(self, tell: impl Fn(CredentialEvent)) {
-        // What is in the file now is what was begun with.
+    /// Keeps renewing the token until the future is dropped.
+    pub async fn keep(self, report: impl Fn(CredentialEvent)) {
+        // Remember the file's initial token, so that a replacement can be recognised.
         let given = self.read_token().await;
         *self.given.lock() = given;
-        let (this, tell) = (&self, &tell);
+        let (this, report) = (&self, &report);
         let renew = || async move {
-            match this.renew_and_tell(tell).await {
+            match this.renew_and_report(report).await {
                 Ok(()) => true,
                 Err(None) => false,
-                Err(Some(spent)) => this.another(&spent).await,
+                Err(Some(spent)) => this.wait_for_replacement(&spent).await,
             }
         };
         self.held.keep_fresh(renew).await;
     }
 
-    /// Tries one renewal. A refresh token that was refused for good is given back: it is not tried again.
-    async fn renew_and_tell(&self, tell: &impl Fn(CredentialEvent)) -> Result<(), Option<String>> {
+    /// Tries one renewal and reports the outcome. The error holds the refresh token if it was refused permanently.
+    async fn renew_and_report(
+        &self,
+        report: &impl Fn(CredentialEvent),
+    ) -> Result<(), Option<String>> {
         let Err((error, spent)) = self.renew().await else {
-            tell(CredentialEvent::Renewed);
+            report(CredentialEvent::Renewed);
             tracing::info!("the credential for the control plane was renewed");
             return Ok(());
         };
-        tell(CredentialEvent::Failed);
+        report(CredentialEvent::Failed);
         if !error.is_final() {
             tracing::warn!(%error, "the credential for the control plane was not renewed; trying again");
             return Err(None);
@@ -215,21 +221,21 @@ impl Credential {
         tracing::error!(
             %error,
             file = %self.files.refresh.display(),
-            "the control plane refuses to renew the credential; put a new refresh token into the file. What is known of \
-             the catalogue is used on"
+            "the control plane refuses to renew the credential; put a new refresh token into the file. Until then, \
+             this process uses its last copy of the catalogue"
         );
         Err(Some(spent))
     }
 
-    /// Waits until somebody put another refresh token, or another token, into its file. Whether a token was taken.
-    async fn another(&self, spent: &str) -> bool {
+    /// Waits for a new token or refresh token in the files. Returns `true` if it adopted a new token.
+    async fn wait_for_replacement(&self, spent: &str) -> bool {
         loop {
             let token = self.read_token().await;
             let fresh = token.filter(|token| self.given.lock().as_ref() != Some(token));
             if let Some(token) = fresh {
                 self.held.replace(&token);
                 *self.given.lock() = Some(token);
-                tracing::info!("another token for the control plane was found in its file");
+                tracing::info!("found a new token for the control plane in the token file");
                 return true;
             }
             let refresh = read(&self.files.refresh).await.ok();
@@ -252,7 +258,7 @@ impl Credential {
         let renewed = self.renewal.renew(&refresh).await;
         let renewed = renewed.map_err(|error| {
             let error = NotRenewed::from(error);
-            // Unless it is worth nothing, it is the only one there is: the file holds one that was spent.
+            // Keep an unsaved refresh token unless it was refused permanently, because the one in the file is used up.
             if error.is_final() {
                 *self.unsaved.lock() = None;
             }
@@ -264,7 +270,7 @@ impl Credential {
                 Ok(()) => *self.unsaved.lock() = None,
                 Err(error) => tracing::error!(
                     %error,
-                    "the next refresh token is kept in memory only: after a restart a new one is needed"
+                    "cannot save the next refresh token, so it is kept in memory only; a restart will need a new one"
                 ),
             }
         }
@@ -297,7 +303,7 @@ async fn read(file: &Path) -> Result<String, NotRenewed> {
     })
 }
 
-/// Puts a secret in the place of a file in one step, for nobody else to read, and on disk when this returns.
+/// Replaces a file atomically and durably with a secret that only the owner can read.
 fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let beside = file.with_extension("next");
@@ -319,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_that_everybody_can_read_is_noticed_until_it_is_renewed() {
+    fn a_world_readable_credential_is_reported_until_it_is_rewritten() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("refresh");
         let given = Given {
@@ -337,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_refresh_token_takes_the_place_of_the_spent_one_for_nobody_else_to_read() {
+    fn the_next_refresh_token_replaces_the_old_one_with_mode_0600() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("refresh");
         std::fs::write(&file, "spent").unwrap();

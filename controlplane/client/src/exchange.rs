@@ -1,4 +1,4 @@
-//! Tokens for many people over one client: what an adapter in front of browsers asks for.
+//! Requests tokens for many users over one client, as the gateway does.
 
 use felix_meta::http::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, Hidden, RefreshSpec, RevokeTokenSpec, TokenAnswer,
@@ -10,7 +10,7 @@ use crate::routes;
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
-/// Asks for tokens of one tenant, each time with somebody else's credential. Clones share their connections.
+/// Requests tokens of one tenant, with a different user's credential for each call. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Exchanger {
     caller: Caller,
@@ -26,10 +26,10 @@ impl Exchanger {
         Self::with_trust(url, tenant, &Trust::roots(roots))
     }
 
-    /// As [`Exchanger::new`], with everything that TLS needs.
+    /// As [`Exchanger::new`], with full TLS settings.
     ///
     /// # Errors
-    /// [`BadEndpoint`] when the address, or what is trusted or presented, cannot be used.
+    /// [`BadEndpoint`] if the address, the roots or the client certificate cannot be used.
     pub fn with_trust(url: &str, tenant: TenantId, trust: &Trust) -> Result<Self, BadEndpoint> {
         let caller = Caller::new(url, TokenSource::None, trust)?;
         Ok(Self { caller, tenant })
@@ -56,10 +56,10 @@ impl Exchanger {
         Ok(answer)
     }
 
-    /// Spends a refresh token for the next token, which keeps its audience and how it was narrowed.
+    /// Trades a refresh token for the next token, which has the same audience and narrowing.
     ///
     /// # Errors
-    /// [`CallFailed`]. Refused, it never works again; unanswered, it may have been spent.
+    /// [`CallFailed`]. A refused refresh token never works again. If no answer came, it may have been used up.
     pub async fn renew(&self, refresh_token: &str) -> Result<TokenAnswer, CallFailed> {
         let spent = RefreshSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
@@ -69,7 +69,7 @@ impl Exchanger {
         self.caller.read(route).await
     }
 
-    /// Ends the session that a refresh token continues. One that is not good ends nothing and is no error.
+    /// Ends the session of a refresh token. An invalid refresh token ends nothing and is not an error.
     pub async fn end(&self, refresh_token: &str) -> Result<(), CallFailed> {
         let spent = RevokeTokenSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
@@ -78,7 +78,7 @@ impl Exchanger {
         self.caller.send_only(route).await
     }
 
-    /// Asks for a token with which the holder of `actor_token` acts for somebody.
+    /// Requests a token with which the holder of `actor_token` acts for another principal.
     pub async fn delegate(
         &self,
         actor_token: &str,

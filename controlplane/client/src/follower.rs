@@ -1,4 +1,4 @@
-//! A copy of the catalogue that keeps up.
+//! Keeps a local copy of the catalogue up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +14,25 @@ use crate::credential::{Credential, CredentialEvent};
 use crate::held::Held;
 use crate::limits::RETRY_PAUSE;
 
-/// How the follower stands with the control plane.
+/// The state of the follower's link to the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowerState {
     /// The last call was answered.
     Following,
-    /// The last call failed; the copy is what it was, and it is tried again.
+    /// The last call failed and will be retried. The copy is unchanged.
     Retrying {
-        /// What happened.
+        /// The cause.
         why: String,
     },
-    /// The control plane writes a form this build cannot read. The copy stays as it is until this build is replaced.
+    /// The control plane writes a format that this build cannot read. The copy is frozen until this process is
+    /// upgraded.
     TooOld {
-        /// What was found.
+        /// The error, with both format versions.
         why: String,
     },
 }
 
-/// Keeps a copy of the catalogue as new as the control plane's. Clones share it; the last one dropped ends it.
+/// Keeps a copy of the control plane's catalogue up to date. Clones share it, and dropping the last one stops it.
 ///
 /// A failing control plane never empties the copy. It moves back only when the control plane itself was restored to an
 /// older state.
@@ -48,9 +49,9 @@ struct Shared {
     state: watch::Sender<FollowerState>,
     /// The furthest position that the copy has had.
     furthest: watch::Sender<Position>,
-    /// Held while someone fetches on behalf of all who ask meanwhile; holds how many fetches were done.
+    /// Locked during a refresh, which concurrent callers share. The value is the number of the last completed fetch.
     fetches: Mutex<u64>,
-    /// Fetches begun. Whoever asks waits for one that begins after he asked.
+    /// The number of fetches begun. A caller of `refresh` waits for one that begins after its call.
     begun: watch::Sender<u64>,
 }
 
@@ -67,11 +68,11 @@ impl Follower {
     /// Takes a first copy and keeps it up to date from then on.
     ///
     /// # Errors
-    /// [`CallFailed`] when the first copy cannot be had; nothing runs on then.
+    /// [`CallFailed`] if the first snapshot cannot be fetched. No task is left running.
     pub async fn start(api: Api) -> Result<Self, CallFailed> {
         let first = match snapshot(&api, api.catalogue().await) {
-            // A control plane that cannot say what is newest, because its ledger is away, still says what it knows. That
-            // is enough to begin with: nothing older is taken later.
+            // A control plane without its ledger cannot read linearizably, but still serves its own copy. That is
+            // enough to start from.
             Err(CallFailed::Refused { status: 503, .. }) => {
                 snapshot(&api, api.catalogue_as_known().await)?
             }
@@ -92,29 +93,29 @@ impl Follower {
         })
     }
 
-    /// As [`Follower::start`], after a look at the credential: a token that is due is renewed first, and one that is
-    /// refused, because its key was retired while the process was down, is renewed and tried again.
+    /// As [`Follower::start`], but renews the token first if it is due. If the token is refused, it is renewed and
+    /// tried once more, because its key may have been retired while the process was down.
     ///
     /// # Errors
-    /// [`CallFailed`] when the first copy cannot be had; nothing runs on then.
+    /// [`CallFailed`] if the first snapshot cannot be fetched. No task is left running.
     pub async fn start_with(
         api: Api,
         credential: Option<&Credential>,
-        tell: impl Fn(CredentialEvent),
+        report: impl Fn(CredentialEvent),
     ) -> Result<Self, CallFailed> {
         let Some(credential) = credential else {
             return Self::start(api).await;
         };
-        credential.freshen(&tell).await;
+        credential.freshen(&report).await;
         match Self::start(api.clone()).await {
-            Err(CallFailed::Refused { status: 401, .. }) if credential.renew_now(&tell).await => {
+            Err(CallFailed::Refused { status: 401, .. }) if credential.renew_now(&report).await => {
                 Self::start(api).await
             }
             started => started,
         }
     }
 
-    /// The copy as it is now. Let go of it soon: while it is held, a change must copy what it touches.
+    /// The current copy. Drop it soon: while it is held, each change must copy the parts that it touches.
     #[must_use]
     pub fn current(&self) -> Arc<Catalogue> {
         Arc::clone(&self.shared.catalogue.borrow())
@@ -127,24 +128,23 @@ impl Follower {
             .max(*self.shared.furthest.borrow())
     }
 
-    /// Tells of every change of the copy.
+    /// Subscribes to changes of the copy.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.shared.catalogue.subscribe()
     }
 
-    /// Tells how the follower stands with the control plane.
+    /// Subscribes to the follower's state.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<FollowerState> {
         self.shared.state.subscribe()
     }
 
-    /// Fetches what the control plane knows at some moment after this call began, and answers with it. However many
-    /// ask at once, at most two fetches run: the one under way, which may be too old for those who ask now, and one
-    /// for all of them together.
+    /// Returns a catalogue that includes every change made before this call. Concurrent callers wait for at most two
+    /// fetches: the running one, which may be too old for them, and one that they all share.
     ///
     /// # Errors
-    /// [`CallFailed`] when the control plane cannot be asked; the copy stays as it was.
+    /// [`CallFailed`] if the control plane cannot be reached. The copy stays usable.
     pub async fn refresh(&self) -> Result<Arc<Catalogue>, CallFailed> {
         let asked_at = *self.shared.begun.borrow();
         let mut fetched = self.shared.fetches.lock().await;
@@ -179,29 +179,29 @@ impl Shared {
             let token = self.api.held().map(Held::token);
             match self.follow_once().await {
                 Ok(()) => {
-                    self.tell(FollowerState::Following);
+                    self.set_state(FollowerState::Following);
                     pause = RETRY_PAUSE.0;
                     continue;
                 }
                 Err(FollowFailed::Entry(error @ EntryRefused::TooNew { .. })) => {
-                    self.tell(FollowerState::TooOld {
+                    self.set_state(FollowerState::TooOld {
                         why: error.to_string(),
                     });
                     pause = RETRY_PAUSE.1;
                 }
-                Err(error) => self.tell(FollowerState::Retrying {
+                Err(error) => self.set_state(FollowerState::Retrying {
                     why: error.to_string(),
                 }),
             }
             tokio::select! {
                 () = tokio::time::sleep(pause) => pause = next_pause(pause),
-                // Whatever was refused, another token may not be.
+                // A new token may be accepted, so retry at once.
                 () = self.renewed(token.as_deref()) => pause = RETRY_PAUSE.0,
             }
         }
     }
 
-    /// Waits until calls are made with another token than this one, if ever.
+    /// Waits until this token is replaced. Never returns if the token is not renewable.
     async fn renewed(&self, token: Option<&str>) {
         match self.api.held().zip(token) {
             Some((held, token)) => held.other_than(token).await,
@@ -212,17 +212,17 @@ impl Shared {
     async fn follow_once(&self) -> Result<(), FollowFailed> {
         let since = self.revision();
         let changes = self.read(&self.api.await_changes(since).await?)?;
-        self.take(changes).await
+        self.apply(changes).await
     }
 
-    /// Fetches until nothing newer is known, without waiting for anything to happen.
+    /// Fetches changes until the copy is current, without long-polling.
     async fn catch_up(&self) -> Result<(), CallFailed> {
         loop {
             let since = self.revision();
             let body = self.api.changes_since(since).await?;
             let changes = self.read(&body).map_err(|error| self.malformed(&error))?;
             let newest = changes.revision;
-            self.take(changes).await.map_err(|error| match error {
+            self.apply(changes).await.map_err(|error| match error {
                 FollowFailed::Call(error) => error,
                 FollowFailed::Entry(error) => self.malformed(&error),
             })?;
@@ -241,11 +241,11 @@ impl Shared {
         Ok(changes)
     }
 
-    async fn take(&self, changes: CatalogueChanges) -> Result<(), FollowFailed> {
+    async fn apply(&self, changes: CatalogueChanges) -> Result<(), FollowFailed> {
         if changes.resync {
             let fresh = snapshot(&self.api, self.api.catalogue().await)?;
             self.catalogue.send_if_modified(|held| {
-                // Even an older one is taken: the control plane was restored, and it is the authority.
+                // Accept even an older snapshot: the control plane was restored, and it is the authority.
                 let differs = fresh.revision() != held.revision() || fresh != **held;
                 if differs {
                     self.furthest
@@ -279,7 +279,7 @@ impl Shared {
         self.catalogue.borrow().revision()
     }
 
-    fn tell(&self, now: FollowerState) {
+    fn set_state(&self, now: FollowerState) {
         self.state.send_if_modified(|state| {
             if *state == now {
                 return false;
@@ -287,10 +287,10 @@ impl Shared {
             match &now {
                 FollowerState::Following => tracing::info!("following the control plane"),
                 FollowerState::Retrying { why } => {
-                    tracing::warn!(%why, "the control plane does not answer; the catalogue stays");
+                    tracing::warn!(%why, "the control plane does not answer; using the last copy of the catalogue");
                 }
                 FollowerState::TooOld { why } => {
-                    tracing::error!(%why, "this build cannot read the catalogue any more");
+                    tracing::error!(%why, "this build cannot read the catalogue any more; upgrade it");
                 }
             }
             *state = now;
@@ -330,7 +330,7 @@ fn snapshot(
     Ok(snapshot.catalogue)
 }
 
-/// Twice as long, up to the longest. The control plane is one process; a herd is not feared, only a hot loop.
+/// Doubles the pause, up to the limit. There is no jitter, because the pause only has to prevent a hot loop.
 fn next_pause(pause: Duration) -> Duration {
     (pause * 2).min(RETRY_PAUSE.1)
 }

@@ -1,4 +1,4 @@
-//! A token that is replaced while calls are made with it, and when it has to be.
+//! Holds a token that can be replaced while it is in use, and decides when to renew it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,27 +10,27 @@ use tokio::time::{Instant, sleep};
 
 use crate::limits::{CREDENTIAL_RETRY, REFUSED_PAUSE, UNDATED_LIFE};
 
-/// A token that is replaced while calls are made with it. Clones hold the same one.
+/// A token that can be replaced while it is in use. Clones share it.
 #[derive(Clone)]
 pub struct Held(Arc<Shared>);
 
 struct Shared {
     token: watch::Sender<Arc<str>>,
-    /// The last token with which a call was answered that it is not good.
+    /// The last token that the control plane refused.
     refused: watch::Sender<Option<Arc<str>>>,
 }
 
 /// Why a token should be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stale {
-    /// Two thirds of its life have passed.
+    /// Two thirds of its lifetime have passed.
     Due,
-    /// The control plane refused it: its key was retired, or it was revoked or ran out.
+    /// The control plane refused it, because it expired, was revoked, or its key was retired.
     Refused,
 }
 
 impl Held {
-    /// Holds a first token.
+    /// Starts with this token.
     #[must_use]
     pub fn new(token: &str) -> Self {
         Self(Arc::new(Shared {
@@ -39,39 +39,39 @@ impl Held {
         }))
     }
 
-    /// Holds another token from the next call on.
+    /// Replaces the token for all later calls.
     pub fn replace(&self, token: &str) {
         self.0.token.send_replace(token.into());
     }
 
-    /// The token held now.
+    /// The current token.
     #[must_use]
     pub fn token(&self) -> Arc<str> {
         Arc::clone(&self.0.token.borrow())
     }
 
-    /// Waits until another token than this one is held.
+    /// Waits until the current token differs from `token`.
     pub async fn other_than(&self, token: &str) {
         let mut held = self.0.token.subscribe();
-        // The sender lives in `self`, so that this cannot fail.
+        // The sender lives in `self`, so this cannot fail.
         let _ = held.wait_for(|held| **held != *token).await;
     }
 
-    /// A call with this token was answered that it is not good.
+    /// Records that the control plane refused this token.
     pub(crate) fn refused(&self, token: &Arc<str>) {
         self.0.refused.send_replace(Some(Arc::clone(token)));
     }
 
-    /// Whether two thirds of the token's life have passed.
+    /// Whether two thirds of the token's lifetime have passed.
     pub(crate) fn is_due(&self) -> bool {
         due_in(&self.token()).is_zero()
     }
 
-    /// Has the token replaced whenever two thirds of its life have passed, and at once when the control plane refuses
-    /// it. `renew` says whether it held another token; if not, it is asked again in a while. One renewal runs at a
-    /// time, and one that brings nothing but tokens that are refused again is asked for less and less often.
+    /// Calls `renew` when two thirds of the token's lifetime have passed, and at once when the control plane refuses
+    /// it. `renew` returns whether it replaced the token, and is retried after a pause if not. One renewal runs at a
+    /// time. If new tokens keep being refused, renewals back off.
     ///
-    /// It ends when it is dropped.
+    /// Runs until the future is dropped.
     pub async fn keep_fresh<F: Future<Output = bool>>(&self, mut renew: impl FnMut() -> F) {
         let mut pause = Duration::ZERO;
         let mut renewed: Option<Instant> = None;
@@ -107,8 +107,7 @@ impl fmt::Debug for Held {
     }
 }
 
-/// How long until two thirds of a token's life have passed. A token that does not say when it runs out is renewed
-/// every minute.
+/// The time until two thirds of a token's lifetime have passed. A token without dates is renewed every minute.
 fn due_in(token: &str) -> Duration {
     let Some((issued_at, expires_at)) = life(token) else {
         return UNDATED_LIFE;
@@ -151,7 +150,7 @@ mod tests {
         assert_eq!(due_in("opaque"), UNDATED_LIFE);
     }
 
-    /// Keeps `held` fresh with tokens that are good for a day, until `times` renewals were made; says how long it took.
+    /// Renews `held` `times` times with tokens that last a day, and returns how long that took.
     async fn renewals(held: &Held, times: usize, refuse_each: bool) -> Duration {
         let began = Instant::now();
         let made = AtomicUsize::new(0);
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_refusal_of_a_token_that_is_not_held_any_more_replaces_nothing() {
+    async fn the_refusal_of_an_old_token_causes_no_renewal() {
         let old = Held::new("old").token();
         let held = Held::new(&token(now(), now() + 86_400));
         held.refused(&old);
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn tokens_that_are_all_refused_are_asked_for_less_and_less_often() {
+    async fn renewals_back_off_when_every_token_is_refused() {
         let held = Held::new(&token(now(), now() + 86_400));
         held.refused(&held.token());
         let took = renewals(&held, 10, true).await;
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_another_token_is_woken_by_it() {
+    async fn replacing_the_token_wakes_waiters() {
         let held = Held::new("one");
         let waiting = held.clone();
         let woken = tokio::spawn(async move { waiting.other_than("one").await });

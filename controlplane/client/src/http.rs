@@ -20,15 +20,15 @@ pub enum HttpFailed {
         /// The server's alert.
         detail: String,
     },
-    /// The request may have arrived, and no whole answer came.
+    /// The request may have arrived, but no complete answer came.
     NoAnswer(String),
     /// The answer is over the limit.
     TooLarge,
-    /// The server answered with an error status. The body is absent when it is not one of ours.
+    /// The server answered with an error status. The body is `None` unless it is a Felix error body.
     Refused(StatusCode, Option<ErrorBody>),
 }
 
-/// Begins a client that follows no redirect.
+/// A builder for a client that follows no redirects.
 pub fn client(tls: ClientConfig) -> ClientBuilder {
     reqwest::Client::builder()
         .pool_idle_timeout(IDLE_TIME)
@@ -85,7 +85,7 @@ pub(crate) fn cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
 }
 
-/// Recognises the TLS alerts about a client's certificate, by rustls's words for them.
+/// Recognises TLS alerts about the client's certificate from rustls's error text.
 fn certificate_code(detail: &str) -> Option<&'static str> {
     let (_, alert) = detail.split_once("received fatal alert: ")?;
     let alert: String = alert.chars().filter(char::is_ascii_alphabetic).collect();
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alerts_about_certificates_are_told_from_others() {
+    fn only_certificate_alerts_get_a_certificate_code() {
         for (alert, code) in [
             (Alert::CertificateRequired, Some("certificate_required")),
             (Alert::BadCertificate, Some("certificate_refused")),

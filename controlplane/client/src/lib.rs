@@ -1,12 +1,12 @@
-//! The control plane from outside: follow the catalogue, send commands, ask for tokens.
+//! The control plane's client: it follows the catalogue, sends commands and requests tokens.
 //!
-//! [`routes`] lists the requests, and [`Api`] sends them. [`Follower`] keeps a copy of the catalogue that is as new as the
-//! control plane says it is: it long-polls one ordered feed, and [`Follower::refresh`] closes even that gap.
+//! [`routes`] lists the requests, and [`Api`] sends them. [`Follower`] keeps a copy of the catalogue by long-polling
+//! one ordered feed, and [`Follower::refresh`] catches up on demand.
 //!
-//! [`Held`] is a token that is replaced while calls are made with it, and [`Credential`] has it replaced in time.
+//! [`Held`] is a token that can be replaced while it is in use, and [`Credential`] renews it before it expires.
 //!
-//! What never lives here: decisions about the catalogue (they are `felix-meta`'s), token contents (`felix-auth`'s), and
-//! any data of a stream, which never passes the control plane.
+//! Decisions about the catalogue belong to `felix-meta`, and token contents to `felix-auth`. Stream data never passes
+//! through the control plane.
 //!
 //! Begin with [`Api::new`], then [`Follower::start`].
 

@@ -16,19 +16,20 @@ use crate::limits::CATALOGUE_PAUSE;
 #[derive(Debug)]
 pub struct Lookups {
     follower: Follower,
-    /// Each with the entry that it was built from.
+    /// Each tenant's keys and revocations, with the catalogue entry that they were built from.
     tenants: Mutex<HashMap<TenantId, (Arc<TenantEntry>, TenantAuth)>>,
     caught_up: Mutex<Option<Instant>>,
     /// When the control plane last failed to answer.
     unreachable: Mutex<Option<Instant>>,
 }
 
-/// What a tenant's tokens are checked against. Each part is the same `Arc` until it changes.
+/// The keys and revocations that a tenant's tokens are checked against. Each part stays the same `Arc` until it
+/// changes.
 #[derive(Clone, Debug)]
 pub struct TenantAuth {
     /// The keys that verify them.
     pub keys: Arc<KeySet>,
-    /// What was revoked.
+    /// The compiled revocations.
     pub revocations: Arc<Revocations>,
 }
 
@@ -116,7 +117,7 @@ impl Lookups {
         // Boxed, because the request is large and would be part of every caller's future.
         let refreshed = Box::pin(self.follower.refresh()).await;
         if let Err(error) = &refreshed {
-            tracing::warn!(%error, "the control plane could not be asked; the catalogue held here decides");
+            tracing::warn!(%error, "cannot refresh the catalogue from the control plane; using the local copy");
         }
         refreshed.is_ok()
     }

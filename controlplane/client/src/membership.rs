@@ -1,7 +1,7 @@
 //! Registers a broker, sends its heartbeats and carries its requests about shards.
 //!
-//! Heartbeats have their own thread and connection. Behind the broker's other tasks they would be late whenever it is busy,
-//! and the failover that followed would make every broker busier.
+//! Heartbeats have their own thread and connection. On the broker's runtime they would be late under load, and the
+//! resulting failover would add load to every broker.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::limits::{
 };
 use crate::routes;
 
-/// What a heartbeat says about the broker's disk.
+/// The state of the broker's disk, as heartbeats report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
     /// Its free and total space.
@@ -48,14 +48,14 @@ impl Membership {
     /// Registers and starts the heartbeats. A broker that is marked down later registers again by itself.
     ///
     /// # Errors
-    /// [`CallFailed`] at once for a bad registration or missing rights. An unreachable control plane, or a name still
-    /// in use with another disk, is tried for about half a minute first.
+    /// [`CallFailed`], at once for a bad registration or missing rights. If the control plane is unreachable or another
+    /// disk still uses the name, it retries for about half a minute first.
     pub async fn join(api: Api, spec: BrokerSpec) -> Result<Self, CallFailed> {
         Self::start(api, spec.into(), None, DiskState::default).await
     }
 
-    /// As [`Membership::join`], for a broker that helps a restored control plane to recover. It claims the id that it
-    /// had, and its heartbeats say how far `follower` has come and what `disk` returns.
+    /// As [`Membership::join`], but helps a restored control plane to recover. The broker claims its old id, and its
+    /// heartbeats carry the furthest position of `follower` and the result of `disk`.
     pub async fn rejoin(
         api: Api,
         spec: BrokerSpec,
@@ -134,7 +134,7 @@ impl Membership {
         self.registered.revision
     }
 
-    /// The highest progress that the control plane had heard of this disk before the registration, or 0.
+    /// The highest progress counter that the control plane had seen from this disk before the registration, or 0.
     #[must_use]
     pub const fn remembered_progress(&self) -> u64 {
         self.registered.progress
@@ -149,7 +149,7 @@ impl Membership {
         self.api.caller.send_only(route).await
     }
 
-    /// Tells a control plane that knows of no restore that this broker has seen a later state of its ledger.
+    /// Tells the control plane that its ledger was restored. It has no effect if a restore is already recorded.
     ///
     /// # Errors
     /// [`CallFailed`]. Repeating a call is safe.
@@ -233,7 +233,8 @@ async fn spawn_heartbeats(
     Ok(outcome.await??)
 }
 
-/// The control plane sets the pace: it holds each answer for one interval. Ends with the `broker` runtime.
+/// Sends heartbeats until the `broker` runtime ends. The control plane sets the pace by holding each answer for one
+/// interval.
 async fn send_heartbeats(
     api: Api,
     registration: Registration,

@@ -1,4 +1,4 @@
-//! The next token for a refresh token, which is good for one use.
+//! Trades a single-use refresh token for the next token.
 
 use std::fmt;
 
@@ -18,14 +18,14 @@ pub struct Renewal {
     tenant: TenantId,
 }
 
-/// What a refresh token was good for. It never shows either in `Debug`.
+/// The result of a renewal. `Debug` hides both tokens.
 #[derive(Deserialize)]
 pub struct Renewed {
     /// The next token.
     pub felix_token: String,
-    /// Seconds for which it is good.
+    /// Its lifetime in seconds.
     pub expires_in: u64,
-    /// The next refresh token; the one that was spent is worth nothing any more.
+    /// The next refresh token. The previous one is no longer valid.
     pub refresh_token: Option<String>,
 }
 
@@ -41,16 +41,16 @@ impl Renewal {
     /// Prepares calls; nothing is sent yet.
     ///
     /// # Errors
-    /// [`BadEndpoint`] when the address, or what is trusted or presented, cannot be used.
+    /// [`BadEndpoint`] if the address, the roots or the client certificate cannot be used.
     pub fn new(url: &str, tenant: TenantId, trust: &Trust) -> Result<Self, BadEndpoint> {
         let caller = Caller::new(url, TokenSource::None, trust)?;
         Ok(Self { caller, tenant })
     }
 
-    /// Spends a refresh token.
+    /// Trades a refresh token for new tokens.
     ///
     /// # Errors
-    /// [`CallFailed`]. Refused, it never works again; unanswered, it may have been spent.
+    /// [`CallFailed`]. A refused refresh token never works again. If no answer came, it may have been used up.
     pub async fn renew(&self, refresh_token: &str) -> Result<Renewed, CallFailed> {
         let route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
             refresh_token: Hidden(refresh_token.to_owned()),

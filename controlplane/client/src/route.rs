@@ -13,7 +13,7 @@ use crate::limits::{ANSWER_BYTES_MAX, CALL_TIMEOUT, PAGE_ITEMS};
 /// A request whose successful answer is a `T`. [`crate::routes`] makes them.
 #[derive(Debug)]
 pub struct Route<T> {
-    /// What to send.
+    /// The HTTP request.
     pub request: Request,
     answer: PhantomData<fn() -> T>,
 }
@@ -54,7 +54,7 @@ impl<T> Route<T> {
         self
     }
 
-    /// Asks for the newest state, which the process that answers may not know yet.
+    /// Requests the newest state, even if the answering instance has to catch up first.
     #[must_use]
     pub fn linearizable(self) -> Self {
         self.query("consistency", "linearizable")

@@ -1,7 +1,7 @@
 //! Lists HTTP routes, with the types of their bodies and answers.
 //!
-//! [`crate::Api`] and `felixctl` both send these. Names are taken as text and some bodies as `impl Serialize`, so that
-//! `felixctl` can pass on what the user typed for the server to judge. `Value` stands where `felix-meta` has no type.
+//! [`crate::Api`] and `felixctl` both send these. Names are strings and some bodies are `impl Serialize`, so that
+//! `felixctl` can pass on the user's input for the server to validate. `Value` is used where `felix-meta` has no type.
 
 use felix_meta::health::{BrokerReport, LaggingCopies};
 use felix_meta::http::{
@@ -21,7 +21,7 @@ use serde_json::Value;
 
 pub use crate::route::{Request, Route, quote};
 
-/// Makes a function of each row. Its arguments fill the path, percent-encoded; `&self` puts a prefix before it.
+/// Generates a function for each row. Its arguments are percent-encoded into the path, and `&self` adds a prefix.
 macro_rules! table {
     ($(
         $name:ident($(&$this:ident $(,)?)? $($part:ident),*):

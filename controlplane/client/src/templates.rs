@@ -1,4 +1,4 @@
-//! Templates of namespaces, and the rooms that are opened by them.
+//! Calls for a namespace's templates and their rooms.
 
 use felix_meta::http::ResourcesAnswer;
 use felix_meta::{TemplateRecord, TemplateSpec};
@@ -28,7 +28,7 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Sets a template, in place of the one of the same name.
+    /// Creates or replaces a template.
     pub async fn set_template(
         &self,
         tenant: &TenantId,
@@ -51,12 +51,12 @@ impl Api {
         self.caller.send_only(route).await
     }
 
-    /// Opens the room of a scope: what is missing of it is made, all at once, and can be used when this returns. Opening
-    /// it again makes nothing. The token must be good for the control plane and hold `template.use` over the namespace
-    /// and some right of use on each of the room's streams and caches.
+    /// Opens a room by creating its missing streams and caches atomically. They are usable when this returns. The token
+    /// must be for the control plane, with `template.use` on the namespace and a right to use each of the room's
+    /// streams and caches.
     ///
     /// # Errors
-    /// [`CallFailed`]; `409` when there are as many rooms as allowed, `404` when there is no such template.
+    /// [`CallFailed`], with `409` if the limit on rooms is reached and `404` if the template does not exist.
     pub async fn open_room(
         &self,
         tenant: &TenantId,

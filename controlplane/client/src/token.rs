@@ -1,4 +1,4 @@
-//! Where the bearer token comes from.
+//! Supplies the bearer token for each call.
 
 use std::fmt;
 use std::io;
@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use crate::held::Held;
 
-/// A token, or the file that always holds a fresh one. It never shows the token in `Debug`.
+/// The source of the bearer token for each call. `Debug` never shows the token.
 #[derive(Clone)]
 pub enum TokenSource {
     /// No token: for the routes that need none.
     None,
     /// This token.
     Fixed(Arc<str>),
-    /// Whatever the file holds when a call is made, so that whoever renews it need not tell us.
+    /// A file that is read on every call, so that another process can renew the token.
     File(Arc<Path>),
-    /// Whatever its holder put in last.
+    /// A token that its owner replaces while it is in use.
     Held(Held),
 }
 

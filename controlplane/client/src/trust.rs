@@ -1,4 +1,4 @@
-//! Whose certificates are trusted, and which one is presented.
+//! TLS settings: the trusted roots and the client certificate.
 
 use std::fmt;
 use std::path::Path;
@@ -8,13 +8,13 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::call::BadEndpoint;
 
-/// What a connection over TLS begins with. The default trusts nobody and presents nothing: enough for `http`.
+/// TLS settings for a client. The default has no roots and no client certificate, which is enough for `http`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Trust {
     /// PEM certificates to trust, and no others; needed for `https`.
     pub roots: Option<Vec<u8>>,
     identity: Option<Identity>,
-    /// Takes the place of `roots` when they come from a file.
+    /// Replaces `roots` when they come from a file.
     reloading: Option<tls::ReloadingRoots>,
 }
 
@@ -53,14 +53,14 @@ impl Trust {
         })
     }
 
-    /// Presents a certificate to whoever asks for one: its chain, leaf first, and its private key, both PEM.
+    /// Sets the client certificate: its chain, leaf first, and its private key, both as PEM.
     #[must_use]
     pub fn presenting(self, chain: Vec<u8>, key: Vec<u8>) -> Self {
         let identity = Some(Identity { chain, key });
         Self { identity, ..self }
     }
 
-    /// TLS that trusts the roots and nothing else; without any it trusts nobody.
+    /// A TLS configuration that trusts only the roots. Without roots, it trusts no server.
     pub(crate) fn config(&self) -> Result<ClientConfig, BadEndpoint> {
         let roots = match self.roots.as_deref().unwrap_or_default() {
             [] => RootCertStore::empty(),
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_to_present_must_be_one_and_fit_its_key() {
+    fn a_client_certificate_must_parse_and_match_its_key() {
         let own = rcgen::generate_simple_self_signed(["me".to_owned()]).unwrap();
         let other = rcgen::generate_simple_self_signed(["me".to_owned()]).unwrap();
         let (chain, key) = (own.cert.pem(), own.signing_key.serialize_pem());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_in_no_debug_text() {
+    fn debug_output_hides_the_key() {
         let shown = format!(
             "{:?}",
             Trust::default().presenting("chain".into(), "hush".into())

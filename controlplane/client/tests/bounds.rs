@@ -1,4 +1,4 @@
-//! Answers of something that is no control plane, which takes no more memory than an answer may have.
+//! Tests that endless answers from a misbehaving server cannot exhaust the client's memory.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -13,31 +13,37 @@ use felix_controlplane_client::{Api, CallFailed, TokenSource};
 const ENDLESS: u64 = 8 * 1024 * 1024 * 1024;
 
 #[tokio::test]
-async fn a_good_answer_without_end_is_given_up_where_none_of_ours_goes_on() {
+async fn an_endless_answer_is_cut_off_at_the_size_limit() {
     let sent = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&sent);
-    let url = serve(move |stream| pour(stream, "200 OK", &counted));
+    let url = serve(move |stream| send_endless_body(stream, "200 OK", &counted));
     let failed = api(&url).tenants().await.unwrap_err();
     assert!(matches!(failed, CallFailed::Malformed { .. }), "{failed}");
     assert!(
         failed.to_string().contains("more than 67108864 bytes"),
         "{failed}"
     );
-    assert!(sent.load(Ordering::SeqCst) < ENDLESS / 8, "it was cut off");
+    assert!(
+        sent.load(Ordering::SeqCst) < ENDLESS / 8,
+        "the client read too much"
+    );
 }
 
 #[tokio::test]
-async fn a_refusal_without_end_is_given_up_as_well() {
+async fn an_endless_error_body_is_cut_off() {
     let sent = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&sent);
-    let url = serve(move |stream| pour(stream, "500 Internal Server Error", &counted));
+    let url = serve(move |stream| send_endless_body(stream, "500 Internal Server Error", &counted));
     let failed = api(&url).tenants().await.unwrap_err();
     assert!(matches!(failed, CallFailed::Malformed { .. }), "{failed}");
-    assert!(sent.load(Ordering::SeqCst) < ENDLESS / 8, "it was cut off");
+    assert!(
+        sent.load(Ordering::SeqCst) < ENDLESS / 8,
+        "the client read too much"
+    );
 }
 
 #[tokio::test]
-async fn a_listing_that_always_goes_on_ends() {
+async fn an_endless_listing_fails_at_the_page_limit() {
     let page = AtomicU64::new(0);
     let url = serve(move |stream| {
         let number = page.fetch_add(1, Ordering::SeqCst);
@@ -73,8 +79,8 @@ fn serve(answer: impl Fn(&mut TcpStream) + Send + Sync + 'static) -> String {
     format!("http://{address}")
 }
 
-/// Sends a body until nobody reads it any more.
-fn pour(stream: &mut TcpStream, status: &str, sent: &AtomicU64) {
+/// Sends a body until the client stops reading.
+fn send_endless_body(stream: &mut TcpStream, status: &str, sent: &AtomicU64) {
     let head = format!("HTTP/1.1 {status}\r\ncontent-length: {ENDLESS}\r\n\r\n");
     let mut wrote = stream.write_all(head.as_bytes());
     let some = vec![b' '; 1024 * 1024];

@@ -1,4 +1,4 @@
-//! Calls through TLS, against the smallest server there can be.
+//! Tests calls over TLS against a minimal server.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -11,7 +11,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 #[tokio::test]
-async fn an_https_control_plane_is_trusted_by_its_own_root_and_by_no_other() {
+async fn an_https_control_plane_is_trusted_only_with_its_own_root() {
     let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let url = format!("https://localhost:{}", serve(&own).port());
