@@ -1,11 +1,11 @@
-//! Measures what a token costs: verifying it beside the bare signature check of the same library, and one permission
-//! check of a token with 1,000 grants.
+//! Measures token verification against the same library's bare signature check, and one permission check on a token
+//! with 1,000 grants.
 //!
 //! `cargo run --profile dist -p felix-auth --example token_bench [-- <rounds>]`
 //!
-//! Both sides of the ratio run turn by turn in one process, in samples so short that the best of each is one that nothing
-//! interrupted, also on a busy machine. Prints the best, and ends with 1 when a bound is missed: 1.3 times the bare check,
-//! 100 ns a permission check.
+//! The two sides of the ratio alternate in one process. Samples are so short that the best one is uninterrupted, even
+//! on a busy machine. It prints the best times, and exits with 1 if verification takes over 1.3 times the bare check or
+//! a permission check takes over 100 ns.
 
 #![expect(clippy::unwrap_used, reason = "a tool for developers may panic")]
 
@@ -30,7 +30,7 @@ const CHECKS: u32 = 2_000;
 /// Grants of the token whose checks are measured.
 const GRANTS: usize = 1_000;
 
-/// Seconds since 1970 at which everything happens.
+/// The fixed current time, in Unix seconds.
 const NOW: u64 = 1_800_000_000;
 
 const RATIO_MAX: f64 = 1.3;
@@ -123,7 +123,7 @@ fn checks(rounds: usize) -> bool {
     check <= CHECK_MAX
 }
 
-/// What one of `times` took.
+/// The mean time of `times` runs.
 fn sample(times: u32, mut work: impl FnMut()) -> Duration {
     let began = Instant::now();
     for _ in 0..times {

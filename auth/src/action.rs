@@ -1,14 +1,14 @@
-//! What can be done: the verbs of a permission.
+//! The actions that a permission can allow.
 
 use std::fmt;
 use std::str::FromStr;
 
 macro_rules! actions {
     ($($(#[doc = $doc:literal])* $variant:ident = $name:literal,)*) => {
-        /// One verb of the permission grammar.
+        /// One action of the permission grammar.
         ///
-        /// Tokens spell it with a dot, as in `stream.publish`. A verb this build does not know is ignored where a
-        /// token is read and refused where a rule is written.
+        /// Tokens spell it with a dot, as in `stream.publish`. An unknown action is ignored in a token, but refused in
+        /// a new rule.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Action {
             $($(#[doc = $doc])* $variant,)*
@@ -52,13 +52,13 @@ actions! {
     CounterAdd = "counter.add",
     /// Create, change and delete caches.
     CacheManage = "cache.manage",
-    /// Take, answer and describe the work of a consumer group.
+    /// Claim and acknowledge a consumer group's records, and describe it.
     GroupConsume = "group.consume",
     /// Seek, redrive, discard and delete consumer groups.
     GroupManage = "group.manage",
     /// Create and delete namespaces.
     NamespaceManage = "ns.manage",
-    /// Create and delete tenants; over one tenant, everything inside it.
+    /// Create and delete tenants. On one tenant, manage everything inside it.
     TenantManage = "tenant.manage",
     /// List roles and rules.
     RbacView = "rbac.view",
@@ -78,7 +78,7 @@ actions! {
     SessionManage = "session.manage",
     /// Set quotas.
     QuotaManage = "quota.manage",
-    /// Open rooms from a namespace's templates. It also takes a right on the room itself.
+    /// Open rooms from a namespace's templates. The caller also needs a right on the room itself.
     TemplateUse = "template.use",
     /// Download every shard and the ledger, with every tenant's signing keys.
     BackupCreate = "backup.create",
@@ -87,7 +87,7 @@ actions! {
 impl Action {
     /// The older, wider actions that allow this one over the same object.
     ///
-    /// They keep tokens of the field working: those were minted before the narrower actions existed.
+    /// This keeps existing tokens working, which were minted before the narrower actions existed.
     #[must_use]
     pub const fn implied_by(self) -> &'static [Self] {
         match self {
@@ -134,7 +134,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// A verb that this build does not know.
+/// An action that this build does not know.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown action `{0}`")]
 pub struct UnknownAction(pub String);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn an_implying_action_is_implied_by_nothing_itself() {
+    fn implied_actions_do_not_chain() {
         for action in Action::ALL {
             for wider in action.implied_by() {
                 assert!(

@@ -1,10 +1,10 @@
-//! Which principals a client's certificate speaks for.
+//! Reads which principals a client certificate names.
 //!
-//! Only the names are read here; whether somebody trusted signed the certificate is decided by whoever did the handshake.
+//! This module reads only the names. The TLS handshake checks that a trusted authority signed the certificate.
 
 use std::net::IpAddr;
 
-/// What a URI in a certificate begins with when it names a principal.
+/// The prefix of a certificate's URI that names a principal.
 pub const PRINCIPAL_URI: &str = "felix:principal:";
 
 /// `2.5.29.17`, subject alternative name.
@@ -27,7 +27,7 @@ pub struct CertificateNames {
 }
 
 impl CertificateNames {
-    /// Reads the names of a certificate in DER. One that is not laid out as a certificate has none.
+    /// Reads the names of a DER certificate. A malformed certificate has none.
     #[must_use]
     pub fn read(certificate: &[u8]) -> Self {
         let mut names = Self::default();
@@ -43,8 +43,8 @@ impl CertificateNames {
         names
     }
 
-    /// Whether it names a principal: by a URI `felix:principal:<id>`, or by a DNS name or an address that is the id. An
-    /// id that is a hash is named by URI alone.
+    /// Whether the certificate names a principal, by the URI `felix:principal:<id>` or by a DNS name or address equal
+    /// to the id. An id that is a hash matches only by URI.
     #[must_use]
     pub fn speak_for(&self, principal: &str) -> bool {
         let by_uri = |uri: &str| uri.strip_prefix(PRINCIPAL_URI) == Some(principal);
@@ -84,7 +84,7 @@ fn alternative_names(certificate: &[u8]) -> Option<Vec<(u8, &[u8])>> {
             if expect(&mut extension, OBJECT_ID)? != SUBJECT_ALT_NAME {
                 continue;
             }
-            // Perhaps a flag that it is critical stands between.
+            // Skip the optional `critical` flag.
             let mut octets = loop {
                 match element(&mut extension)? {
                     (OCTETS, value) => break value,
@@ -107,7 +107,7 @@ fn expect<'a>(from: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     (found == tag).then_some(value)
 }
 
-/// Takes one element off: its tag, which is one byte, and what it holds.
+/// Removes the next DER element, and returns its one-byte tag and its content.
 fn element<'a>(from: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let (&tag, rest) = from.split_first()?;
     let (&first, mut rest) = rest.split_first()?;
@@ -116,7 +116,7 @@ fn element<'a>(from: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     } else {
         let (digits, behind) = rest.split_at_checked(usize::from(first & 0x7f))?;
         rest = behind;
-        // No certificate is longer than three bytes can say.
+        // Three length bytes are enough for any certificate.
         if digits.is_empty() || digits.len() > 3 {
             return None;
         }
@@ -133,7 +133,7 @@ fn element<'a>(from: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
 mod tests {
     use super::*;
 
-    /// An element around its content.
+    /// Encodes one DER element.
     fn der(tag: u8, content: &[u8]) -> Vec<u8> {
         let mut out = vec![tag];
         match u8::try_from(content.len()) {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_changed_anywhere_names_nobody_else_and_is_read_without_panic() {
+    fn a_damaged_certificate_is_read_without_panic_and_a_truncated_one_gains_no_name() {
         let whole = certificate(&[(URI, b"felix:principal:p:a")]);
         for end in 0..whole.len() {
             assert!(!CertificateNames::read(&whole[..end]).speak_for("p:b"));

@@ -1,4 +1,4 @@
-//! Digests as text, and comparison of secrets.
+//! Formats SHA-256 digests as text.
 
 use sha2::{Digest, Sha256};
 

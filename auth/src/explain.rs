@@ -1,4 +1,4 @@
-//! Why a check says yes or no, for people.
+//! Explains why a permission check passes or fails.
 
 use std::fmt;
 
@@ -12,21 +12,21 @@ use crate::principal::Principal;
 use crate::resource::Resource;
 use crate::revoked::{Revocations, RevokedBy};
 
-/// Grants that are shown as near misses. More would hide the one that was meant.
+/// The most near misses that are shown. More would hide the relevant one.
 const NEAR_MISSES_MAX: usize = 5;
 
 /// The answer to a check, with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// What the grants say.
+    /// The verdict of the grants alone.
     pub verdict: Verdict,
-    /// Why the token is worth nothing whatever the grants say; [`None`] when it is good, or when only grants were given.
+    /// Why the token is invalid regardless of its grants. [`None`] if it is valid, or if only grants were given.
     pub ended: Option<Ended>,
-    /// Grants that would have allowed something close to it, the closest first; empty when it is allowed.
+    /// Grants that almost match, the closest first. Empty if the grants allow the request.
     pub near: Vec<NearMiss>,
 }
 
-/// What the grants say.
+/// Whether the grants allow a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// This grant allows it. Its action may be an older, wider one that implies the one asked about.
@@ -34,53 +34,53 @@ pub enum Verdict {
         /// The grant.
         by: Permission,
     },
-    /// A stream-wide grant would allow it, but group grants of the action name this stream and not this group.
+    /// A stream-wide grant would allow it, but group grants for the action limit this stream to other groups.
     Restricted {
         /// The grant that would allow it.
         would: Permission,
-        /// The group grants that keep it from doing so.
+        /// The group grants that restrict it.
         by: Vec<Permission>,
     },
-    /// The thing belongs to another tenant, in which nothing is ever allowed.
+    /// The resource belongs to another tenant, where nothing is allowed.
     OtherTenant,
     /// No grant covers it.
     Missing,
 }
 
-/// Why a token is worth nothing.
+/// Why a token is no longer valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It ran out at this instant, unix ms.
+    /// It expired.
     Expired {
-        /// When.
+        /// The expiry time, in Unix milliseconds.
         at_ms: TimeMs,
     },
     /// It was revoked.
     Revoked(RevokedBy),
 }
 
-/// A grant that came close.
+/// A grant that almost matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NearMiss {
     /// The grant.
     pub grant: Permission,
-    /// What about it does not fit.
+    /// The part that does not match.
     pub lacks: Lacks,
 }
 
-/// What about a grant does not fit.
+/// The part of a grant that does not match a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lacks {
-    /// It covers the thing, for another action.
+    /// It covers the resource, but for another action.
     Action,
-    /// It is for the action and in the same namespace, and covers other names there.
+    /// It has the right action and namespace, but covers other names.
     Name,
-    /// It is for the action, in another place.
+    /// It has the right action, but another namespace or scope.
     Place,
 }
 
 impl Explanation {
-    /// Whether a check would say yes.
+    /// Whether a check would pass.
     #[must_use]
     pub const fn is_allowed(&self) -> bool {
         self.ended.is_none() && matches!(self.verdict, Verdict::Allowed { .. })
@@ -101,7 +101,10 @@ impl fmt::Display for Explanation {
             Verdict::Restricted { would, by } => {
                 let by: Vec<String> = by.iter().map(|one| format!("`{one}`")).collect();
                 let by = by.join(", ");
-                write!(out, "no: `{would}` would, but {by} leaves other groups out")
+                write!(
+                    out,
+                    "no: `{would}` would allow it, but {by} excludes other groups"
+                )
             }
             Verdict::OtherTenant => out.write_str("no: it belongs to another tenant"),
             Verdict::Missing => out.write_str("no: no grant covers it"),
@@ -109,7 +112,7 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// Says why these grants allow this, or do not. It always agrees with [`Permissions::allows`].
+/// Explains whether these grants allow an action on a resource. It always agrees with [`Permissions::allows`].
 #[must_use]
 pub fn explain(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> Explanation {
     let verdict = judge(permissions, action, resource);
@@ -124,7 +127,7 @@ pub fn explain(permissions: &Permissions, action: Action, resource: &Resource<'_
     }
 }
 
-/// As [`explain`], and says too whether the token behind the principal ran out or was revoked at `now`.
+/// As [`explain`], but also checks whether the principal's token is revoked or expired at `now`.
 #[must_use]
 pub fn explain_principal(
     principal: &Principal,
@@ -182,7 +185,7 @@ fn judge(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> 
     }
 }
 
-/// Whether a group grant speaks about the stream that a group belongs to.
+/// Whether a group grant names the stream of the requested group.
 fn names_the_stream_of(object: &Object, resource: &Resource<'_>) -> bool {
     let Object::Group {
         namespace: space,
@@ -204,7 +207,7 @@ fn near(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> V
         .filter_map(|grant| {
             let for_action = grant.action == action || action.implied_by().contains(&grant.action);
             let lacks = if grant.object.covers(resource) {
-                // A grant that covers it for the action is the one that was restricted: no near miss.
+                // A grant with the right action and resource is the restricted one, so it is not a near miss.
                 (!for_action).then_some(Lacks::Action)?
             } else if !for_action {
                 return None;
@@ -261,7 +264,7 @@ mod tests {
     use felix_model::RevokedKind;
 
     #[test]
-    fn a_yes_names_the_grant_that_gives_it() {
+    fn an_approval_names_the_matching_grant() {
         let explained = ask(
             &["stream.subscribe:stream:t/ns/room.*"],
             "group.consume",
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_no_names_the_group_grant_that_restricts() {
+    fn a_denial_names_the_restricting_group_grant() {
         let grants = [
             "stream.subscribe:stream:t/ns/*",
             "group.consume:group:t/ns/s/g",
@@ -283,12 +286,12 @@ mod tests {
         let explained = ask(&grants, "group.consume", "group:t/ns/s/other");
         assert_eq!(
             explained.to_string(),
-            "no: `stream.subscribe:stream:t/ns/*` would, but `group.consume:group:t/ns/s/g` leaves other groups out"
+            "no: `stream.subscribe:stream:t/ns/*` would allow it, but `group.consume:group:t/ns/s/g` excludes other groups"
         );
     }
 
     #[test]
-    fn a_no_shows_what_came_close_the_closest_first() {
+    fn a_denial_lists_near_misses_closest_first() {
         let grants = [
             "stream.publish:stream:t/other/*",
             "stream.publish:stream:t/ns/room.*",
@@ -313,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn another_tenants_thing_is_told_apart_from_a_missing_grant() {
+    fn another_tenants_resource_has_its_own_verdict() {
         let explained = ask(
             &["stream.publish:stream:t/*/*"],
             "stream.publish",
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_ended_allows_nothing_whatever_its_grants() {
+    fn an_expired_or_revoked_token_allows_nothing() {
         let grant = "stream.publish:stream:t/*/*".parse().unwrap();
         let principal = Principal::new(
             "t".parse().unwrap(),

@@ -1,9 +1,8 @@
-//! Fetching the documents of identity providers: the one place in this crate that talks to a network.
+//! Fetches the documents of identity providers. No other module in this crate uses the network.
 //!
-//! A provider's URL was written by whoever administers a tenant, so the request must not become a way into the
-//! operator's network. It goes to the address that was checked and to no other: names are resolved by a resolver that
-//! gives out only allowed addresses, and the connection is made to those. Redirects are not followed and proxies are
-//! not used, because both would choose another destination.
+//! A tenant's administrator chooses a provider's URL, so a request must not become a way into the operator's network.
+//! The resolver returns only allowed addresses, and the connection uses exactly those. Redirects and proxies are
+//! disabled, because both would choose another destination.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,17 +18,17 @@ use crate::oidc::{AddressRules, BadUrl, Fetch, FetchFailed, Fetched, check_url, 
 /// Time for a whole fetch, from the look-up of the name to the last byte.
 const FETCH_TIME: Duration = Duration::from_secs(5);
 
-/// Bytes of a document that are read. What the answer says of its length is not believed.
+/// The most bytes of a document that are read. The answer's declared length is not trusted.
 const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
 /// Fetches over HTTP. It trusts the authorities that the machine trusts.
 #[derive(Debug)]
 pub struct HttpFetch {
     rules: AddressRules,
-    /// Further authorities.
+    /// Additional certificate authorities.
     roots: Vec<CertificateDer<'static>>,
     names: Names,
-    /// Made at the first fetch: reading the machine's authorities takes time that most processes never need.
+    /// Built at the first fetch, because loading the machine's authorities is slow and most processes never need them.
     client: OnceLock<Result<reqwest::Client, FetchFailed>>,
 }
 
@@ -40,7 +39,7 @@ impl HttpFetch {
         Self::trusting(rules, Vec::new())
     }
 
-    /// A fetcher that trusts further authorities.
+    /// A fetcher that trusts additional certificate authorities.
     #[must_use]
     pub const fn trusting(rules: AddressRules, roots: Vec<CertificateDer<'static>>) -> Self {
         Self {
@@ -51,7 +50,7 @@ impl HttpFetch {
         }
     }
 
-    /// A fetcher that knows the addresses of these hosts and of no others. What it gives out is checked as well.
+    /// A fetcher that resolves names only from this table. The addresses are still checked against the rules.
     #[must_use]
     pub fn knowing(rules: AddressRules, hosts: BTreeMap<String, Vec<IpAddr>>) -> Self {
         Self {
@@ -60,8 +59,8 @@ impl HttpFetch {
         }
     }
 
-    /// Checks a URL as it is written and as its host resolves now. A name that does not resolve passes: it may later,
-    /// and every fetch checks again.
+    /// Checks a URL's text and its host's current addresses. A name that does not resolve passes, because it may
+    /// resolve later and every fetch checks again.
     pub async fn check(&self, text: &str) -> Result<(), BadUrl> {
         let url = check_url(text, self.rules)?;
         let host = url.host_str().unwrap_or_default();
@@ -73,7 +72,7 @@ impl HttpFetch {
         Err(BadUrl::Address)
     }
 
-    /// What addresses are allowed.
+    /// The rules for allowed addresses.
     #[must_use]
     pub const fn rules(&self) -> AddressRules {
         self.rules
@@ -162,8 +161,8 @@ fn failed(error: &reqwest::Error) -> FetchFailed {
 #[error("the host has no address that may be connected to")]
 struct NotAllowed;
 
-/// Resolves names to addresses that may be connected to. One address that may not is enough to refuse the host: a name
-/// with both is made to slip through.
+/// Resolves names to allowed addresses. One forbidden address refuses the whole host, because a mix of both kinds
+/// suggests an attempt to get around the check.
 #[derive(Clone, Debug)]
 struct CheckedResolver {
     rules: AddressRules,
@@ -184,7 +183,7 @@ impl Resolve for CheckedResolver {
     }
 }
 
-/// Who knows the addresses of hosts.
+/// How host names are resolved.
 #[derive(Clone, Debug)]
 enum Names {
     System,
@@ -192,7 +191,7 @@ enum Names {
 }
 
 impl Names {
-    /// The addresses of a host; none when it has none.
+    /// The addresses of a host, or an empty list if it does not resolve.
     async fn resolve(&self, host: &str) -> Vec<SocketAddr> {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(address) = bare.parse::<IpAddr>() {

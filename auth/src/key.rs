@@ -18,7 +18,7 @@ const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Why something is not a key.
+/// Why a key cannot be created or parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
     /// The operating system gave no random bytes.
@@ -30,12 +30,12 @@ pub enum BadKey {
         /// Bytes found; 0 when the text could not be decoded at all.
         found: usize,
     },
-    /// The bytes are no point of the curve, or the key is of a kind that is not served.
+    /// The bytes are not a point on the curve, or the key has an unsupported type.
     #[error("not an Ed25519 key")]
     NotEd25519,
 }
 
-/// A private key of one tenant. It never shows itself in `Debug`.
+/// A private key of one tenant. `Debug` shows only its id.
 #[derive(Clone)]
 pub struct SigningKey {
     public: PublicKey,
@@ -43,17 +43,17 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// Makes a new key from the operating system's randomness.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// [`BadKey::NoRandomness`] when there is none to be had.
+    /// [`BadKey::NoRandomness`] if the operating system gives no random bytes.
     pub fn generate() -> Result<Self, BadKey> {
         let mut seed = [0; KEY_BYTES];
         getrandom::fill(&mut seed).map_err(|_| BadKey::NoRandomness)?;
         Self::from_seed(seed)
     }
 
-    /// The key that belongs to a seed. The same seed gives the same key and the same key id.
+    /// Derives a key from a seed. The same seed gives the same key and key id.
     ///
     /// # Errors
     /// [`BadKey::NotEd25519`] if the seed cannot be used, which no 32 bytes are known to cause.
@@ -78,14 +78,14 @@ impl SigningKey {
         Self::from_seed(decode(secret)?)
     }
 
-    /// The seed in base64url. Whoever holds it can sign as this key: keep it in files of mode 0600.
+    /// The seed in base64url. Anyone who has it can sign with this key, so keep it in files of mode 0600.
     #[must_use]
     pub fn to_secret(&self) -> String {
         let document = self.encoding.as_bytes();
         URL_SAFE_NO_PAD.encode(document.get(PKCS8_HEAD.len()..).unwrap_or_default())
     }
 
-    /// The half that verifies.
+    /// The public key.
     #[must_use]
     pub const fn public(&self) -> &PublicKey {
         &self.public
@@ -116,7 +116,7 @@ pub struct PublicKey {
 }
 
 impl PublicKey {
-    /// Takes the 32 bytes in base64url; without an id it is derived from them.
+    /// Parses 32 bytes in base64url. Without a `kid`, the id is derived from the bytes.
     ///
     /// # Errors
     /// [`BadKey::Length`] when these are not 32 bytes.
@@ -129,7 +129,7 @@ impl PublicKey {
         })
     }
 
-    /// The form of a key set document.
+    /// The key as a JWK, for a key set document.
     #[must_use]
     pub fn to_jwk(&self) -> Jwk {
         Jwk {
@@ -174,18 +174,18 @@ pub struct Jwks {
 
 /// The keys that verify tokens of one tenant, by key id.
 ///
-/// Every key has its one algorithm, Ed25519; a token's header can only name a key, never choose how it is used. The
-/// empty set refuses every token, in the words used for an unknown key.
+/// Every key uses Ed25519. A token's header can name a key, but cannot choose its algorithm. The empty set refuses
+/// every token with the error for an unknown key.
 #[derive(Clone, Default)]
 pub struct KeySet(BTreeMap<String, VerifyingKey>);
 
 impl KeySet {
-    /// Prepares keys for use. A key that is no Ed25519 key is left out, and of two with one id the first stays.
+    /// Prepares keys for use. Invalid or weak keys are skipped. If two keys have the same id, the first is kept.
     #[must_use]
     pub fn new<'a>(keys: impl IntoIterator<Item = &'a PublicKey>) -> Self {
         let mut set = BTreeMap::new();
         for key in keys {
-            // The point is unpacked here, once, and not at every token.
+            // Decompress the point once here, instead of for every token.
             if let Ok(bytes) = decode(&key.x)
                 && let Ok(point) = VerifyingKey::from_bytes(&bytes)
                 && !point.is_weak()
@@ -214,7 +214,7 @@ impl KeySet {
         Self::new(&ours)
     }
 
-    /// Whether no token can be good.
+    /// Whether the set has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -239,7 +239,7 @@ fn decode(text: &str) -> Result<[u8; KEY_BYTES], BadKey> {
     bytes.try_into().map_err(|_| BadKey::Length { found })
 }
 
-/// Twelve bytes of a digest: enough that two keys of a tenant never meet, short enough to read out.
+/// Twelve bytes of the key's digest: long enough to avoid collisions in a tenant, and short enough to read out.
 fn derived_kid(public: &[u8]) -> String {
     let digest = Sha256::digest(public);
     URL_SAFE_NO_PAD.encode(digest.get(..12).unwrap_or_default())

@@ -1,11 +1,11 @@
-//! Who is asking, and may he?
+//! Authenticates principals and checks their permissions.
 //!
-//! Here live the Felix token (an EdDSA JWT), the keys that sign it, the permission grammar, and the one matcher that
-//! answers "may this principal do this to that". The control plane mints with this crate; broker, gateway and Kafka
-//! listener verify with it, so there is one opinion about what a token means.
+//! This crate defines the Felix token (an EdDSA JWT), its signing keys, the permission grammar and the permission
+//! matcher. The control plane mints tokens with it. The broker, gateway and Kafka listener verify them with it, so all
+//! agree on what a token means.
 //!
-//! What never lives here: files, the clock (time is an argument), sockets outside [`fetch`], and knowledge of which tenants exist. A
-//! token of a tenant without keys is refused in the same words as a token with an unknown key.
+//! It uses no files and no clock (time is an argument), and only [`fetch`] opens sockets. It does not know which
+//! tenants exist: a token of a tenant without keys gets the same error as a token with an unknown key.
 //!
 //! Begin with [`verify()`], which turns a token into a [`Principal`]; then read [`Permission`] for the grammar and
 //! [`Permissions`] for how a check is answered without allocating.

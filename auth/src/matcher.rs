@@ -12,23 +12,23 @@ mod names;
 
 use names::{Names, Scoped, Span, Table, Texts, TextsDraft};
 
-/// Everything one principal may do, compiled once when his token is verified.
+/// A principal's permissions, compiled once when its token is verified.
 ///
-/// [`Permissions::allows`] allocates nothing and costs a few binary searches, however many grants there are. Grants
-/// over another tenant than the token's own confer nothing: they are dropped while compiling.
+/// [`Permissions::allows`] allocates nothing and costs a few binary searches, however many grants there are. Grants for
+/// other tenants are dropped while compiling.
 ///
-/// Group grants restrict as well as allow: once a principal holds any group grant of an action that names a stream,
-/// his stream-wide grants stop covering the other groups of that stream for that action.
+/// Group grants also restrict. If a principal has a group grant for an action on a stream, its stream-wide grants no
+/// longer cover that stream's other groups for that action.
 #[derive(Clone, Debug, Default)]
 pub struct Permissions {
     tenant: Box<str>,
-    /// The names that the rules speak of.
+    /// The names that the rules refer to.
     texts: Texts,
     /// Sorted by action.
     rules: Box<[(Action, Rules)]>,
-    /// The grants as they were written, in their order.
+    /// The source text of each grant, sorted.
     written: Box<[Span]>,
-    /// The same, read, once somebody has asked for them: most never do.
+    /// The parsed grants, built on first use. Most callers never need them.
     grants: OnceLock<Box<[Permission]>>,
 }
 
@@ -50,8 +50,8 @@ impl Permissions {
         }
     }
 
-    /// Compiles the `perms` claim of a token. Texts this build cannot read are ignored: they confer nothing here, and a
-    /// token stays good for what is understood.
+    /// Compiles the `perms` claim of a token. Grants that this build cannot parse are ignored, and the others still
+    /// apply.
     #[must_use]
     pub fn compile_claim<'a>(tenant: &str, perms: impl IntoIterator<Item = &'a str>) -> Self {
         let read = perms
@@ -71,7 +71,7 @@ impl Permissions {
         }
     }
 
-    /// Compiles grants that are sorted, without repeats, and of no other tenant.
+    /// Compiles grants that are sorted, deduplicated and not for another tenant.
     fn of_sorted(tenant: &str, grants: &[Grant<'_>], mut texts: TextsDraft) -> Self {
         // Grants order by action first.
         let rules = grants
@@ -93,7 +93,7 @@ impl Permissions {
         &self.tenant
     }
 
-    /// The grants that were understood and are over the own tenant, the cluster or a node. Sorted, without repeats.
+    /// The grants that parsed and are for this tenant, the cluster or a node. Sorted and deduplicated.
     #[must_use]
     pub fn grants(&self) -> &[Permission] {
         self.grants.get_or_init(|| {
@@ -104,7 +104,7 @@ impl Permissions {
         })
     }
 
-    /// Whether the principal may do this to that. Allocates nothing.
+    /// Whether the grants allow an action on a resource. Allocates nothing.
     #[must_use]
     pub fn allows(&self, action: Action, resource: &Resource<'_>) -> bool {
         if resource
@@ -122,12 +122,12 @@ impl Permissions {
             ..
         } = *resource
         {
-            match own.map_or(Said::Nothing, |rules| {
-                rules.groups.say(texts, namespace, stream, group)
+            match own.map_or(GroupVerdict::Nothing, |rules| {
+                rules.groups.verdict(texts, namespace, stream, group)
             }) {
-                Said::Yes => return true,
-                Said::No => return false,
-                Said::Nothing => {}
+                GroupVerdict::Yes => return true,
+                GroupVerdict::No => return false,
+                GroupVerdict::Nothing => {}
             }
         }
         own.is_some_and(|rules| rules.cover(texts, resource))
@@ -137,7 +137,7 @@ impl Permissions {
             })
     }
 
-    /// Whether some grant of this action holds the object within its scope, as the writing of rules requires.
+    /// Whether the object is within the scope of a grant for this action. This check authorises changes to rules.
     #[must_use]
     pub fn holds(&self, action: Action, object: &Object) -> bool {
         self.grants()
@@ -154,7 +154,7 @@ impl Permissions {
     }
 }
 
-/// What the grants of one action cover.
+/// The resources that one action's grants cover.
 #[derive(Clone, Debug, Default)]
 struct Rules {
     cluster: bool,
@@ -213,9 +213,9 @@ impl Rules {
     }
 }
 
-/// What the group grants of an action say about a group.
+/// The verdict of one action's group grants on a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum GroupVerdict {
     /// A group grant covers it.
     Yes,
     /// Group grants name the stream, and none covers this group.
@@ -237,20 +237,20 @@ struct GroupSpace {
 }
 
 impl Groups {
-    fn say(&self, texts: &Texts, namespace: &str, stream: &str, group: &str) -> Said {
+    fn verdict(&self, texts: &Texts, namespace: &str, stream: &str, group: &str) -> GroupVerdict {
         if self.everywhere {
-            return Said::Yes;
+            return GroupVerdict::Yes;
         }
         let Some(space) = self.spaces.get(texts, namespace) else {
-            return Said::Nothing;
+            return GroupVerdict::Nothing;
         };
         if space.any {
-            return Said::Yes;
+            return GroupVerdict::Yes;
         }
         match space.streams.get(texts, stream) {
-            Some(names) if names.cover(texts, group) => Said::Yes,
-            Some(_) => Said::No,
-            None => Said::Nothing,
+            Some(names) if names.cover(texts, group) => GroupVerdict::Yes,
+            Some(_) => GroupVerdict::No,
+            None => GroupVerdict::Nothing,
         }
     }
 }
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_covers_its_own_object_and_nothing_beside_it() {
+    fn a_grant_covers_only_its_own_object() {
         check(
             &["stream.publish:stream:t/ns/s"],
             "stream.publish",
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_grant_keeps_stream_wide_grants_from_other_groups_of_that_stream() {
+    fn a_group_grant_blocks_the_other_groups_of_its_stream() {
         let grants = [
             "stream.subscribe:stream:t/ns/*",
             "group.consume:group:t/ns/s/g",
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_and_nodes_are_islands() {
+    fn cluster_and_node_grants_cover_only_themselves() {
         let grants = ["node.manage:node:a", "tenant.manage:cluster:*"];
         check(&grants, "node.manage", Resource::Node("a"), true);
         check(&grants, "node.manage", Resource::Node("b"), false);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn an_action_or_object_of_a_newer_build_is_ignored_and_the_rest_counts() {
+    fn unknown_actions_and_objects_are_ignored() {
         let grants = [
             "stream.teleport:stream:t/ns/s",
             "stream.publish:galaxy:t/ns/s",
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn many_grants_answer_the_same_as_a_walk_over_them() {
+    fn compiled_grants_agree_with_a_linear_scan() {
         let mut grants: Vec<String> = (0..200)
             .map(|n| format!("cache.read:cache:t/ns/c/room{n}/*"))
             .collect();

@@ -1,4 +1,4 @@
-//! Taking less than one holds.
+//! Narrows a principal's grants to the part that it requests.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::object::Object;
 use crate::permission::Permission;
 
-/// What someone wants of what he holds. Everything empty asks for all of it.
+/// A request for a subset of a principal's grants. If all fields are empty, it keeps everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ask {
     /// Keep only these actions; empty keeps all.
@@ -17,25 +17,25 @@ pub struct Ask {
     pub permissions: Vec<Permission>,
 }
 
-/// Why an ask gave nothing.
+/// Why narrowing failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NarrowRefused {
-    /// No grant covers any of what was asked for.
+    /// No grant covers any part of the request.
     #[error("no permissions")]
     NothingLeft,
-    /// Pairs were asked for together with actions or objects, which would say the same thing twice.
+    /// Pairs were combined with actions or objects. Only one of the two forms may be used.
     #[error("`permissions` cannot be combined with `requested` or `resources`")]
     PairsNotAlone,
 }
 
-/// The part of `grants` that `ask` asks for. The answer never allows what the grants did not.
+/// Narrows `grants` to `ask`. The result never allows more than the grants did.
 ///
-/// A wider ask yields the grant itself. An action that a held action implies may be asked for by its own name. Group
-/// grants of any action restrict stream-wide ones, so those that touch a kept stream stay in the answer even when nobody
-/// asked.
+/// A request that is wider than a grant yields the grant itself. An implied action can be requested by its own name.
+/// Group grants of any action restrict stream-wide grants, so those for a kept stream stay in the result even if they
+/// were not requested.
 ///
 /// # Errors
-/// [`NarrowRefused`] when nothing is left or the ask is contradictory.
+/// [`NarrowRefused`] if nothing is left, or if the request mixes both forms.
 pub fn narrow(grants: &[Permission], ask: &Ask) -> Result<Vec<Permission>, NarrowRefused> {
     let by_parts = !ask.requested.is_empty() || !ask.resources.is_empty();
     if by_parts && !ask.permissions.is_empty() {
@@ -85,7 +85,7 @@ fn take_parts(grants: &[Permission], grant: &Permission, ask: &Ask) -> Vec<Permi
     taken
 }
 
-/// What one grant gives of one asked pair.
+/// The part of one grant that matches a requested action and object.
 fn take(
     grants: &[Permission],
     grant: &Permission,
@@ -111,7 +111,7 @@ fn take(
     Permission::new(action, object).ok()
 }
 
-/// Whether group grants already speak about a stream that this group object touches.
+/// Whether a group grant for this action names one of the object's streams.
 fn is_restricted(grants: &[Permission], action: Action, object: &Object) -> bool {
     grants
         .iter()
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn actions_and_objects_multiply() {
+    fn each_requested_action_is_paired_with_each_object() {
         let held = grants(&[
             "stream.publish:stream:t/ns/*",
             "stream.subscribe:stream:t/ns/*",
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ask_for_nothing_that_is_held_is_refused() {
+    fn a_request_that_no_grant_covers_is_refused() {
         let held = grants(&["cache.read:cache:t/ns/c"]);
         assert_eq!(
             narrow(&held, &pairs(&["cache.write:cache:t/ns/c"])),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_beside_actions_are_refused() {
+    fn pairs_combined_with_actions_are_refused() {
         let mut ask = pairs(&["cache.write:cache:t/ns/c"]);
         ask.requested.push(Action::CacheWrite);
         assert_eq!(narrow(&[], &ask), Err(NarrowRefused::PairsNotAlone));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn group_grants_of_every_action_go_on_restricting() {
+    fn group_grants_of_any_action_still_restrict_after_narrowing() {
         let held = grants(&["cache.read:stream:t/n/*", "cache.watch:group:t/n/ab/g"]);
         let ask = Ask {
             requested: vec![Action::CacheRead],
@@ -287,7 +287,7 @@ mod tests {
         }
 
         #[test]
-        fn a_session_never_gets_more_than_it_asked_for_however_its_owners_rights_grow(
+        fn a_session_never_exceeds_its_request_when_its_owner_gains_rights(
             held in prop::collection::vec(permission(), 1..5),
             gained in prop::collection::vec(permission(), 0..5),
             asked in prop::collection::vec(permission(), 1..4),
@@ -297,14 +297,14 @@ mod tests {
             let all: Vec<Permission> = held.iter().chain(&gained).cloned().collect();
             let Ok(refreshed) = narrow(&all, &ask) else { return Ok(()) };
             let owner = Permissions::compile("t", all);
-            // What the asked pairs would allow if somebody held them, restrictions aside.
+            // Whether the requested pairs cover a resource, ignoring group restrictions.
             let covered = |action: Action, resource: &Resource<'_>| {
                 asked.iter().any(|pair| {
                     (pair.action == action || action.implied_by().contains(&pair.action))
                         && pair.object.covers(resource)
                 })
             };
-            // A gateway takes a part of that, or of as much as it likes to ask for.
+            // A gateway narrows the token again for delegation, and may request anything.
             let part = Ask { permissions: taken_on, ..Ask::default() };
             let delegated = narrow(&refreshed, &part).unwrap_or_default();
             let refreshed = Permissions::compile("t", refreshed);
@@ -313,7 +313,8 @@ mod tests {
                 for resource in universe() {
                     let may = refreshed.allows(*action, &resource);
                     prop_assert!(!may || owner.allows(*action, &resource), "{action} {resource:?}");
-                    // Group grants that restrict are kept unasked; they allow their own group, which the owner may.
+                    // Restricting group grants are kept even if not requested. They allow their own group, as they do
+                    // for the owner.
                     let restricting = matches!(resource, Resource::Group { .. });
                     prop_assert!(
                         !may || restricting || covered(*action, &resource),

@@ -21,7 +21,7 @@ pub(crate) mod shape;
 pub use parse::BadObject;
 pub(crate) use parse::cut;
 
-/// A name, or the names that begin with something, or any name.
+/// An exact name, a name prefix, or a wildcard.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NamePattern {
     /// Every name.
@@ -89,12 +89,12 @@ impl fmt::Display for NamePattern {
     }
 }
 
-/// What a grant is about: one thing, or everything below a point.
+/// The target of a grant: one resource, or a set of resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Object {
-    /// The installation. An island: it confers nothing inside a tenant.
+    /// The whole installation. It grants nothing inside a tenant.
     Cluster,
-    /// One node. An island, like the cluster.
+    /// One node. Like the cluster, it grants nothing inside a tenant.
     Node(Box<str>),
     /// A tenant itself.
     Tenant(Box<str>),
@@ -397,8 +397,8 @@ impl Object {
 
     /// Whether the other object lies within this one's place in the hierarchy.
     ///
-    /// This is the rule for writing rules: a tenant holds everything of the tenant, a namespace everything inside it.
-    /// The cluster and nodes are islands that hold only themselves.
+    /// This decides who may write rules. A tenant holds everything in the tenant, and a namespace everything in the
+    /// namespace. The cluster and nodes hold only themselves.
     #[must_use]
     pub fn holds(&self, other: &Self) -> bool {
         if self.tenant() != other.tenant() {
@@ -426,8 +426,8 @@ impl Object {
     }
 }
 
-/// The groups of `streams` that lie within the asked ones. A prefix cannot be written in a group object, so a prefix
-/// grant meets only a literal stream.
+/// Intersects a stream object with a group object. A group object cannot contain a prefix, so a stream prefix matches
+/// only a literal stream.
 fn group_within(
     tenant: &str,
     (space, of): (&NamePattern, &NamePattern),
@@ -439,7 +439,7 @@ fn group_within(
         return None;
     }
     let namespace = space.intersect(namespace)?;
-    // After a `*` only `*` may follow; a named group of every stream has no spelling.
+    // Only `*` may follow a `*`, so the grammar cannot express one named group of every stream.
     if stream == NamePattern::Any && *group != NamePattern::Any {
         return None;
     }
@@ -497,7 +497,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scope_holds_what_lies_inside_it_and_islands_hold_only_themselves() {
+    fn a_scope_holds_its_contents_and_the_cluster_holds_only_itself() {
         let holds = |scope: &str, object: &str| {
             scope
                 .parse::<Object>()

@@ -12,26 +12,28 @@ use crate::object::{BadObject, Object, cut};
 /// A grant as tokens carry it, `action:object`, for example `cache.write:cache:t1/ns/state/room1/*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Permission {
-    /// What may be done.
+    /// The allowed action.
     pub action: Action,
-    /// To what.
+    /// The object that it is allowed on.
     pub object: Object,
 }
 
-/// Why a text is not a permission.
+/// Why a string is not a valid permission.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPermission {
     /// There is no colon between an action and an object.
     #[error("a permission is written `action:object`")]
     NoColon,
-    /// The verb is not known to this build.
+    /// This build does not know the action.
     #[error(transparent)]
     Action(#[from] UnknownAction),
     /// The object does not follow the grammar.
     #[error(transparent)]
     Object(#[from] BadObject),
-    /// A single key was named for an action that is not about keys.
-    #[error("{action} takes no single key; only cache reads, writes, watches and counter adds do")]
+    /// The object is a cache key, but the action does not apply to keys.
+    #[error(
+        "{action} cannot be granted on a single key; only cache reads, writes, watches and counter adds can"
+    )]
     KeyForAction {
         /// The action.
         action: Action,
@@ -39,7 +41,7 @@ pub enum BadPermission {
 }
 
 impl Permission {
-    /// Joins an action and an object, refusing pairs that mean nothing.
+    /// Combines an action and an object, refusing meaningless pairs.
     ///
     /// # Errors
     /// [`BadPermission::KeyForAction`] when the object is a key and the action is not about keys.
@@ -49,7 +51,7 @@ impl Permission {
     }
 }
 
-/// A grant as it stands in a text. In the order of [`Permission`].
+/// A borrowed [`Permission`] that sorts the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Grant<'a> {
     pub(crate) action: Action,

@@ -1,4 +1,4 @@
-//! Who is asking.
+//! The identity and permissions from a verified token.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use crate::action::Action;
 use crate::matcher::Permissions;
 use crate::resource::Resource;
 
-/// What the token of an actor rests on, besides the actor himself. It stands in the `act` claim of what he made with that
-/// token, so that whatever takes back the one takes back the other.
+/// The revocable parts of an actor's own token. A delegated token carries them in its `act` claim, so that revoking the
+/// actor's token also revokes the delegated one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActorToken {
     /// Its session.
@@ -19,16 +19,16 @@ pub struct ActorToken {
     /// Its own id.
     #[serde(rename = "jti", default, skip_serializing_if = "Option::is_none")]
     pub token_id: Option<Box<str>>,
-    /// The roles that gave it something, the right to act for others among it.
+    /// The roles that gave it permissions, including the right to delegate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Box<str>>,
-    /// Which identity provider vouched for the actor.
+    /// The identity provider that authenticated the actor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idp: Option<Box<str>>,
 }
 
 impl ActorToken {
-    /// Of the token behind this principal.
+    /// Copies them from the actor's verified token.
     #[must_use]
     pub fn of(actor: &Principal) -> Self {
         Self {
@@ -40,39 +40,41 @@ impl ActorToken {
     }
 }
 
-/// Who is asking: what is kept of a verified token. The token's text is not in it.
+/// The authenticated caller, built from a verified token. It does not keep the token's text.
 #[derive(Clone, Debug)]
 pub struct Principal {
     /// Tenant the principal acts in.
     pub tenant: TenantId,
     /// The principal's id.
     pub subject: Arc<str>,
-    /// Who acts for him, if someone does.
+    /// The actor, if the token is delegated.
     pub actor: Option<Arc<str>>,
-    /// What the actor acted with.
+    /// The revocable parts of the actor's own token.
     pub actor_token: Option<Arc<ActorToken>>,
-    /// Who alone may act for him with this token.
+    /// The only actor that may use this token for delegation.
     pub may_act: Option<Arc<str>>,
     /// The session the token belongs to.
     pub session: Option<Arc<str>>,
     /// The token's own id.
     pub token_id: Option<Arc<str>>,
-    /// The roles that gave something.
+    /// The roles that contributed permissions.
     pub roles: Arc<[Box<str>]>,
-    /// Which identity provider vouched, as [`crate::issuer_digest`] writes it.
+    /// The identity provider that authenticated the principal, as an [`crate::issuer_digest`].
     pub idp: Option<Arc<str>>,
-    /// When the token was minted, unix ms. Of a token that says only the second it is the start of that.
+    /// When the token was minted, in Unix milliseconds. A token with only `iat` counts as minted at the start of that
+    /// second.
     pub issued_at_ms: TimeMs,
-    /// When the token stops being good, unix ms; exclusive.
+    /// When the token expires, in Unix milliseconds; exclusive.
     pub expires_at_ms: TimeMs,
-    /// Whether the token may be used only on connections from this machine. Whoever owns the connection checks it.
+    /// Whether the token may be used only on connections from this machine. The code that owns the connection checks
+    /// this.
     pub loopback_only: bool,
-    /// What he may do.
+    /// The principal's permissions.
     pub permissions: Arc<Permissions>,
 }
 
 impl Principal {
-    /// Somebody with these rights between two instants (unix ms, the second exclusive), and nothing else said of him.
+    /// A principal with these permissions, issue time and exclusive expiry. All optional claims are unset.
     #[must_use]
     pub fn new(
         tenant: TenantId,
@@ -97,13 +99,13 @@ impl Principal {
         }
     }
 
-    /// Whether the principal may do this to that. Allocates nothing; does not look at the time.
+    /// Whether the principal may perform an action on a resource. Allocates nothing, and does not check the expiry.
     #[must_use]
     pub fn allows(&self, action: Action, resource: &Resource<'_>) -> bool {
         self.permissions.allows(action, resource)
     }
 
-    /// Whether the token behind this principal has run out at `now`, without leeway.
+    /// Whether the principal's token has expired at `now`, without leeway.
     #[must_use]
     pub fn is_expired(&self, now: TimeMs) -> bool {
         now.0 >= self.expires_at_ms.0

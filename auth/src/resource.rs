@@ -1,9 +1,9 @@
-//! What a request touches.
+//! The resources that requests act on.
 
-/// The thing a request is about, borrowed from the request.
+/// The target of a request, borrowed from the request.
 ///
-/// It is concrete: a wildcard stands in a grant ([`crate::Object`]), never in a request. The two exceptions are asks
-/// about everything below a point, which only a grant at least as wide covers.
+/// Wildcards appear only in grants ([`crate::Object`]), never in a request. A whole cache and a key prefix do stand for
+/// many keys, and need a grant that is at least as wide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'a> {
     /// The whole installation.
@@ -67,13 +67,13 @@ pub enum Resource<'a> {
         namespace: &'a str,
         /// Name of the cache.
         cache: &'a str,
-        /// What every key begins with; the empty prefix is the whole cache.
+        /// The key prefix. An empty prefix means the whole cache.
         prefix: &'a str,
     },
 }
 
 impl<'a> Resource<'a> {
-    /// The tenant the thing belongs to; `None` for the cluster and its nodes.
+    /// The resource's tenant, or `None` for the cluster and its nodes.
     #[must_use]
     pub const fn tenant(&self) -> Option<&'a str> {
         match *self {

@@ -1,4 +1,4 @@
-//! What was taken back before it ran out.
+//! Checks tokens against a tenant's revocations.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,22 @@ use felix_model::{RevokedKind, TimeMs};
 use crate::principal::{ActorToken, Principal};
 use crate::token::{Claims, issuer_digest};
 
-/// One revocation, borrowed from wherever it is kept.
+/// One revocation, borrowed from the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revocation<'a> {
-    /// What it is about.
+    /// The kind of revocation.
     pub kind: RevokedKind,
-    /// Which of that kind.
+    /// The id of the revoked principal, session, token, role, issuer or tenant.
     pub id: &'a str,
     /// Tokens minted at this moment or before are refused; unix ms.
     pub not_before_ms: TimeMs,
 }
 
-/// Why a principal's token is worth nothing any more.
+/// The revocation that invalidates a principal's token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the {kind} behind this token was revoked")]
 pub struct RevokedBy {
-    /// What was revoked.
+    /// The kind of revocation.
     pub kind: RevokedKind,
     /// Tokens minted later than this are not covered; unix ms.
     pub not_before_ms: TimeMs,
@@ -30,12 +30,12 @@ pub struct RevokedBy {
 
 /// The revocations of one tenant, compiled.
 ///
-/// A token says to the millisecond when it was minted. One that says only the second is judged as if it had been minted
-/// at its start, so a revocation anywhere in that second covers it. Tokens minted afterwards are good:
-/// [`Revocations::good_from`] says from when on.
+/// A token records its mint time in milliseconds. A token with only whole seconds counts as minted at the start of its
+/// second, so any revocation in that second covers it. Tokens minted after a revocation are valid;
+/// [`Revocations::good_from`] gives the earliest such time.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations {
-    /// For each kind: the latest instant by id.
+    /// The latest cutoff by id. There is one such map for each kind.
     principals: ById,
     sessions: ById,
     tokens: ById,
@@ -47,7 +47,7 @@ pub struct Revocations {
 
 type ById = BTreeMap<Box<str>, TimeMs>;
 
-/// What of a token a revocation can be about.
+/// The parts of a token that a revocation can name.
 struct Facets<'a> {
     subject: &'a str,
     actor: Option<&'a str>,
@@ -58,7 +58,7 @@ struct Facets<'a> {
 }
 
 impl Revocations {
-    /// Compiles the revocations of one tenant. Of two about the same thing the later counts.
+    /// Compiles the revocations of one tenant. If two have the same kind and id, the later cutoff applies.
     #[must_use]
     pub fn new<'a>(records: impl IntoIterator<Item = Revocation<'a>>) -> Self {
         let mut compiled = Self::default();
@@ -95,7 +95,7 @@ impl Revocations {
             .all(BTreeMap::is_empty)
     }
 
-    /// What covers the token behind a principal, if anything does. Allocates nothing.
+    /// The revocation that covers a principal's token, if any. Allocates nothing.
     #[must_use]
     pub fn covers(&self, principal: &Principal) -> Option<RevokedBy> {
         let facets = Facets {
@@ -115,7 +115,7 @@ impl Revocations {
             })
     }
 
-    /// The first moment at which a token with these claims is not covered; 0 when nothing concerns it.
+    /// The earliest mint time at which a token with these claims is not revoked, or 0 if no revocation matches.
     #[must_use]
     pub fn good_from(&self, claims: &Claims) -> TimeMs {
         let facets = Facets {
@@ -153,7 +153,7 @@ impl Revocations {
             by(&self.principals, RevokedKind::Principal, facets.actor),
             by(&self.sessions, RevokedKind::Session, facets.session),
             by(&self.tokens, RevokedKind::Token, facets.token_id),
-            // What an actor's own token rests on, what he made with it rests on too.
+            // A delegated token is also revoked with the actor's own token.
             by(
                 &self.issuers,
                 RevokedKind::Issuer,
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_actor_made_with_his_token_goes_with_what_that_rests_on() {
+    fn revoking_an_actors_token_revokes_its_delegated_tokens() {
         for (kind, own, other) in [
             (RevokedKind::Principal, "p:gateway", "p:other"),
             (RevokedKind::Session, "gs1", "gs2"),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_minted_from_the_moment_that_is_told_is_good() {
+    fn a_token_minted_at_good_from_is_not_revoked() {
         let revoked = Revocations::new([
             record(RevokedKind::Principal, "p:alice", MINTED * 1000 + 300),
             record(RevokedKind::Role, "role:writer", (MINTED + 2) * 1000),

@@ -1,4 +1,4 @@
-//! From roles to grants.
+//! Resolves roles and rules into grants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::token::Audience;
 /// The role that the first administrators of a tenant are given.
 pub const TENANT_ADMIN_ROLE: &str = "role:tenant-admin";
 
-/// How many steps a role may be away from a user. A longer chain is cut, so that a loop of roles ends.
+/// The longest chain of roles that is followed from a user. The limit also ends loops of roles.
 const ROLE_STEPS_MAX: usize = 16;
 
-/// One rule: whoever has this subject may do this to that. Borrowed from wherever the rules are kept.
+/// A borrowed rule that allows a subject to perform an action on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy<'a> {
     /// A role, or a principal named directly.
@@ -24,27 +24,28 @@ pub struct Policy<'a> {
     pub action: &'a str,
 }
 
-/// One gift of a role. Borrowed from wherever it is kept.
+/// A borrowed role assignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grouping<'a> {
-    /// A principal, a group, or a role that receives.
+    /// The holder: a principal, a group, or another role.
     pub user: &'a str,
-    /// The role that is given.
+    /// The assigned role.
     pub role: &'a str,
 }
 
-/// What somebody holds.
+/// A principal's grants, and the roles that they came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// The grants, sorted, without repeats.
     pub permissions: Vec<Permission>,
-    /// The roles and groups that gave something, directly or through others, sorted. The principal is not among them.
+    /// The roles and groups that contributed grants, directly or through other roles. Sorted, and without the
+    /// principal.
     pub roles: Vec<String>,
 }
 
-/// What a principal holds: the rules of himself and of every role he has, directly or through other roles.
+/// A principal's grants, from its own rules and from every role that it has directly or through other roles.
 ///
-/// Rules that do not parse are skipped; they were refused when written, unless a newer build wrote them.
+/// Rules that do not parse are skipped. Only a newer build can have stored them.
 pub fn granted<'a>(
     principal: &'a str,
     groupings: impl IntoIterator<Item = Grouping<'a>>,
@@ -53,7 +54,7 @@ pub fn granted<'a>(
     held_by(principal, [], groupings, policies).permissions
 }
 
-/// As [`granted`], for a principal who is in groups, and with the roles that gave something.
+/// As [`granted`], but includes the principal's groups and also returns the contributing roles.
 pub fn held_by<'a>(
     principal: &'a str,
     groups: impl IntoIterator<Item = &'a str>,
@@ -95,7 +96,7 @@ pub fn held_by<'a>(
         giving.insert(subject);
         permissions.insert(permission);
     }
-    lead_to(&mut giving, &subjects, &roles_of);
+    add_intermediate_roles(&mut giving, &subjects, &roles_of);
     giving.remove(principal);
     Held {
         permissions: permissions.into_iter().collect(),
@@ -103,8 +104,8 @@ pub fn held_by<'a>(
     }
 }
 
-/// Adds to those that give something the roles on the way to them: taking one of those away takes the rest.
-fn lead_to<'a>(
+/// Adds the intermediate roles that lead to a contributing role, because losing one of them also loses its grants.
+fn add_intermediate_roles<'a>(
     giving: &mut BTreeSet<&'a str>,
     subjects: &BTreeSet<&'a str>,
     roles_of: &BTreeMap<&str, Vec<&'a str>>,
@@ -113,7 +114,8 @@ fn lead_to<'a>(
         let more: Vec<&str> = subjects
             .iter()
             .copied()
-            // A group that only leads to a role is not named: taking the role from it takes back the role.
+            // A group that only leads to a role is not listed, because removing that assignment revokes the role
+            // itself.
             .filter(|subject| !subject.starts_with("group:") && !giving.contains(subject))
             .filter(|subject| {
                 roles_of
@@ -128,10 +130,10 @@ fn lead_to<'a>(
     }
 }
 
-/// Adds what management of a tenant or a namespace brings with it, and takes away what has no use for the audience.
+/// Adds the grants implied by managing a tenant or namespace, and removes those that the audience has no use for.
 ///
-/// Managing a tenant brings its namespaces, sessions and quotas; managing a namespace brings the streams and caches in it. The right to act
-/// for others is for the control plane alone, so brokers never see it in a token.
+/// Managing a tenant includes its namespaces, sessions and quotas. Managing a namespace includes its streams and
+/// caches. Only the control plane uses the right to delegate, so tokens for brokers never carry it.
 #[must_use]
 pub fn expand(held: &[Permission], audience: Audience) -> Vec<Permission> {
     let mut all: BTreeSet<Permission> = held.iter().cloned().collect();
@@ -224,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_principal_holds_the_rules_of_his_roles_and_of_their_roles() {
+    fn a_principal_gets_the_rules_of_direct_and_inherited_roles() {
         let groupings = [
             Grouping {
                 user: "p:alice",
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_bring_their_roles_and_what_gave_something_is_told() {
+    fn groups_grant_their_roles_and_contributing_roles_are_listed() {
         let group = "group:https://login.example.com#writers";
         let groupings = [
             grouping(group, "role:lead"),
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn managing_a_tenant_brings_everything_inside_it() {
+    fn managing_a_tenant_grants_everything_inside_it() {
         let expanded = expand(&tenant_admin_policies("t"), Audience::Broker);
         for wanted in [
             "ns.manage:namespace:t/*",
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn managing_a_namespace_brings_only_what_is_in_it() {
+    fn managing_a_namespace_grants_only_its_contents() {
         let held = ["ns.manage:namespace:t/ns".parse().unwrap()];
         let expanded = expand(&held, Audience::Broker);
         assert!(expanded.contains(&"stream.publish:stream:t/ns/*".parse().unwrap()));
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_brings_nothing_inside_a_tenant() {
+    fn a_cluster_grant_implies_nothing_inside_a_tenant() {
         let held: [Permission; 1] = ["tenant.manage:cluster:*".parse().unwrap()];
         assert_eq!(expand(&held, Audience::ControlPlane), held);
     }

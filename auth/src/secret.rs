@@ -5,8 +5,8 @@
 //! service account key  fsk_<tenant>.<key id>.<secret>
 //! ```
 //!
-//! Ids are 32 hexadecimal digits, secrets 32 random bytes in base64url. Only a digest of a secret is ever kept; a secret
-//! of 256 random bits cannot be searched for by its digest.
+//! Ids are 32 hexadecimal digits, and secrets are 32 random bytes in base64url. Only a secret's digest is stored, and
+//! 256 random bits cannot be guessed from it.
 
 use std::fmt;
 
@@ -16,13 +16,13 @@ use felix_model::TenantId;
 
 use crate::digest::hex_digest;
 
-/// What every service account key begins with, so that scanners find leaked ones.
+/// The prefix of every service account key, so that secret scanners can find leaked ones.
 pub const SERVICE_KEY_PREFIX: &str = "fsk_";
 
 /// Random bytes of a secret.
 const SECRET_BYTES: usize = 32;
 
-/// Longest credential that is looked at; the longest tenant name fits.
+/// The longest accepted credential. It fits the longest tenant name.
 const CREDENTIAL_BYTES_MAX: usize = 512;
 
 /// The operating system gave no random bytes.
@@ -30,34 +30,36 @@ const CREDENTIAL_BYTES_MAX: usize = 512;
 #[error("the operating system gave no random bytes")]
 pub struct NoRandomness;
 
-/// A text that is no credential of ours.
+/// A string is not a valid Felix credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a credential of this kind")]
 pub struct NotACredential;
 
-/// A secret. It shows itself only when it is asked to.
+/// A random secret that `Debug` hides.
 #[derive(Clone)]
 pub struct Secret(String);
 
 impl Secret {
-    /// A new one from the operating system's randomness.
+    /// Generates a random secret.
     pub fn generate() -> Result<Self, NoRandomness> {
         let mut bytes = [0; SECRET_BYTES];
         getrandom::fill(&mut bytes).map_err(|_| NoRandomness)?;
         Ok(Self(URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    /// Its digest, which is what is kept of it: SHA-256 in lowercase hexadecimal.
+    /// The digest to store: its SHA-256 in lowercase hexadecimal.
     #[must_use]
     pub fn digest(&self) -> String {
         hex_digest(self.0.as_bytes())
     }
 
-    /// Whether this is the secret of a digest; without one, never. The time taken depends on neither.
+    /// Whether the secret matches a digest, compared in constant time. It never matches `None`, which takes just as
+    /// long.
     #[must_use]
     pub fn fits(&self, digest: Option<&str>) -> bool {
-        const NOBODYS: &str = "0000000000000000000000000000000000000000000000000000000000000000";
-        let held = digest.unwrap_or(NOBODYS);
+        const DUMMY_DIGEST: &str =
+            "0000000000000000000000000000000000000000000000000000000000000000";
+        let held = digest.unwrap_or(DUMMY_DIGEST);
         let own = self.digest();
         let alike = own.len() == held.len();
         let difference = own
@@ -81,19 +83,19 @@ pub fn random_id() -> Result<String, NoRandomness> {
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
-/// What continues a session, once.
+/// A single-use token that refreshes a session.
 #[derive(Clone, Debug)]
 pub struct RefreshToken {
     /// The session.
     pub session_id: String,
-    /// How often the session was continued before this token was made.
+    /// How many times the session had been refreshed when this token was issued.
     pub generation: u64,
-    /// What proves it.
+    /// The secret.
     pub secret: Secret,
 }
 
 impl RefreshToken {
-    /// The text that is handed out.
+    /// The string that is given to the client.
     #[must_use]
     pub fn to_text(&self) -> String {
         format!("{}-{}.{}", self.session_id, self.generation, self.secret.0)
@@ -116,19 +118,19 @@ impl RefreshToken {
     }
 }
 
-/// What a service account signs in with.
+/// The key with which a service account signs in.
 #[derive(Clone, Debug)]
 pub struct ServiceCredential {
     /// The tenant of the account.
     pub tenant: TenantId,
-    /// Which key.
+    /// The key's id.
     pub key_id: String,
-    /// What proves it.
+    /// The secret.
     pub secret: Secret,
 }
 
 impl ServiceCredential {
-    /// The text that is handed out.
+    /// The string that is given to the client.
     #[must_use]
     pub fn to_text(&self) -> String {
         let Self {
@@ -147,7 +149,7 @@ impl ServiceCredential {
         let rest = text
             .strip_prefix(SERVICE_KEY_PREFIX)
             .ok_or(NotACredential)?;
-        // The name of a tenant may hold dots, ids and secrets never do.
+        // A tenant's name may contain dots, but ids and secrets never do.
         let (head, secret) = rest.rsplit_once('.').ok_or(NotACredential)?;
         let (tenant, key_id) = head.rsplit_once('.').ok_or(NotACredential)?;
         Ok(Self {
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_fits_its_own_digest_alone() {
+    fn a_secret_matches_only_its_own_digest() {
         let (one, other) = (Secret::generate().unwrap(), Secret::generate().unwrap());
         assert!(one.fits(Some(&one.digest())));
         assert!(!one.fits(Some(&other.digest())));
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_credential_is_refused() {
+    fn malformed_credentials_are_refused() {
         let secret = "A".repeat(43);
         let id = "0".repeat(32);
         for text in [

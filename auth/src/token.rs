@@ -1,4 +1,4 @@
-//! The Felix token: what it says, and how it is minted.
+//! Defines the claims of a Felix token, and mints it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,18 +16,18 @@ use crate::verify::TokenRefused;
 /// The `iss` of every Felix token.
 pub const ISSUER: &str = "felix-auth";
 
-/// Largest token that is looked at. A longer one is refused before anything in it is decoded, so that size buys an
-/// attacker no work.
+/// The largest accepted token. A longer one is refused before decoding, so that an attacker cannot cause work with huge
+/// tokens.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 /// How far two clocks may differ, in seconds, before a token is early or late.
 pub const LEEWAY_SECONDS: u64 = 5;
 
-/// Longest life of a token, `exp - iat`, in seconds: 30 days for a developer's token and an hour to spare. A key that
-/// leaks must not have signed something that outlives its retirement by years.
+/// The longest lifetime (`exp - iat`) of a token, in seconds: 30 days for a developer's token, plus an hour. This keeps
+/// tokens signed with a leaked key from lasting for years.
 pub const LIFETIME_SECONDS_MAX: u64 = 30 * 24 * 3600 + 3600;
 
-/// Who a token is meant for.
+/// The service that a token is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Brokers, and the adapters in front of them.
@@ -72,29 +72,30 @@ pub struct Claims {
     pub tenant: TenantId,
     /// The principal's id.
     pub subject: String,
-    /// Who the token is for.
+    /// The service that the token is for.
     pub audience: Audience,
-    /// When it was minted, unix ms. Clients find the second in `iat`; `iat_ms` is what revocations are held against.
+    /// When it was minted, in Unix milliseconds. Clients read the second from `iat`, and revocations are compared with
+    /// `iat_ms`.
     pub issued_at_ms: TimeMs,
-    /// When it stops being good, unix seconds; exclusive.
+    /// When it expires, in Unix seconds; exclusive.
     pub expires_at: u64,
-    /// What it allows.
+    /// Its grants.
     pub permissions: Vec<Permission>,
-    /// Who acts for the principal, if someone does.
+    /// The actor, if the token is delegated.
     pub actor: Option<String>,
-    /// What he acts with.
+    /// The revocable parts of the actor's own token.
     pub actor_token: Option<ActorToken>,
-    /// Who alone may act for the principal with this token; [`None`] lets nobody.
+    /// The only actor that may use this token for delegation. [`None`] allows no actor.
     pub may_act: Option<String>,
     /// The session the token belongs to, if it can be refreshed or ended.
     pub session: Option<String>,
-    /// Tells this token from every other, so that it can be revoked by itself.
+    /// A unique id, so that this token can be revoked on its own.
     pub token_id: Option<String>,
-    /// Names of the roles that gave something, so that a change to one of them can revoke the token.
+    /// The roles that contributed permissions, so that a change to one of them can revoke the token.
     pub roles: Vec<String>,
-    /// Which identity provider vouched, in the short form of [`issuer_digest`].
+    /// The identity provider that authenticated the principal, as an [`issuer_digest`].
     pub idp: Option<String>,
-    /// Whether the token is good only on connections from this machine, as a developer's long-lived token is.
+    /// Whether the token is valid only on connections from this machine, like a developer's long-lived token.
     pub loopback_only: bool,
 }
 
@@ -128,8 +129,8 @@ impl Claims {
     }
 }
 
-/// The short form of an issuer in the `idp` claim: the first 16 hexadecimal digits of its SHA-256. It says which
-/// issuer vouched to whoever knows the issuers, and keeps a URL out of every token.
+/// The short form of an issuer in the `idp` claim: the first 16 hexadecimal digits of its SHA-256. It identifies the
+/// issuer without putting a URL in every token.
 #[must_use]
 pub fn issuer_digest(issuer: &str) -> String {
     let mut digest = hex_digest(issuer.as_bytes());
@@ -140,15 +141,15 @@ pub fn issuer_digest(issuer: &str) -> String {
 /// Why a token could not be minted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MintFailed {
-    /// It would outlive what verifiers accept.
-    #[error("a token of {asked} s would outlive the limit of {limit} s")]
+    /// Its lifetime would exceed the limit that verifiers accept.
+    #[error("a token lifetime of {asked} s is over the limit of {limit} s")]
     LifeTooLong {
         /// Seconds asked for.
         asked: u64,
         /// Seconds allowed.
         limit: u64,
     },
-    /// It would be larger than what verifiers accept.
+    /// Its size would exceed the limit that verifiers accept.
     #[error("a token of {size} bytes is over the limit of {limit}; grant by prefix or wildcard")]
     TooLarge {
         /// Bytes it would take.
@@ -164,7 +165,8 @@ pub enum MintFailed {
 /// Signs the claims.
 ///
 /// # Errors
-/// [`MintFailed`] when the token would be refused by every verifier, so that this is found out where it can be helped.
+/// [`MintFailed`] if signing fails or every verifier would refuse the token. Failing here tells the caller, who can fix
+/// it.
 pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
     let issued_at = claims.issued_at_ms.0 / 1000;
     let life = claims.expires_at.saturating_sub(issued_at);
@@ -176,7 +178,7 @@ pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
     }
     let mut header = Header::new(Algorithm::EdDSA);
     header.kid = Some(key.kid().to_owned());
-    // Whoever verifies the token sorts them, which costs least where they are sorted already.
+    // Verifiers sort the permissions, which is fastest if they are already sorted.
     let mut permissions: Vec<&Permission> = claims.permissions.iter().collect();
     permissions.sort_unstable();
     let body = MintedClaims {

@@ -1,4 +1,4 @@
-//! The Felix token as it is verified, wherever one is presented.
+//! Verifies Felix tokens.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::matcher::Permissions;
 use crate::principal::{ActorToken, Principal};
 use crate::token::{Audience, ISSUER, LEEWAY_SECONDS, LIFETIME_SECONDS_MAX, TOKEN_BYTES_MAX};
 
-/// Why a token was refused. The words are the same whether or not a tenant exists.
+/// Why a token was refused. The message does not reveal whether a tenant exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
-    /// The text is longer than any token may be.
+    /// The token exceeds the size limit.
     #[error("a token of {size} bytes is over the limit of {limit}")]
     TooLarge {
         /// Bytes received.
@@ -30,54 +30,55 @@ pub enum TokenRefused {
     /// The text is not three parts of base64url with JSON in the first two.
     #[error("not a token")]
     Malformed,
-    /// The header asks for another algorithm than the key's own.
+    /// The header names an algorithm other than the key's.
     #[error("the token is not signed with the algorithm of its key")]
     WrongAlgorithm,
-    /// The header says the token is of a kind that is no access token, such as a logout token.
+    /// The header's `typ` is not that of an access token. It may be a logout token, for example.
     #[error("the header's `typ` is not that of an access token")]
     WrongType,
-    /// The header says it must be understood in full, and holds something that is not understood.
+    /// The header has a `crit` field, and no critical extension is supported.
     #[error("the token has a critical header that is not understood")]
     CriticalHeader,
     /// No key of the tenant has the id, or the header names none.
     #[error("no key of the tenant verifies this token")]
     UnknownKey,
-    /// The signature does not fit. Said in the words of [`Self::UnknownKey`]: who guesses learns of no tenant or key.
+    /// The signature is invalid. The message is that of [`Self::UnknownKey`], so an attacker cannot probe for tenants
+    /// or keys.
     #[error("no key of the tenant verifies this token")]
     BadSignature,
-    /// A claim that every token has is missing or of the wrong type.
+    /// A required claim is missing, or a claim has the wrong type.
     #[error("the claim `{claim}` is missing or of the wrong type")]
     MissingClaim {
         /// Name of the claim.
         claim: &'static str,
     },
-    /// The token has run out.
+    /// The token has expired.
     #[error("the token expired {late_by_seconds} s ago")]
     Expired {
         /// Seconds since `exp`.
         late_by_seconds: u64,
     },
-    /// The token is not good yet.
+    /// The token is not valid yet.
     #[error("the token becomes valid in {early_by_seconds} s; check this server's clock")]
     NotYetValid {
         /// Seconds until `nbf` or `iat`.
         early_by_seconds: u64,
     },
-    /// The token lives longer than any may.
-    #[error("a token of {life_seconds} s outlives the limit of {limit} s")]
+    /// The token's lifetime exceeds the limit.
+    #[error("the token's lifetime of {life_seconds} s is over the limit of {limit} s")]
     LifeTooLong {
         /// `exp - iat`.
         life_seconds: u64,
         /// Seconds allowed.
         limit: u64,
     },
-    /// Somebody else issued it.
+    /// Felix did not issue it.
     #[error("the token has a different issuer")]
     WrongIssuer,
-    /// It is meant for somebody else.
+    /// It is for another audience.
     #[error("the token is meant for another audience")]
     WrongAudience,
-    /// It acts in another tenant than the one it was presented for.
+    /// It belongs to a different tenant from the one it was presented for.
     #[error("the token is not for this tenant")]
     WrongTenant,
 }
@@ -114,15 +115,15 @@ impl TokenRefused {
     }
 }
 
-/// Decides whether a token speaks for a principal of `tenant`, to `audience`, at `now` (unix ms).
+/// Verifies a token for `tenant` and `audience` at `now`, and returns its principal.
 ///
-/// `keys` are the keys of that tenant; pass the empty set for a tenant nobody knows. The work done is bounded by
-/// [`TOKEN_BYTES_MAX`] and one signature check. Claims nobody here knows are ignored, and so is what the header says
-/// about where keys are (`jku`, `jwk`, `x5u`).
+/// `keys` are the tenant's keys; pass the empty set for an unknown tenant. The work is limited by [`TOKEN_BYTES_MAX`]
+/// and one signature check. Unknown claims are ignored, and so are header fields that point to keys (`jku`, `jwk`,
+/// `x5u`).
 ///
 /// # Errors
-/// [`TokenRefused`] with the first thing that was wrong, in this order: size, form, key, signature, claims, time,
-/// audience. Claims are looked at only after the signature fits.
+/// [`TokenRefused`] for the first check that fails, in this order: size, form, key, signature, claims, time, audience.
+/// Claims are read only after the signature is verified.
 pub fn verify(
     token: &str,
     tenant: &TenantId,
@@ -160,10 +161,10 @@ pub fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
     object(&decoded(token.split('.').nth(1)?).ok()?).ok()
 }
 
-/// The tenant a token says it acts in, unverified. It is good only for choosing whose keys to pass to [`verify`].
+/// The unverified tenant of a token. Use it only to choose the keys to pass to [`verify`].
 ///
 /// # Errors
-/// [`TokenRefused`] when the text is too long or no token.
+/// [`TokenRefused`] if the token is too long, malformed, or names no valid tenant.
 pub fn claimed_tenant(token: &str) -> Result<TenantId, TokenRefused> {
     #[derive(Deserialize)]
     struct Claim {
@@ -171,18 +172,17 @@ pub fn claimed_tenant(token: &str) -> Result<TenantId, TokenRefused> {
     }
     within_size(token)?;
     let claim: Claim = unverified_claims(token).ok_or(TokenRefused::Malformed)?;
-    // A name that no tenant can have gets the words of one that no key verifies.
+    // An invalid tenant name gets the same error as an unknown key.
     claim
         .tid
         .and_then(|tid| tid.parse().ok())
         .ok_or(TokenRefused::UnknownKey)
 }
 
-/// The id of the key a token says it is signed with, unverified. Of a token that [`verify`] accepted it is the key that
-/// signed it.
+/// The unverified key id in a token's header. If [`verify`] accepted the token, this key signed it.
 ///
 /// # Errors
-/// [`TokenRefused`] when the text is too long, no token of ours, or names no key.
+/// [`TokenRefused`] if the token is too long, is not a Felix token, or names no key.
 pub fn claimed_key(token: &str) -> Result<String, TokenRefused> {
     Parts::split(token)?.read_kid()
 }
@@ -203,7 +203,7 @@ fn decoded(part: &str) -> Result<Vec<u8>, TokenRefused> {
         .map_err(|_| TokenRefused::Malformed)
 }
 
-/// Reads a JSON object. An array is none, although the reader would take its items for the fields in their order.
+/// Parses a JSON object. Arrays are refused, because serde would read their items as the fields in order.
 fn object<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, TokenRefused> {
     if bytes.first() != Some(&b'{') {
         return Err(TokenRefused::Malformed);
@@ -216,7 +216,7 @@ struct Parts<'a> {
     head: &'a str,
     body: &'a str,
     signature: &'a str,
-    /// Head and body with the dot between: what is signed.
+    /// The signed part: head, dot and body.
     signed: &'a str,
 }
 
@@ -236,7 +236,7 @@ impl<'a> Parts<'a> {
         })
     }
 
-    /// Reads which key the token names, and refuses headers that no token of ours has.
+    /// Reads the key id, and refuses headers that Felix never writes.
     fn read_kid(&self) -> Result<String, TokenRefused> {
         let head = decoded(self.head)?;
         let header: ReadHeader<'_> = object(&head)?;
@@ -254,14 +254,13 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Whether a `typ` is that of a plain JWT or of an access token of RFC 9068. Others, such as a logout token, say that
-/// they are for something else.
+/// Whether a `typ` marks a plain JWT or an access token (RFC 9068), as opposed to a logout token or another kind.
 fn is_access_type(typ: &str) -> bool {
     let short = typ.strip_prefix("application/").unwrap_or(typ);
     short.eq_ignore_ascii_case("JWT") || short.eq_ignore_ascii_case("at+jwt")
 }
 
-/// The parts of a header that decide anything.
+/// The header fields that are used.
 #[derive(Deserialize)]
 struct ReadHeader<'a> {
     #[serde(borrow)]
@@ -274,7 +273,7 @@ struct ReadHeader<'a> {
     crit: Option<IgnoredAny>,
 }
 
-/// Reads a field that is there as [`Some`], whatever it holds: `null` is not the same as absent.
+/// Reads any present field as [`Some`], even `null`, so that it differs from an absent one.
 fn present<'de, D, T>(input: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -283,7 +282,7 @@ where
     T::deserialize(input).map(Some)
 }
 
-/// The claims as they were sent, each still unread, so that a claim of the wrong type is refused by its name.
+/// The unparsed claims, so that an error can name the claim that has the wrong type.
 #[derive(Deserialize)]
 struct RawClaims<'a> {
     #[serde(borrow, default, deserialize_with = "present")]
@@ -320,7 +319,7 @@ struct RawClaims<'a> {
     loopback: Option<&'a RawValue>,
 }
 
-/// A text that is copied only if it is written with escapes.
+/// A string that is copied only if it contains escapes.
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -417,8 +416,8 @@ impl<'a> ReadClaims<'a> {
         Ok(())
     }
 
-    /// When it was minted, as revocations are held against it: never later than within the second it says, and at the
-    /// start of that when it says no more.
+    /// The mint time to compare with revocations: `iat_ms`, capped at the end of the second `iat`. Without `iat_ms`, it
+    /// is the start of that second.
     fn minted_at(&self) -> TimeMs {
         let second = self.issued_at.saturating_mul(1000);
         let last = second.saturating_add(999);

@@ -1,4 +1,4 @@
-//! Tokens that somebody made up, each refused for its own reason.
+//! Tests that forged Felix tokens are refused, each with the right reason.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const NOW: u64 = 1_800_000_000;
 
 #[test]
-fn a_good_token_becomes_the_principal_it_speaks_for() {
+fn a_valid_token_gives_its_principal() {
     let world = World::new();
     let principal = world.verify(&mint(&world.key, &claims()).unwrap()).unwrap();
     assert_eq!(&*principal.subject, "p:alice");
@@ -136,7 +136,7 @@ fn forged_claims_are_refused_each_for_its_own_reason() {
 }
 
 #[test]
-fn what_a_token_says_of_its_origin_is_in_the_principal() {
+fn optional_claims_reach_the_principal() {
     let world = World::new();
     let mut full = claims();
     full.actor = Some("p:gateway".into());
@@ -165,7 +165,7 @@ fn what_a_token_says_of_its_origin_is_in_the_principal() {
 }
 
 #[test]
-fn a_token_says_to_the_millisecond_when_it_was_minted_and_never_later_than_its_second() {
+fn the_mint_time_has_milliseconds_and_is_capped_by_iat() {
     let world = World::new();
     let mut claims = claims();
     claims.issued_at_ms = TimeMs(NOW * 1000 + 250);
@@ -245,7 +245,7 @@ fn clocks_may_differ_by_the_leeway_and_no_more() {
 }
 
 #[test]
-fn an_audience_among_several_is_enough() {
+fn one_matching_audience_of_several_is_enough() {
     let world = World::new();
     let mut body = body();
     body["aud"] = json!(["felix-controlplane", "felix-broker"]);
@@ -268,7 +268,7 @@ fn a_header_cannot_choose_the_algorithm() {
 }
 
 #[test]
-fn the_public_key_is_no_hmac_secret() {
+fn the_public_key_is_not_accepted_as_an_hmac_secret() {
     let world = World::new();
     let public = URL_SAFE_NO_PAD.decode(&world.key.public().x).unwrap();
     let mut header = Header::new(Algorithm::HS256);
@@ -350,7 +350,7 @@ fn a_token_signed_by_another_key_of_the_same_id_is_refused() {
 }
 
 #[test]
-fn changing_any_byte_of_a_token_spoils_it() {
+fn changing_any_byte_of_a_token_invalidates_it() {
     let world = World::new();
     let token = mint(&world.key, &claims()).unwrap();
     for at in 0..token.len() {
@@ -372,7 +372,7 @@ fn a_token_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn what_is_no_token_is_refused_as_such() {
+fn text_that_is_not_a_token_is_refused_as_malformed() {
     let world = World::new();
     for text in [
         "",
@@ -419,7 +419,7 @@ fn a_token_that_every_verifier_would_refuse_is_not_minted() {
 }
 
 #[test]
-fn the_words_do_not_tell_whether_a_tenant_exists() {
+fn the_error_does_not_reveal_whether_a_tenant_exists() {
     let (ours, theirs) = (World::new(), World::new());
     let token = mint(&ours.key, &claims()).unwrap();
     let at = |tenant_name: &str, keys: &KeySet| {
@@ -435,7 +435,7 @@ fn the_words_do_not_tell_whether_a_tenant_exists() {
 }
 
 #[test]
-fn a_fresh_token_cures_expiry_and_a_rotated_key_and_nothing_else() {
+fn only_time_and_unknown_key_errors_call_for_a_fresh_token() {
     let cured = [
         TokenRefused::Expired { late_by_seconds: 1 },
         TokenRefused::UnknownKey,
@@ -547,7 +547,7 @@ impl World {
     }
 
     /// A token with a header and a signature that no library would write.
-    #[expect(clippy::unused_self, reason = "it reads as the world's like the rest")]
+    #[expect(clippy::unused_self, reason = "it is a method like the other helpers")]
     fn raw(&self, header: &Value, signature: &str) -> String {
         let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         format!("{}.{}.{signature}", part(header), part(&body()))

@@ -1,6 +1,6 @@
 //! Runs the device flow (RFC 8628): the user opens a page on any machine and types a short code.
 //!
-//! The library's own device flow refuses an answer that names the page twice, and cannot follow Google's habits.
+//! The library's own device flow refuses an answer that names the page twice, and does not handle Google's deviations.
 
 use std::time::Duration;
 
@@ -112,7 +112,8 @@ impl Provider {
         })
     }
 
-    /// Names the client once, in a Basic header with `basic_secret` or else in the body. Okta refuses both at once.
+    /// Sends the client's id once: in a Basic header with `basic_secret`, or else in the body. Okta refuses both at
+    /// once.
     async fn post<T: DeserializeOwned>(
         &self,
         url: &str,

@@ -96,7 +96,7 @@ impl Discovery {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "the library may add more, and they come to the same"
+    reason = "other variants, including future ones, mean a malformed document"
 )]
 fn failure(failed: DiscoveryError<ProviderFailed>) -> ProviderFailed {
     match failed {

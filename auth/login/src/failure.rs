@@ -2,13 +2,13 @@
 
 use openidconnect::{ErrorResponse, RequestTokenError};
 
-/// Characters of a provider's text that are passed on.
+/// How many characters of a provider's error text are kept.
 const TEXT_CHARS_MAX: usize = 200;
 
 /// Why the provider gave no tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderFailed {
-    /// It did not answer, or cannot at the moment. The cause is for logs and terminals, not for strangers.
+    /// It did not answer, or is temporarily unavailable. Show the cause only in logs and terminals, never to a browser.
     #[error("the provider cannot be reached at the moment")]
     Unreachable(String),
     /// It refused. The text begins with its error code.

@@ -34,7 +34,7 @@ impl Http {
         self.check(request.url())?;
         let mut answer = self.client.execute(request).await.map_err(unreachable)?;
         let status = answer.status();
-        // These say nothing about the user, so they must not end a session.
+        // Server errors and rate limits say nothing about the user, so they must not end a session.
         if status.is_server_error() || status.as_u16() == 429 {
             return Err(ProviderFailed::Unreachable(format!("it answered {status}")));
         }

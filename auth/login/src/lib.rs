@@ -1,7 +1,7 @@
 //! Signs a user in at an OpenID Connect provider, for the gateway and `felixctl`: discovery, the code flow with PKCE,
 //! the device flow, refresh and sign-out.
 //!
-//! It ends with the provider's tokens. The control plane decides what they are worth, and the caller receives the
+//! The result is the provider's tokens. The control plane decides which rights they give, and the caller handles the
 //! browser's redirect.
 //!
 //! Begin with [`Provider::begin`].

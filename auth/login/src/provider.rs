@@ -228,7 +228,7 @@ impl Provider {
                 .as_ref()
                 .is_some_and(|user| user.subject != subject)
             {
-                return Err(ProviderFailed::invalid("it is about another user"));
+                return Err(ProviderFailed::invalid("it is for a different user"));
             }
             Ok(tokens)
         })
@@ -328,7 +328,8 @@ impl Provider {
         wanted.filter(|it| offline || *it != OFFLINE).collect()
     }
 
-    /// RFC 8707 calls it `resource`; Auth0 and others took `audience` before there was a standard.
+    /// Sends the audience under both names: RFC 8707's `resource`, and `audience`, which Auth0 and others used before
+    /// the standard.
     pub(crate) fn audience_fields(&self) -> Vec<(&str, &str)> {
         let audience = self.settings.audience.iter().map(String::as_str);
         audience

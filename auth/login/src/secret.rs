@@ -11,12 +11,12 @@ use sha2::{Digest as _, Sha256};
 pub struct Secret(Arc<str>);
 
 impl Secret {
-    /// Wraps a text.
+    /// Wraps a string.
     pub fn new(text: impl Into<Arc<str>>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself.
+    /// The secret string.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_kept_whole_and_never_shown() {
+    fn a_secret_serialises_but_is_hidden_from_debug_output() {
         let secret = Secret::from("sesame");
         assert_eq!(
             format!("{secret:?} {:#?}", Some(&secret)).find("sesame"),

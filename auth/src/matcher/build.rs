@@ -1,14 +1,14 @@
-//! From sorted grants to rules.
+//! Compiles sorted grants into rules.
 
 use super::names::{Names, Scoped, Table, TextsDraft};
 use super::{GroupSpace, Groups, Rules};
 use crate::object::shape::{Name, Shape};
 use crate::permission::Grant;
 
-/// The rules of one action, from its grants in their order.
+/// Builds the rules of one action from its sorted grants.
 pub(super) fn rules(grants: &[Grant<'_>], texts: &mut TextsDraft) -> Rules {
     let mut rules = Rules::default();
-    // The kinds come one after the other, so each is a slice of its own.
+    // Grants are sorted by the kind of object, so each kind is one slice.
     let kinds = grants.chunk_by(|one, next| {
         std::mem::discriminant(&one.object) == std::mem::discriminant(&next.object)
     });
@@ -91,7 +91,7 @@ const fn group(shape: Shape<'_>) -> Option<(Name<'_>, (Name<'_>, Name<'_>))> {
     Some((namespace, (stream, group)))
 }
 
-/// Sorted names; all of them sort before prefixes, and these before exact ones.
+/// Builds a set from sorted names: `Any` first, then prefixes, then exact names.
 fn set<'a>(names: impl Iterator<Item = Name<'a>>, texts: &mut TextsDraft) -> Names {
     let (mut any, mut prefixes, mut exact) = (false, Vec::new(), Vec::new());
     for name in names {
@@ -104,7 +104,7 @@ fn set<'a>(names: impl Iterator<Item = Name<'a>>, texts: &mut TextsDraft) -> Nam
     Names::new(any, &prefixes, &exact, texts)
 }
 
-/// Sorted pairs, by the first of each.
+/// Builds a table from pairs that are sorted by their first element.
 fn table<'a, T: Copy, V>(
     pairs: &[(&'a str, T)],
     texts: &mut TextsDraft,
@@ -158,7 +158,8 @@ fn groups<'a>(
     Groups { everywhere, spaces }
 }
 
-/// Whether a first name is a pattern, which the grammar lets only patterns follow, and those where it is not.
+/// Returns whether any first name is a wildcard, and the pairs whose first name is exact. The grammar allows only
+/// wildcards after a wildcard, so the rest of such a pair can be dropped.
 fn split<'a, T>(pairs: impl Iterator<Item = (Name<'a>, T)>) -> (bool, Vec<(&'a str, T)>) {
     let mut any = false;
     let pairs = pairs.filter_map(|(first, rest)| match first {

@@ -1,17 +1,17 @@
-//! Names, and tables by name, over one text that holds them all.
+//! Sets and tables of names that all point into one string.
 
-/// The text. One piece of memory for all names of a token.
+/// All names of a token, in one allocation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Texts(Box<str>);
 
-/// Where a name is in the text.
+/// A name's byte range in [`Texts`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     at: u32,
     end: u32,
 }
 
-/// The text while names are added to it. A token is far smaller than a span can say.
+/// Builds a [`Texts`]. A token is small, so its offsets always fit a [`Span`].
 #[derive(Default)]
 pub(super) struct TextsDraft(String);
 
@@ -45,7 +45,7 @@ impl Texts {
     }
 }
 
-/// A sorted map with few entries and no spare room.
+/// A small sorted map in one exactly sized allocation.
 #[derive(Clone, Debug)]
 pub(super) struct Table<V>(pub(super) Box<[(Span, V)]>);
 
@@ -65,20 +65,19 @@ impl<V> Table<V> {
     }
 }
 
-/// A set of names: all, some by prefix, some by name.
+/// A set of names, given as a wildcard, prefixes and exact names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     pub(super) any: bool,
     /// Sorted.
     exact: Box<[Exact]>,
-    /// Bytes that all of them begin with.
+    /// The length of the prefix that all exact names share.
     common: u32,
-    /// Sorted, and none begins with another. So the last one not after a name is the only one that can be its prefix.
+    /// Sorted, and none starts with another. So only the last one that sorts at or before a name can be its prefix.
     prefixes: Box<[Span]>,
 }
 
-/// One name, with what it begins with behind what all have in common: looking through many of them touches their
-/// texts once.
+/// An exact name. `head` holds its first eight bytes after the shared prefix, so that a search rarely reads the text.
 #[derive(Clone, Copy, Debug)]
 struct Exact {
     head: u64,
@@ -86,7 +85,7 @@ struct Exact {
 }
 
 impl Names {
-    /// Takes names that are sorted: those by prefix first, and each kind in its order.
+    /// Builds a set from sorted prefixes and sorted exact names.
     pub(super) fn new(
         any: bool,
         prefixes: &[&str],
@@ -96,13 +95,13 @@ impl Names {
         let mut kept: Vec<Span> = Vec::with_capacity(prefixes.len());
         let mut shorter: Option<&str> = None;
         for prefix in prefixes {
-            // In sorted order a prefix comes right before what it makes superfluous.
+            // In sorted order, a prefix comes right before the longer prefixes that it makes redundant.
             if shorter.is_none_or(|shorter| !prefix.starts_with(shorter)) {
                 kept.push(texts.add(prefix));
                 shorter = Some(prefix);
             }
         }
-        // What the first and the last have in common, those between them have as well.
+        // The names are sorted, so all share the common prefix of the first and the last.
         let common = match (exact.first(), exact.last()) {
             (Some(first), Some(last)) => {
                 let pairs = first.bytes().zip(last.bytes());
@@ -126,7 +125,7 @@ impl Names {
         self.any || self.name(texts, name.as_bytes()) || self.cover_prefix(texts, name)
     }
 
-    /// Whether the name itself is among them.
+    /// Whether the name is one of the exact names.
     fn name(&self, texts: &Texts, name: &[u8]) -> bool {
         let (Some(first), Some((common, rest))) = (
             self.exact.first(),
@@ -162,7 +161,7 @@ impl Names {
     }
 }
 
-/// The first eight bytes as a number that sorts as they do; what is missing counts as zero.
+/// The first eight bytes, padded with zeros, as a number that sorts like them.
 fn head(bytes: &[u8]) -> u64 {
     if let Some(first) = bytes.first_chunk::<8>() {
         return u64::from_be_bytes(*first);
@@ -195,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_found_whatever_they_share_and_however_short_they_are() {
+    fn short_names_and_names_with_shared_prefixes_are_found() {
         let sets: [&[&str]; 5] = [
             &["a"],
             &["", "a", "a\0", "a\0b", "aa"],

@@ -1,11 +1,11 @@
-//! From an object to the one thing it names.
+//! Converts an object without wildcards to the resource that it names.
 
 use super::{NamePattern, Object};
 use crate::resource::Resource;
 
 impl Object {
-    /// The one thing the object names, as a request would; [`None`] when it is a pattern. The keys below a prefix are
-    /// one thing, because a prefix watch asks for them.
+    /// The single resource that the object names, or [`None`] if it is a pattern. A key prefix counts as one resource,
+    /// because a prefix watch requests it.
     #[must_use]
     pub fn as_resource(&self) -> Option<Resource<'_>> {
         fn one(pattern: &NamePattern) -> Option<&str> {

@@ -1,11 +1,11 @@
-//! Reading the grammar.
+//! Parses the object grammar.
 
 use std::str::FromStr;
 
 use super::Object;
 use super::shape::{Name, Shape};
 
-/// Why a text is not an object.
+/// Why a string is not a valid object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadObject {
     /// The text does not begin with a kind such as `stream:`.
@@ -25,7 +25,7 @@ pub enum BadObject {
     /// A part that is a name contains a colon.
     #[error("a name in an object contains `:`")]
     ColonInName,
-    /// A `*` stands where only a literal may.
+    /// A `*` appears where only a literal name is allowed.
     #[error("`*` is not allowed in this part of the object")]
     MisplacedStar,
 }
@@ -36,7 +36,7 @@ enum Prefixes {
     Refused,
 }
 
-/// Cuts a text at the first of a byte, which is ASCII. The texts are short: a plain walk is faster than a search.
+/// Splits at the first occurrence of an ASCII byte. The strings are short, so a plain loop is faster than a search.
 pub(crate) fn cut(text: &str, byte: u8) -> Option<(&str, &str)> {
     let at = text.bytes().position(|found| found == byte)?;
     Some((text.get(..at)?, text.get(at + 1..)?))
@@ -67,7 +67,7 @@ impl FromStr for Object {
 }
 
 impl<'a> Shape<'a> {
-    /// Reads the grammar.
+    /// Parses an object without copying its names.
     pub(crate) fn parse(text: &'a str) -> Result<Self, BadObject> {
         let (kind, rest) = cut(text, b':').ok_or(BadObject::UnknownKind)?;
         match kind {
@@ -127,7 +127,7 @@ fn parse_cache(rest: &str) -> Result<Shape<'_>, BadObject> {
     };
     let (namespace, cache) = (literal(namespace)?, literal(cache)?);
     match Name::parse(key, Prefixes::Allowed)? {
-        // `cache/*` says every key, which is the cache itself: one meaning, one form.
+        // `cache/*` covers every key, so it is normalised to the whole cache.
         Name::Any => Ok(Shape::Cache {
             tenant,
             namespace: Name::Exact(namespace),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_grammar_does_not_spell_is_refused() {
+    fn invalid_objects_are_refused() {
         for text in [
             "",
             "stream",
@@ -273,7 +273,7 @@ mod tests {
             "group:t/*/s/g",
             "group:t/ns/s",
         ] {
-            assert!(text.parse::<Object>().is_err(), "{text} was taken");
+            assert!(text.parse::<Object>().is_err(), "{text} was accepted");
         }
     }
 

@@ -1,8 +1,8 @@
-//! An object as it stands in a text: nothing is copied, so that reading a token's grants takes no memory of its own.
+//! A borrowed form of [`Object`], so that parsing a token's grants copies no names.
 
 use super::{NamePattern, Object};
 
-/// As [`NamePattern`], in the same order.
+/// A borrowed [`NamePattern`] that sorts the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name<'a> {
     Any,
@@ -10,7 +10,7 @@ pub(crate) enum Name<'a> {
     Exact(&'a str),
 }
 
-/// As [`Object`], in the same order.
+/// A borrowed [`Object`] that sorts the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shape<'a> {
     Cluster,

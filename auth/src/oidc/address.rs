@@ -1,14 +1,14 @@
-//! Which network addresses an identity provider or a pipeline's webhook may have.
+//! Decides which network addresses an identity provider or a pipeline's webhook may have.
 //!
-//! Whoever may name an issuer makes the control plane send a request to it. Addresses inside the operator's network are
-//! therefore refused, both as they are written and as names resolve.
+//! Anyone who can add an issuer can make the control plane send a request to it. So addresses inside the operator's
+//! network are refused, both as literals and after name resolution.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// What an operator lets issuers have beyond public addresses with `https`.
+/// The operator's exceptions to the default, which allows only `https` to public addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddressRules {
-    /// Addresses of the own network: private, shared, link-local, unique local.
+    /// Allows internal addresses: private, shared, link-local and unique local.
     pub private: bool,
     /// Addresses of this machine, also with plain `http`.
     pub loopback: bool,
@@ -16,7 +16,8 @@ pub struct AddressRules {
     pub insecure_http: bool,
 }
 
-/// Where clouds keep the credentials of a machine. No provider of identities lives there, so no rule allows them.
+/// Cloud metadata services, which serve a machine's credentials. No identity provider uses them, so no rule allows
+/// them.
 const METADATA_V4: [Ipv4Addr; 4] = [
     Ipv4Addr::new(169, 254, 169, 254),
     Ipv4Addr::new(169, 254, 170, 2),
@@ -31,7 +32,7 @@ enum Reach {
     Public,
     Private,
     Loopback,
-    /// Nobody's, everybody's, or where credentials are.
+    /// Reserved, multicast and metadata addresses.
     Never,
 }
 
@@ -84,7 +85,7 @@ fn reach_v6(address: Ipv6Addr) -> Reach {
     }
     let [head, second, ..] = address.segments();
     match head {
-        // Unique local, link-local, and the site-local that came before.
+        // Unique local, link-local, and the deprecated site-local.
         0xfc00..=0xfdff | 0xfe80..=0xfeff => Reach::Private,
         // Protocol assignments, such as Teredo, and documentation.
         0x2001 if matches!(second, 0..=0x1ff | 0xdb8) => Reach::Never,
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_where_credentials_are_kept_or_nobody_lives_are_never_allowed() {
+    fn metadata_and_reserved_addresses_are_never_allowed() {
         let everything = AddressRules {
             private: true,
             loopback: true,
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_needs_its_own_rule() {
+    fn loopback_addresses_need_the_loopback_rule() {
         for text in ["127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1"] {
             assert!(!allowed(text, AddressRules::default()), "{text}");
             let loopback = AddressRules {

@@ -1,7 +1,7 @@
 //! Names the setting to change when an identity provider refuses a sign-in.
 
-/// Text in a refusal, and what to do about it. The first match wins, so a vendor's own wording comes before the standard code
-/// that it is sent with.
+/// Text in a refusal, and the advice for it. The first match wins, so a vendor's own wording comes before the standard
+/// code that it is sent with.
 const ADVICE: &[(&str, &str)] = &[
     (
         "AADSTS7000218",
@@ -58,7 +58,7 @@ const ADVICE: &[(&str, &str)] = &[
 const GRANT: &str =
     "allow this client the authorization code grant, or the device grant for --device";
 
-/// What to change, given the provider's error code and description.
+/// Advice for a refusal, given the provider's error code and description.
 #[must_use]
 pub fn advice(refusal: &str) -> Option<&'static str> {
     let found = ADVICE.iter().find(|(text, _)| refusal.contains(text));

@@ -1,4 +1,4 @@
-//! Which signatures are accepted from identity providers.
+//! The signature algorithms that are accepted from identity providers.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -64,7 +64,7 @@ impl UpstreamAlgorithm {
         Self::ALL.into_iter().find(|one| one.name() == name)
     }
 
-    /// Whether an RSA key makes such signatures.
+    /// Whether the algorithm uses an RSA key.
     #[must_use]
     pub const fn is_rsa(self) -> bool {
         matches!(
@@ -73,7 +73,7 @@ impl UpstreamAlgorithm {
         )
     }
 
-    pub(super) const fn of_the_library(self) -> Algorithm {
+    pub(super) const fn to_library(self) -> Algorithm {
         match self {
             Self::Es256 => Algorithm::ES256,
             Self::Es384 => Algorithm::ES384,
@@ -94,7 +94,7 @@ impl fmt::Display for UpstreamAlgorithm {
     }
 }
 
-/// The algorithms an operator allows; at least one. The default is ES256 and RS256, which every provider can do.
+/// The algorithms that an operator allows; at least one. The default is ES256 and RS256, which covers every provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Algorithms(BTreeSet<UpstreamAlgorithm>);
 
@@ -105,9 +105,9 @@ impl Algorithms {
         self.0.contains(&algorithm)
     }
 
-    /// The one algorithm an RSA key is used with when its set does not say: RS256, which the OpenID specification makes
-    /// the default; or the only RSA algorithm that is allowed.
-    pub(super) fn of_an_rsa_key(&self) -> Option<UpstreamAlgorithm> {
+    /// The algorithm for an RSA key whose JWK names none. It is RS256, the OpenID default, if that is allowed.
+    /// Otherwise it is the only allowed RSA algorithm, if there is exactly one.
+    pub(super) fn default_for_rsa(&self) -> Option<UpstreamAlgorithm> {
         if self.allow(UpstreamAlgorithm::Rs256) {
             return Some(UpstreamAlgorithm::Rs256);
         }
@@ -126,13 +126,13 @@ impl Default for Algorithms {
     }
 }
 
-/// Why a list of algorithms is not used.
+/// Why a list of algorithms is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAlgorithms {
     /// A name is unknown, or is one that is never accepted.
     #[error("`{0}` is not among ES256, ES384, RS256, RS384, RS512, PS256, PS384, PS512 and EdDSA")]
     Unknown(String),
-    /// No name is in it.
+    /// The list is empty.
     #[error("at least one algorithm must be allowed")]
     Empty,
 }
@@ -140,7 +140,7 @@ pub enum BadAlgorithms {
 impl FromStr for Algorithms {
     type Err = BadAlgorithms;
 
-    /// Reads names with commas between.
+    /// Parses a comma-separated list of names.
     fn from_str(text: &str) -> Result<Self, BadAlgorithms> {
         let names = text
             .split(',')
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_secrets_and_no_signature_at_all_cannot_be_allowed() {
+    fn hmac_and_none_cannot_be_allowed() {
         for name in ["HS256", "HS384", "HS512", "none", "None", "rs256", ""] {
             assert!(name.parse::<Algorithms>().is_err(), "{name}");
         }
@@ -173,8 +173,8 @@ mod tests {
     }
 
     #[test]
-    fn an_rsa_key_without_an_algorithm_gets_one_and_never_a_choice() {
-        let of = |text: &str| text.parse::<Algorithms>().unwrap().of_an_rsa_key();
+    fn an_rsa_key_without_an_algorithm_gets_at_most_one() {
+        let of = |text: &str| text.parse::<Algorithms>().unwrap().default_for_rsa();
         assert_eq!(of("RS256,PS256"), Some(UpstreamAlgorithm::Rs256));
         assert_eq!(of("ES256,PS256"), Some(UpstreamAlgorithm::Ps256));
         assert_eq!(of("RS512,PS256"), None);

@@ -1,4 +1,4 @@
-//! The documents of an identity provider: where its keys are, and the keys.
+//! Parses an identity provider's discovery document and key set.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,28 +11,28 @@ use serde::Deserialize;
 
 use super::algorithm::{Algorithms, UpstreamAlgorithm};
 
-/// Keys of one set that are looked at. Providers have a handful.
+/// The most keys in one set. Providers have a handful.
 const KEYS_MAX: usize = 64;
 
 /// Bytes of a key id.
 const KID_BYTES_MAX: usize = 256;
 
-/// Bits of an RSA modulus: below, it is weak; above, each check costs more than a forged token should buy.
+/// Bits of an RSA modulus. A smaller one is weak, and a larger one makes forged tokens too expensive to check.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 /// Bytes of an RSA exponent; every one in use is 65537 or 3.
 const RSA_EXPONENT_BYTES_MAX: usize = 4;
 
-/// Why a document is not used.
+/// Why a document is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadDocument {
     /// It is not JSON of the expected form.
-    #[error("not a document of the expected form")]
+    #[error("the document is not JSON of the expected form")]
     Malformed,
-    /// A discovery document speaks of another issuer than the one it was fetched for.
+    /// A discovery document names a different issuer from the one it was fetched for.
     #[error("the discovery document names another issuer")]
     OtherIssuer,
-    /// A key set has more keys than are looked at.
+    /// A key set has too many keys.
     #[error("the key set has {found} keys; the limit is {limit}")]
     TooManyKeys {
         /// Keys found.
@@ -42,7 +42,7 @@ pub enum BadDocument {
     },
 }
 
-/// What a discovery document says, as far as it matters here.
+/// The fields of a discovery document that Felix uses.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Discovery {
     issuer: String,
@@ -50,12 +50,12 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Reads a document.
+    /// Parses a discovery document.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, BadDocument> {
         serde_json::from_slice(bytes).map_err(|_| BadDocument::Malformed)
     }
 
-    /// Where the keys of the issuer are. The document must name the issuer, byte for byte.
+    /// The URL of the issuer's keys. The document must name the issuer, byte for byte.
     pub(super) fn keys_url_of(&self, issuer: &str) -> Result<&str, BadDocument> {
         if self.issuer != issuer {
             return Err(BadDocument::OtherIssuer);
@@ -71,11 +71,11 @@ pub struct IssuerKeys(BTreeMap<String, Named>);
 #[derive(Clone)]
 enum Named {
     One(Box<UpstreamKey>),
-    /// Several keys have this id, so none is meant by it.
+    /// Several keys have this id, so none of them is used.
     Ambiguous,
 }
 
-/// A key and how it is used.
+/// A key and its algorithm.
 #[derive(Clone)]
 pub(super) struct UpstreamKey {
     pub(super) algorithm: UpstreamAlgorithm,
@@ -83,8 +83,8 @@ pub(super) struct UpstreamKey {
 }
 
 impl IssuerKeys {
-    /// Reads a key set document. Keys of other uses and kinds, keys that are too weak or too large,
-    /// and keys whose algorithm is not allowed are left out; an id that two keys share names neither.
+    /// Parses a key set document. It skips keys for other uses, of unknown types, too weak, too large, or with a
+    /// forbidden algorithm. If two keys share an id, neither is used.
     pub fn read(bytes: &[u8], allowed: &Algorithms) -> Result<Self, BadDocument> {
         #[derive(Deserialize)]
         struct Document {
@@ -100,7 +100,7 @@ impl IssuerKeys {
         }
         let mut keys = BTreeMap::new();
         for value in document.keys {
-            // One key of a kind nobody here knows must not spoil the others.
+            // One key of an unknown type must not invalidate the others.
             let Ok(jwk) = serde_json::from_value::<UpstreamJwk>(value) else {
                 continue;
             };
@@ -118,7 +118,7 @@ impl IssuerKeys {
         Ok(Self(keys))
     }
 
-    /// How many ids name a key.
+    /// The number of usable keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0
@@ -127,13 +127,13 @@ impl IssuerKeys {
             .count()
     }
 
-    /// Whether no id names a key.
+    /// Whether there is no usable key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The key of this id. An empty id means the set's only key.
+    /// Finds a key by id. An empty id selects the set's only key.
     pub(super) fn find(&self, kid: &str) -> Found<'_> {
         let named = match kid {
             "" => self.0.values().next().filter(|_| self.0.len() == 1),
@@ -147,7 +147,7 @@ impl IssuerKeys {
     }
 }
 
-/// What a key id names in a set.
+/// The result of looking up a key id.
 pub(super) enum Found<'a> {
     Key(&'a UpstreamKey),
     Ambiguous,
@@ -160,8 +160,8 @@ impl fmt::Debug for IssuerKeys {
     }
 }
 
-/// A key of this algorithm that belongs to nobody, for checks that must cost what real ones cost.
-pub(super) fn nobodys_key(algorithm: UpstreamAlgorithm) -> Option<DecodingKey> {
+/// A dummy key for this algorithm, so that refusing an unknown key takes as long as a real check.
+pub(super) fn dummy_key(algorithm: UpstreamAlgorithm) -> Option<DecodingKey> {
     match algorithm {
         UpstreamAlgorithm::Rs256
         | UpstreamAlgorithm::Rs384
@@ -220,7 +220,7 @@ impl UpstreamJwk {
         Some((kid, UpstreamKey { algorithm, key }))
     }
 
-    /// The one algorithm the key is used with: what its set says, if it fits the key, or what its kind implies.
+    /// The key's algorithm: its `alg` if that fits the key type, or without an `alg` the one that the type implies.
     fn algorithm(&self, allowed: &Algorithms) -> Option<UpstreamAlgorithm> {
         let implied = match (self.kty.as_str(), self.crv.as_deref()) {
             ("RSA", _) => None,
@@ -239,7 +239,7 @@ impl UpstreamJwk {
             (Some(said), Some(implied)) => Some(said).filter(|said| *said == implied),
             (Some(said), None) => Some(said).filter(|said| said.is_rsa()),
             (None, Some(implied)) => Some(implied),
-            (None, None) => allowed.of_an_rsa_key(),
+            (None, None) => allowed.default_for_rsa(),
         };
         algorithm.filter(|algorithm| allowed.allow(*algorithm))
     }
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_discovery_document_must_name_its_own_issuer_to_the_letter() {
+    fn a_discovery_document_must_name_its_issuer_exactly() {
         let document = |issuer: &str| {
             json!({"issuer": issuer, "jwks_uri": "https://login.example.com/keys"}).to_string()
         };
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_two_keys_share_names_neither() {
+    fn a_duplicate_key_id_selects_neither_key() {
         let keys = read(&[rsa("a"), rsa("b"), rsa("a")]);
         assert!(matches!(keys.find("a"), Found::Ambiguous));
         assert!(matches!(keys.find("b"), Found::Key(_)));
@@ -360,29 +360,25 @@ mod tests {
     }
 
     #[test]
-    fn checking_against_nobodys_key_does_the_work_and_never_fits() {
+    fn a_check_against_the_dummy_key_runs_fully_and_fails() {
         let all = ["ES256", "ES384", "RS256", "PS512", "EdDSA"];
         for algorithm in all.map(|name| UpstreamAlgorithm::named(name).unwrap()) {
-            let key = nobodys_key(algorithm).unwrap();
+            let key = dummy_key(algorithm).unwrap();
             let length = match (algorithm.is_rsa(), algorithm) {
                 (true, _) => 256,
                 (false, UpstreamAlgorithm::Es384) => 96,
                 (false, _) => 64,
             };
             let signature = URL_SAFE_NO_PAD.encode(vec![3; length]);
-            let fits = jsonwebtoken::crypto::verify(
-                &signature,
-                b"message",
-                &key,
-                algorithm.of_the_library(),
-            );
+            let fits =
+                jsonwebtoken::crypto::verify(&signature, b"message", &key, algorithm.to_library());
             // An error would mean that the check ended before its work was done.
             assert_eq!(fits.ok(), Some(false), "{algorithm}");
         }
     }
 
     #[test]
-    fn a_strange_key_does_not_spoil_the_others_and_a_crowd_is_refused() {
+    fn malformed_keys_are_skipped_and_too_many_keys_are_refused() {
         let keys = read(&[json!({"kty": 7}), json!("key"), rsa("a")]);
         assert_eq!(keys.len(), 1);
         let crowd: Vec<Value> = (0..=KEYS_MAX).map(|n| rsa(&n.to_string())).collect();

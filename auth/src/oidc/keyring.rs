@@ -1,4 +1,4 @@
-//! The documents of identity providers as they are kept and looked at again.
+//! Caches and refreshes the documents of identity providers, and verifies tokens with their keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,11 +15,11 @@ use super::jwks::{BadDocument, Discovery, IssuerKeys};
 use super::token::{Trust, UpstreamRefused, UpstreamToken, Vouched};
 use super::url::BadUrl;
 
-/// How long a document is used before it is looked at again.
+/// How long a document is used before it is fetched again.
 const FRESH: Duration = Duration::from_secs(300);
 
-/// Shortest time between two fetches of one URL, whatever came of the first. A forged token with a made-up key id costs
-/// at most one fetch in this time.
+/// The shortest time between two fetches of one URL, even if the first failed. So forged tokens with invented key ids
+/// cause at most one fetch in this time.
 const BETWEEN_FETCHES: Duration = Duration::from_secs(30);
 
 /// How long a document is used while its provider cannot be reached.
@@ -28,51 +28,51 @@ const STALE_MAX: Duration = Duration::from_secs(3600);
 /// URLs whose documents are kept. Only URLs of registered issuers get here.
 const URLS_MAX: usize = 256;
 
-/// What a fetch comes to, some time.
+/// The future of a fetch.
 pub type Fetched<'a> = Pin<Box<dyn Future<Output = Result<Vec<u8>, FetchFailed>> + Send + 'a>>;
 
-/// Gets documents. The implementation bounds size and time, and decides which addresses it connects to.
+/// Fetches documents. The implementation limits size and time, and decides which addresses are allowed.
 pub trait Fetch: fmt::Debug + Send + Sync + 'static {
     /// Gets the document at a URL.
     fn get<'a>(&'a self, url: &'a str) -> Fetched<'a>;
 }
 
-/// Why a document could not be had.
+/// Why a document could not be fetched.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchFailed {
-    /// Its URL is not one that is fetched.
+    /// Its URL is not allowed.
     #[error(transparent)]
     Url(#[from] BadUrl),
     /// Its host has an address that is not allowed, or none.
     #[error("the host of the URL has no address that may be connected to")]
     Address,
-    /// The host answered something else than 200. Redirects are answers like any other.
+    /// The host answered with a status other than 200. Redirects count too.
     #[error("the provider answered with status {0}")]
     Status(u16),
-    /// The document is larger than is read.
+    /// The document exceeds the size limit.
     #[error("the document is larger than {limit} bytes")]
     TooLarge {
-        /// Bytes that are read.
+        /// The limit in bytes.
         limit: usize,
     },
     /// It took too long.
     #[error("the provider did not answer within {seconds} s")]
     Timeout {
-        /// Seconds given to it.
+        /// The time limit in seconds.
         seconds: u64,
     },
-    /// The HTTP client could not be made.
+    /// The HTTP client could not be built.
     #[error("no HTTP client: {detail}")]
     NoClient {
-        /// What happened.
+        /// The cause.
         detail: String,
     },
-    /// No connection, or it broke.
+    /// The connection failed or broke.
     #[error("the provider could not be reached")]
     Unreachable,
 }
 
-/// Why an issuer's keys are not to be had at the moment.
+/// Why an issuer's keys are unavailable at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeysUnavailable {
     /// A document could not be fetched.
@@ -86,18 +86,18 @@ pub enum KeysUnavailable {
     CutOff,
 }
 
-/// Why nobody was vouched for.
+/// Why a provider's token could not be verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyFailed {
-    /// The token is not good.
+    /// The token is invalid.
     #[error(transparent)]
     Refused(#[from] UpstreamRefused),
-    /// Whether it is good cannot be said now. Trying again later may help.
+    /// The issuer's keys are unavailable. Trying again later may help.
     #[error("cannot fetch the issuer's keys: {0}")]
     Unavailable(#[from] KeysUnavailable),
 }
 
-/// Verifies providers' tokens with keys that it fetches and keeps.
+/// Verifies providers' tokens with keys that it fetches and caches.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     discoveries: Arc<Documents<Discovery>>,
@@ -116,8 +116,8 @@ impl Verifier {
         }
     }
 
-    /// Decides whom the trusted issuer vouches for with this token. `at` is the monotonic time, by which documents age.
-    /// A key id that is not in the set is looked for once more in a newer one, if the last fetch is not too recent.
+    /// Verifies a token against a trusted issuer, and returns the user's identity. `at` is the monotonic time by which
+    /// cached documents age. An unknown key id causes one more fetch of the key set, unless the last was too recent.
     pub async fn verify(
         &self,
         token: &UpstreamToken,
@@ -127,7 +127,7 @@ impl Verifier {
         let url = self.keys_url(trust, at).await?;
         let seen = self.keys.get(&url, Need::Fresh, at).await?;
         let vouched = token.vouch(trust, &seen.document);
-        // Without a key id, a new key shows only as a signature that does not fit.
+        // If the token has no key id, a key rotation shows up only as a bad signature.
         let may_be_new = vouched == Err(UpstreamRefused::UnknownKey)
             || (token.kid().is_empty() && vouched.is_err());
         if !may_be_new {
@@ -171,16 +171,16 @@ impl<T> fmt::Debug for Documents<T> {
     }
 }
 
-/// What is wanted of a document.
+/// How recent a cached document must be.
 #[derive(Clone, Copy)]
 enum Need {
     /// One that is not too old.
     Fresh,
-    /// One that is newer than this version, if it can be had.
+    /// One that is newer than this version, if a fetch is allowed and succeeds.
     After(u64),
 }
 
-/// A document, and which of its URL it is.
+/// A document and its version, which counts the successful fetches of its URL.
 struct Seen<T> {
     version: u64,
     document: Arc<T>,
@@ -198,14 +198,14 @@ impl<T: Send + Sync + 'static> Documents<T> {
         }
     }
 
-    /// Whoever comes while a document is being fetched waits for that fetch, and takes what comes of it.
+    /// Returns a cached or freshly fetched document. Concurrent callers wait for one fetch and share its result.
     async fn get(&self, url: &str, need: Need, at: Instant) -> Result<Seen<T>, KeysUnavailable> {
         let mut slot = self.slot(url, at).lock_owned().await;
         if let Some(answer) = slot.answer(need, at) {
             return answer;
         }
         slot.tried_at = Some(at);
-        // A task of its own: a caller who hangs up must not cut off the fetch that others wait for.
+        // Fetch in a separate task, so that a cancelled caller does not abort a fetch that others wait for.
         let fetching = fetch_into(
             slot,
             Arc::clone(&self.fetch),
@@ -221,7 +221,7 @@ impl<T: Send + Sync + 'static> Documents<T> {
     fn slot(&self, url: &str, at: Instant) -> Arc<AsyncMutex<Slot<T>>> {
         let mut slots = self.slots.lock();
         if slots.len() >= URLS_MAX && !slots.contains_key(url) {
-            // A slot that was fetched lately stays, so that filling the table does not make fetches more frequent.
+            // Keep recently fetched slots, so that filling the table cannot make fetches more frequent.
             slots.retain(|_, slot| {
                 slot.try_lock()
                     .map_or(true, |slot| slot.is_within(BETWEEN_FETCHES, at))

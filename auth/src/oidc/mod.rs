@@ -1,14 +1,14 @@
-//! Tokens of identity providers: what is believed of them, and why.
+//! Verifies tokens from OpenID Connect identity providers.
 //!
-//! A token is read first ([`UpstreamToken::read`]): everything that can be said of it without knowing whom the tenant
-//! trusts. Then it is held against one trusted issuer ([`Verifier::verify`]): the key is looked up in that issuer's own
-//! set and nowhere else, and the header only names a key, never chooses how it is used.
+//! [`UpstreamToken::read`] first makes all checks that do not depend on the tenant's issuers. [`Verifier::verify`] then
+//! checks the token against one trusted issuer. The key comes only from that issuer's own set. The header can name a
+//! key, but cannot choose its algorithm.
 //!
-//! What is accepted: a JWT whose `typ` is absent, `JWT` or `at+jwt`, so an ID token or an access token, meant for an
-//! audience the tenant named for this issuer. Logout tokens, refresh tokens, proofs and tokens bound to a key of the
-//! bearer (`cnf`) are refused.
+//! ID tokens and access tokens are accepted: JWTs whose `typ` is absent, `JWT` or `at+jwt`. Their audience must be one
+//! that the tenant lists for the issuer. Logout tokens, refresh tokens, proofs and tokens bound to the bearer's key
+//! (`cnf`) are refused.
 //!
-//! Documents are fetched through [`Fetch`]; the one that talks to the network is [`crate::fetch::HttpFetch`].
+//! Documents are fetched through [`Fetch`]. [`crate::fetch::HttpFetch`] is the implementation that uses the network.
 
 mod address;
 mod advice;

@@ -1,4 +1,4 @@
-//! A token of an identity provider, read and then believed.
+//! Parses and verifies a token of an identity provider.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,53 +14,53 @@ use crate::token::TOKEN_BYTES_MAX;
 /// How far the clock of an identity provider may differ from ours, in seconds.
 pub const UPSTREAM_LEEWAY_SECONDS: u64 = 60;
 
-/// Longest life of a provider's token, `exp - iat`, in seconds: a week. Providers give hours; a token of years is a
-/// password.
+/// The longest lifetime (`exp - iat`) of a provider's token, in seconds: a week. Providers usually give hours, and a
+/// token that lasts for years is in effect a password.
 pub const UPSTREAM_LIFE_SECONDS_MAX: u64 = 7 * 24 * 3600;
 
-/// Groups of one person. More are refused rather than cut, because the ones cut might restrict.
+/// The most groups of one user. A longer list is refused instead of truncated, because a dropped group might restrict.
 pub const GROUPS_MAX: usize = 256;
 
 /// Bytes of a subject and of a group's name.
 const NAME_BYTES_MAX: usize = 256;
 
-/// One issuer that a tenant trusts, borrowed from wherever it is kept.
+/// The settings of one issuer that a tenant trusts.
 #[derive(Clone, Copy, Debug)]
 pub struct Trust<'a> {
     /// Its name, compared byte for byte.
     pub issuer: &'a str,
-    /// Audiences of which a token must name one.
+    /// The accepted audiences. A token must name at least one.
     pub audiences: &'a [String],
-    /// Where its discovery document is; below the issuer when left out.
+    /// The URL of its discovery document. Defaults to the issuer's well-known path.
     pub discovery_url: Option<&'a str>,
-    /// Where its keys are; the discovery document says so when left out.
+    /// The URL of its keys. Defaults to the one in the discovery document.
     pub jwks_url: Option<&'a str>,
     /// The claim that names the person. One that begins with `/` is a path into nested claims (RFC 6901).
     pub subject_claim: &'a str,
-    /// The claim that names his groups, likewise.
+    /// The claim that lists the user's groups. It may also be a path.
     pub groups_claim: &'a str,
 }
 
-/// Whom an issuer vouched for.
+/// The identity from a verified provider token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vouched {
     /// The issuer.
     pub issuer: String,
-    /// The person's name with the issuer.
+    /// The user's subject at the issuer.
     pub subject: String,
     /// The principal's id; see [`principal_id`].
     pub principal_id: String,
-    /// Names of his groups with the issuer, sorted, without repeats.
+    /// The user's groups at the issuer, sorted and deduplicated.
     pub groups: Vec<String>,
     /// False when the provider left the groups out because there are too many. Otherwise a missing claim means no groups.
     pub groups_are_told: bool,
-    /// When the issuer made the token, unix seconds.
+    /// When the token was issued, in Unix seconds.
     pub issued_at: u64,
-    /// When the token runs out, unix seconds.
+    /// When the token expires, in Unix seconds.
     pub expires_at: u64,
 }
 
-/// The id of the principal that an issuer vouches for: the SHA-256 of issuer, `|` and subject, in lowercase hexadecimal.
+/// The principal id of a provider's user: the SHA-256 of issuer, `|` and subject, in lowercase hexadecimal.
 #[must_use]
 pub fn principal_id(issuer: &str, subject: &str) -> String {
     hex_digest(format!("{issuer}|{subject}").as_bytes())
@@ -69,7 +69,7 @@ pub fn principal_id(issuer: &str, subject: &str) -> String {
 /// Why a provider's token was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpstreamRefused {
-    /// It is longer than any token may be.
+    /// It exceeds the size limit.
     #[error("a token of {size} bytes is over the limit of {limit}")]
     TooLarge {
         /// Bytes received.
@@ -80,13 +80,13 @@ pub enum UpstreamRefused {
     /// It is not three parts of base64url with JSON objects in the first two.
     #[error("not a signed token")]
     Malformed,
-    /// Its algorithm is never accepted, whoever signed.
+    /// Its algorithm is never accepted.
     #[error("the token's algorithm is not accepted")]
     Algorithm,
-    /// Its header holds something that must be understood and is not.
+    /// Its header has a `crit` field, and no critical extension is supported.
     #[error("the token has a critical header that is not understood")]
     CriticalHeader,
-    /// It says that it is for something else than access or identity.
+    /// It is neither an access token nor an ID token.
     #[error("the token is neither an access token nor an ID token")]
     WrongType,
     /// It is bound to a key of the bearer, which cannot be checked here.
@@ -95,45 +95,45 @@ pub enum UpstreamRefused {
     /// Its header names no key, and the issuer does not have exactly one.
     #[error("the token's header names no key (`kid`)")]
     NoKey,
-    /// A claim that every token has is missing or of the wrong form.
+    /// A required claim is missing or has the wrong form.
     #[error("the claim `{0}` is missing or of the wrong form")]
     Claim(&'static str),
-    /// It has run out.
+    /// It has expired.
     #[error("the token expired {late_by_seconds} s ago")]
     Expired {
         /// Seconds since `exp`.
         late_by_seconds: u64,
     },
-    /// It is not good yet.
+    /// It is not valid yet.
     #[error("the token becomes valid in {early_by_seconds} s")]
     NotYetValid {
         /// Seconds until `nbf` or `iat`.
         early_by_seconds: u64,
     },
-    /// It lives longer than any may.
-    #[error("a token of {life_seconds} s outlives the limit of {limit} s")]
+    /// Its lifetime exceeds the limit.
+    #[error("the token's lifetime of {life_seconds} s is over the limit of {limit} s")]
     LifeTooLong {
         /// `exp - iat`.
         life_seconds: u64,
         /// Seconds allowed.
         limit: u64,
     },
-    /// Another issuer is trusted than the one it names.
+    /// It names a different issuer from the trusted one.
     #[error("the token's issuer is not the trusted one")]
     Issuer,
-    /// It is meant for none of the audiences.
+    /// It names none of the accepted audiences.
     #[error("the token is meant for another audience")]
     Audience,
-    /// The issuer has no such key, also after looking again.
+    /// The issuer has no key with this id, even after a refresh of its key set.
     #[error("the issuer has no key of this id")]
     UnknownKey,
     /// The issuer has several keys of this id.
     #[error("the issuer has several keys of this id")]
     AmbiguousKey,
-    /// The key is used with another algorithm than the token.
+    /// The token's algorithm differs from its key's.
     #[error("the token is not signed with the algorithm of its key")]
     KeyAlgorithm,
-    /// The signature does not fit.
+    /// The signature is invalid.
     #[error("the token's signature is invalid")]
     Signature,
     /// It names too many groups.
@@ -149,7 +149,7 @@ pub enum UpstreamRefused {
         "the claim `{0}`, which names the subject or the groups, is missing or of the wrong form"
     )]
     MappedClaim(String),
-    /// The subject is an address that the provider did not verify.
+    /// The subject is an e-mail address that the provider did not verify.
     #[error("the provider did not verify the e-mail address that names the subject")]
     EmailNotVerified,
 }
@@ -183,7 +183,7 @@ impl UpstreamRefused {
     }
 }
 
-/// A token that was read and whose times are right. Nobody has vouched for it yet.
+/// A parsed token whose times are valid. Its signature has not been checked yet.
 pub struct UpstreamToken {
     signed: String,
     signature: String,
@@ -205,7 +205,7 @@ impl std::fmt::Debug for UpstreamToken {
     }
 }
 
-/// The parts of a header that decide anything. What it says about where keys are is not read.
+/// The header fields that are used. Fields that point to keys are ignored.
 #[derive(Deserialize)]
 struct Header {
     alg: String,
@@ -214,11 +214,11 @@ struct Header {
 }
 
 impl UpstreamToken {
-    /// Reads a token as far as is possible without knowing whom the tenant trusts, at `now`. The answer is therefore
-    /// the same for every tenant, whether it exists or not.
+    /// Parses a token and makes the checks that do not depend on the tenant. The result therefore does not reveal
+    /// whether a tenant exists.
     ///
     /// # Errors
-    /// [`UpstreamRefused`] with the first thing that is wrong, in this order: size, form, header, claims, time.
+    /// [`UpstreamRefused`] for the first check that fails, in this order: size, form, header, claims, time.
     pub fn read(text: &str, now: TimeMs) -> Result<Self, UpstreamRefused> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(UpstreamRefused::TooLarge {
@@ -248,23 +248,23 @@ impl UpstreamToken {
         Ok(token)
     }
 
-    /// Who issued it, as it says itself. Good only for choosing whom to ask.
+    /// The unverified `iss`. Use it only to choose the issuer to verify against.
     #[must_use]
     pub fn issuer(&self) -> &str {
         &self.issuer
     }
 
-    /// The id of the key it says it was signed with; empty if it names none.
+    /// The unverified key id, or an empty string if the header has none.
     #[must_use]
     pub fn kid(&self) -> &str {
         &self.kid
     }
 
-    /// Holds the token against an issuer's keys. Exactly one signature is checked whatever comes of it, so that the time
-    /// it takes does not tell a known issuer or key from an unknown one.
+    /// Verifies the token against an issuer's keys. Exactly one signature check runs in every case, so that the timing
+    /// does not reveal whether the issuer or key is known.
     ///
     /// # Errors
-    /// [`UpstreamRefused`]; claims are looked at only after the signature fits.
+    /// [`UpstreamRefused`]. Claims are checked only after the signature.
     pub fn vouch(&self, trust: &Trust<'_>, keys: &IssuerKeys) -> Result<Vouched, UpstreamRefused> {
         self.check_signature(keys)?;
         if self.issuer != trust.issuer {
@@ -289,7 +289,7 @@ impl UpstreamToken {
         })
     }
 
-    /// Does the work of [`UpstreamToken::vouch`] for a token that nobody can vouch for.
+    /// Runs a dummy signature check, so that an unknown issuer takes as long as [`UpstreamToken::vouch`].
     pub fn vouch_for_nothing(&self) {
         let _ = self.check_signature(&IssuerKeys::default());
     }
@@ -301,7 +301,7 @@ impl UpstreamToken {
                     &self.signature,
                     self.signed.as_bytes(),
                     &key.key,
-                    self.algorithm.of_the_library(),
+                    self.algorithm.to_library(),
                 );
                 return match fits {
                     Ok(true) => Ok(()),
@@ -313,12 +313,12 @@ impl UpstreamToken {
             Found::Ambiguous => UpstreamRefused::AmbiguousKey,
             Found::Unknown => UpstreamRefused::UnknownKey,
         };
-        if let Some(nobody) = super::jwks::nobodys_key(self.algorithm) {
+        if let Some(dummy) = super::jwks::dummy_key(self.algorithm) {
             let _ = std::hint::black_box(jsonwebtoken::crypto::verify(
                 &self.signature,
                 self.signed.as_bytes(),
-                &nobody,
-                self.algorithm.of_the_library(),
+                &dummy,
+                self.algorithm.to_library(),
             ));
         }
         Err(refused)
@@ -358,7 +358,7 @@ impl UpstreamToken {
             .and_then(Value::as_str)
             .filter(|subject| is_name(subject))
             .ok_or_else(bad)?;
-        // Whoever may write any address into his profile must not become its owner.
+        // A user who can enter any address in a profile must not gain the identity of its owner.
         if claim.trim_start_matches('/') == "email"
             && self.claims.get("email_verified") != Some(&Value::Bool(true))
         {
@@ -429,8 +429,8 @@ fn read_header(header: Map<String, Value>) -> Result<(UpstreamAlgorithm, String)
     Ok((algorithm, header.kid.unwrap_or_default()))
 }
 
-/// Refuses tokens whose claims say that they are no access or ID token: logout and event tokens (`events`), refresh
-/// tokens of providers that say so in a claim `typ`, and tokens bound to a key of the bearer (`cnf`).
+/// Refuses tokens that are neither access nor ID tokens: logout and event tokens (`events`), refresh tokens marked by a
+/// `typ` claim, and tokens bound to the bearer's key (`cnf`).
 fn refuse_other_kinds(claims: &Map<String, Value>) -> Result<(), UpstreamRefused> {
     if claims.contains_key("events") {
         return Err(UpstreamRefused::WrongType);
@@ -476,7 +476,7 @@ fn audiences(claims: &Map<String, Value>) -> Result<Vec<String>, UpstreamRefused
     }
 }
 
-/// A time in whole seconds. Providers may write fractions, which are rounded the way that is stricter.
+/// A time in whole seconds. Providers may write fractions, so `round` must round in the stricter direction.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

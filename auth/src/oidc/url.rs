@@ -1,4 +1,4 @@
-//! Which URLs an issuer may have, as far as their text tells.
+//! Checks the text of an issuer's URLs, without resolving their hosts.
 
 use std::net::IpAddr;
 
@@ -6,26 +6,26 @@ use reqwest::Url;
 
 use super::address::{AddressRules, is_allowed};
 
-/// Longest URL that is looked at.
+/// The longest accepted URL.
 const URL_BYTES_MAX: usize = 1024;
 
-/// Why a URL is not used.
+/// Why a URL is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadUrl {
-    /// It is no URL, or a very long one.
+    /// It is not a URL, or is too long.
     #[error("not a URL of at most {URL_BYTES_MAX} bytes")]
     Malformed,
     /// It is neither `https`, nor `http` where that is allowed.
     #[error("the URL must begin with `https://`")]
     NotHttps,
-    /// It holds a name or a password, which would end up in logs.
+    /// It contains a user name or password, which would end up in logs.
     #[error("the URL holds credentials")]
     Credentials,
     /// It has a fragment, which no request carries.
     #[error("the URL has a fragment (`#`)")]
     Fragment,
-    /// It has a query, which an issuer has not.
-    #[error("an issuer has no query (`?`)")]
+    /// It is an issuer URL with a query.
+    #[error("an issuer URL must not have a query (`?`)")]
     Query,
     /// It names an address that is not allowed.
     #[error("the URL names an address inside the network, which is not allowed")]
@@ -35,7 +35,7 @@ pub enum BadUrl {
 /// Checks a URL from which a document is to be fetched.
 ///
 /// # Errors
-/// [`BadUrl`] with the first thing that is wrong.
+/// [`BadUrl`] for the first check that fails.
 pub fn check_url(text: &str, rules: AddressRules) -> Result<Url, BadUrl> {
     if text.len() > URL_BYTES_MAX || text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(BadUrl::Malformed);
@@ -68,7 +68,7 @@ pub fn check_url(text: &str, rules: AddressRules) -> Result<Url, BadUrl> {
 /// Checks the name of an issuer, which is a URL that is also compared as text.
 ///
 /// # Errors
-/// [`BadUrl`] with the first thing that is wrong.
+/// [`BadUrl`] for the first check that fails.
 pub fn check_issuer(text: &str, rules: AddressRules) -> Result<(), BadUrl> {
     check_url(text, rules)?;
     if text.contains('?') {
@@ -77,7 +77,7 @@ pub fn check_issuer(text: &str, rules: AddressRules) -> Result<(), BadUrl> {
     Ok(())
 }
 
-/// The address in the URL, when it names one instead of a host.
+/// The URL's host, if it is an IP address.
 fn literal(url: &Url) -> Result<Option<IpAddr>, BadUrl> {
     let host = url.host_str().ok_or(BadUrl::Malformed)?;
     let bare = host
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_https_without_credentials_or_fragment_is_taken() {
+    fn only_https_without_credentials_or_fragment_is_accepted() {
         for (text, expected) in [
             ("https://login.example.com", Ok(())),
             ("https://login.example.com:8443/realm?x=1", Ok(())),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_seen_however_they_are_written() {
+    fn forbidden_addresses_are_refused_in_any_notation() {
         for text in [
             "https://10.0.0.1",
             "https://127.0.0.1",
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_is_for_this_machine_where_that_is_allowed() {
+    fn plain_http_needs_the_loopback_or_insecure_rule() {
         let here = AddressRules {
             loopback: true,
             ..AddressRules::default()

@@ -1,4 +1,4 @@
-//! How often, from where and how much is fetched.
+//! Tests how often, from where and how much the verifier fetches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ async fn a_thousand_forged_tokens_with_random_key_ids_cause_at_most_two_key_fetc
 }
 
 #[tokio::test]
-async fn a_provider_behind_tls_is_believed_by_who_trusts_its_authority_and_by_nobody_else() {
+async fn a_tls_provider_is_accepted_only_if_its_authority_is_trusted() {
     let certificate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (own, other) = (certificate(), certificate());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -62,7 +62,7 @@ async fn a_provider_behind_tls_is_believed_by_who_trusts_its_authority_and_by_no
 }
 
 #[tokio::test]
-async fn a_thousand_at_once_share_one_fetch() {
+async fn a_thousand_concurrent_verifications_share_one_fetch() {
     let world = Arc::new(World::new().await);
     let token = world.token(|_| {});
     let mut all = tokio::task::JoinSet::new();
@@ -75,7 +75,7 @@ async fn a_thousand_at_once_share_one_fetch() {
 }
 
 #[tokio::test]
-async fn a_new_key_is_found_after_half_a_minute_and_an_old_one_ends_when_documents_age() {
+async fn a_key_rotation_takes_effect_after_half_a_minute() {
     let world = World::new().await;
     let old = world.token(|_| {});
     assert!(world.verify(&old).await.is_ok());
@@ -86,19 +86,23 @@ async fn a_new_key_is_found_after_half_a_minute_and_an_old_one_ends_when_documen
     assert_eq!(
         world.verify_after(&new, 29).await,
         unknown,
-        "asked too lately"
+        "the last fetch is too recent for another"
     );
     assert!(
         world.verify_after(&old, 29).await.is_ok(),
         "the set is fresh"
     );
     assert!(world.verify_after(&new, 30).await.is_ok());
-    assert_eq!(world.verify_after(&old, 31).await, unknown, "it is gone");
+    assert_eq!(
+        world.verify_after(&old, 31).await,
+        unknown,
+        "the old key was removed"
+    );
     assert_eq!(world.idp.key_fetches(), 2);
 }
 
 #[tokio::test]
-async fn documents_are_looked_at_again_every_five_minutes() {
+async fn documents_are_fetched_again_every_five_minutes() {
     let world = World::new().await;
     let token = world.token(|_| {});
     for (seconds, fetches) in [(0, 1), (299, 1), (300, 2), (599, 2), (600, 3)] {
@@ -108,7 +112,7 @@ async fn documents_are_looked_at_again_every_five_minutes() {
 }
 
 #[tokio::test]
-async fn while_a_provider_is_away_its_last_keys_serve_for_an_hour() {
+async fn cached_keys_are_used_for_an_hour_while_the_provider_is_down() {
     let world = World::new().await;
     let token = world.token(|_| {});
     assert!(world.verify(&token).await.is_ok());
@@ -119,7 +123,7 @@ async fn while_a_provider_is_away_its_last_keys_serve_for_an_hour() {
 }
 
 #[tokio::test]
-async fn a_failure_is_remembered_too() {
+async fn a_failed_fetch_is_not_repeated_for_half_a_minute() {
     let world = World::new().await;
     world.idp.behave(Mood::Status(500));
     let token = world.token(|_| {});
@@ -148,7 +152,7 @@ async fn a_redirect_is_not_followed() {
 }
 
 #[tokio::test]
-async fn a_document_that_is_too_large_is_cut_off_whatever_it_says_of_its_length() {
+async fn an_oversized_document_without_a_length_is_cut_off() {
     let world = World::new().await;
     world.idp.behave(Mood::Huge(10 * 1024 * 1024));
     let outcome = world.verify(&world.token(|_| {})).await;
@@ -157,7 +161,7 @@ async fn a_document_that_is_too_large_is_cut_off_whatever_it_says_of_its_length(
 }
 
 #[tokio::test]
-async fn a_document_that_is_none_is_refused() {
+async fn a_malformed_document_is_refused() {
     let world = World::new().await;
     world.idp.behave(Mood::Text("<html>".into()));
     let outcome = world.verify(&world.token(|_| {})).await;
@@ -176,7 +180,7 @@ async fn a_discovery_document_of_another_issuer_is_refused() {
 }
 
 #[tokio::test]
-async fn a_silent_provider_is_given_up_after_five_seconds() {
+async fn a_silent_provider_times_out_after_five_seconds() {
     let world = World::new().await;
     world.idp.behave(Mood::Silent);
     let outcome = world.verify(&world.token(|_| {})).await;
@@ -185,7 +189,7 @@ async fn a_silent_provider_is_given_up_after_five_seconds() {
 }
 
 #[tokio::test]
-async fn an_address_of_the_own_network_in_a_url_is_refused() {
+async fn an_internal_address_in_a_url_is_refused() {
     let fetch = HttpFetch::new(AddressRules::default());
     for (url, expected) in [
         ("https://10.0.0.1/keys", BadUrl::Address),
@@ -197,7 +201,7 @@ async fn an_address_of_the_own_network_in_a_url_is_refused() {
         assert_eq!(fetch.check(url).await, Err(expected.clone()), "{url}");
         assert_eq!(fetch.get(url).await, Err(expected.into()), "{url}");
     }
-    // A provider may not send the fetch for keys into the network either.
+    // A provider's key URL must not point into the internal network either.
     let world = World::new().await;
     let mut trust = world.trust();
     trust.jwks_url = Some("https://10.0.0.1/keys");
@@ -209,7 +213,7 @@ async fn an_address_of_the_own_network_in_a_url_is_refused() {
 }
 
 #[tokio::test]
-async fn a_name_that_resolves_into_the_own_network_is_refused() {
+async fn a_name_that_resolves_to_an_internal_address_is_refused() {
     let hosts = [
         ("here.example", vec!["127.0.0.1"]),
         ("inside.example", vec!["10.1.2.3"]),
@@ -253,7 +257,7 @@ async fn the_connection_goes_to_the_address_that_was_checked() {
     assert!(keys.starts_with(b"{\"keys\""));
 }
 
-/// Answers nothing until it is let.
+/// A fetcher that blocks until the test releases it.
 #[derive(Debug)]
 struct Held {
     inside: HttpFetch,
@@ -272,7 +276,7 @@ impl Fetch for Held {
 }
 
 #[tokio::test]
-async fn who_hangs_up_does_not_cut_off_the_fetch_for_the_others() {
+async fn a_cancelled_caller_does_not_abort_the_shared_fetch() {
     let world = World::new().await;
     let held = Arc::new(Held {
         inside: HttpFetch::new(HERE),
@@ -285,11 +289,11 @@ async fn who_hangs_up_does_not_cut_off_the_fetch_for_the_others() {
     {
         let first = verifier.verify(&token, &trust, at);
         tokio::pin!(first);
-        // It begins its fetch, and then its caller is gone.
+        // The first caller starts the fetch and is then dropped.
         while held.fetches.load(Ordering::SeqCst) == 0 {
             tokio::select! {
                 biased;
-                _ = &mut first => panic!("nothing was answered yet"),
+                _ = &mut first => panic!("verification ended while the fetch was blocked"),
                 () = tokio::task::yield_now() => {}
             }
         }

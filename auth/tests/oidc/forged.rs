@@ -1,4 +1,4 @@
-//! What providers' tokens are believed, and each forgery with its own reason.
+//! Tests which provider tokens are accepted, and that each forgery is refused with the right reason.
 
 use felix_auth::oidc::{
     Algorithms, GROUPS_MAX, UPSTREAM_LIFE_SECONDS_MAX, UpstreamRefused, VerifyFailed, principal_id,
@@ -12,7 +12,7 @@ use super::idp::Key;
 use super::{NOW, World, read};
 
 #[tokio::test]
-async fn a_good_token_names_the_person_and_his_groups() {
+async fn a_valid_token_gives_the_subject_and_groups() {
     let world = World::new().await;
     let token = world.token(|claims| claims["groups"] = json!(["b", "a", "b"]));
     let vouched = world.verify(&token).await.unwrap();
@@ -28,7 +28,7 @@ async fn a_good_token_names_the_person_and_his_groups() {
 }
 
 #[test]
-fn a_principals_id_is_the_digest_that_the_field_knows() {
+fn a_principal_id_is_the_sha256_of_issuer_and_subject() {
     // printf 'https://login.example.com|alice' | sha256sum
     assert_eq!(
         principal_id("https://login.example.com", "alice"),
@@ -77,7 +77,11 @@ async fn alg_none_in_any_spelling_is_refused() {
             );
         }
     }
-    assert_eq!(world.idp.key_fetches(), 0, "nobody was asked about them");
+    assert_eq!(
+        world.idp.key_fetches(),
+        0,
+        "these tokens must cause no key fetch"
+    );
 }
 
 #[tokio::test]
@@ -103,14 +107,14 @@ async fn the_header_cannot_choose_another_algorithm_for_a_key() {
     let world = World::allowing("ES256,RS256,PS256,RS512,EdDSA".parse().unwrap()).await;
     let rsa = Key::rsa("k1", Algorithm::RS256);
     world.idp.publish(&[&rsa]);
-    // The same key pair, so the signature itself would fit.
+    // It is the same key pair, so the signature itself is valid.
     let same = Key::rsa("k1", Algorithm::PS256);
     let token = same.sign(&world.idp.claims("alice", NOW));
     assert_eq!(world.refusal(&token).await, UpstreamRefused::KeyAlgorithm);
 }
 
 #[tokio::test]
-async fn a_key_id_means_nothing_but_a_key_of_the_issuers_own_set() {
+async fn a_key_id_is_only_looked_up_in_the_issuers_own_set() {
     let world = World::new().await;
     for kid in [
         "../../../etc/passwd",
@@ -151,12 +155,12 @@ async fn a_token_without_a_key_id_is_accepted_only_while_the_issuer_has_one_key(
 }
 
 #[tokio::test]
-async fn the_key_of_another_issuer_vouches_for_nobody_here() {
+async fn a_token_signed_by_another_issuer_is_refused() {
     let (world, other) = (World::new().await, World::new().await);
     // The other issuer signs a token that names this one, with the same key id.
     let token = other.key.sign(&world.idp.claims("alice", NOW));
     assert_eq!(world.refusal(&token).await, UpstreamRefused::Signature);
-    // And one of its own is not for who trusts this one only.
+    // The other issuer's own token is refused too, because only this issuer is trusted.
     let token = other.token(|_| {});
     let read = read(&token).unwrap();
     let refused = world
@@ -203,7 +207,7 @@ fn a_critical_header_is_refused() {
 }
 
 #[tokio::test]
-async fn times_are_held_against_the_clock_with_a_minute_of_leeway() {
+async fn times_are_checked_with_a_minute_of_leeway() {
     let world = World::new().await;
     let life = UPSTREAM_LIFE_SECONDS_MAX;
     for (change, expected) in [
@@ -243,7 +247,7 @@ async fn times_are_held_against_the_clock_with_a_minute_of_leeway() {
 }
 
 #[tokio::test]
-async fn audience_issuer_and_subject_must_be_there_and_right() {
+async fn audience_issuer_and_subject_must_be_present_and_valid() {
     let world = World::new().await;
     for (change, expected) in [
         (json!({"aud": ["x", "app"]}), None),
@@ -278,7 +282,7 @@ async fn audience_issuer_and_subject_must_be_there_and_right() {
 }
 
 #[tokio::test]
-async fn a_token_made_for_something_else_is_refused() {
+async fn only_access_and_id_tokens_are_accepted() {
     let world = World::new().await;
     for (typ, good) in [
         ("JWT", true),
@@ -310,7 +314,7 @@ async fn a_token_made_for_something_else_is_refused() {
 }
 
 #[tokio::test]
-async fn a_felix_token_is_no_token_of_a_provider() {
+async fn a_felix_token_is_not_accepted_as_a_provider_token() {
     let world = World::allowing("ES256,RS256,EdDSA".parse::<Algorithms>().unwrap()).await;
     let key = SigningKey::generate().unwrap();
     let claims = Claims::new(
@@ -326,7 +330,7 @@ async fn a_felix_token_is_no_token_of_a_provider() {
 }
 
 #[tokio::test]
-async fn huge_deep_and_crowded_tokens_are_refused() {
+async fn tokens_with_too_many_bytes_levels_or_groups_are_refused() {
     let world = World::new().await;
     let huge = "A".repeat(1024 * 1024);
     assert!(matches!(
@@ -396,7 +400,7 @@ async fn claims_are_mapped_as_the_tenant_says() {
 }
 
 #[tokio::test]
-async fn changing_or_cutting_a_token_anywhere_spoils_it() {
+async fn changing_or_cutting_a_token_anywhere_invalidates_it() {
     let world = World::new().await;
     let token = world.token(|_| {});
     for at in (0..token.len()).step_by(7) {

@@ -1,4 +1,4 @@
-//! An identity provider on a free port of this machine, with keys of its own, that also misbehaves when it is told to.
+//! A test identity provider on a free local port. It has its own keys, and can be told to misbehave.
 
 #![allow(
     dead_code,
@@ -18,17 +18,17 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// How the key set is answered.
+/// How the provider answers a request for its key set.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Mood {
-    /// As it should be.
+    /// Normally.
     #[default]
     Good,
-    /// With a redirect to there.
+    /// With a redirect to this URL.
     Redirect(String),
-    /// With this status and the good body.
+    /// With this status and the normal body.
     Status(u16),
-    /// With this many bytes and no word about how many they are.
+    /// With this many bytes and no `content-length`.
     Huge(usize),
     /// With this text.
     Text(String),
@@ -79,7 +79,7 @@ impl Idp {
                     match tls {
                         None => answer(stream, &own, &state).await,
                         Some(tls) => {
-                            // Who does not trust the certificate is gone.
+                            // A client that does not trust the certificate aborts the handshake.
                             if let Ok(stream) = tls.accept(stream).await {
                                 answer(stream, &own, &state).await;
                             }
@@ -100,7 +100,7 @@ impl Idp {
         *self.state.mood.lock().unwrap() = mood;
     }
 
-    /// Lets the discovery document name another issuer.
+    /// Makes the discovery document name another issuer.
     pub(crate) fn call_itself(&self, issuer: &str) {
         issuer.clone_into(&mut self.state.issuer.lock().unwrap());
     }
@@ -151,7 +151,7 @@ impl Key {
     /// An RSA key. One pair serves the whole process, because making one takes seconds.
     pub(crate) fn rsa(kid: &str, algorithm: Algorithm) -> Self {
         static PAIR: LazyLock<Vec<u8>> = LazyLock::new(|| {
-            #[expect(deprecated, reason = "it is old only where side channels matter")]
+            #[expect(deprecated, reason = "side channels do not matter for a test key")]
             let key = rsa::RsaPrivateKey::new(&mut Os, 2048).unwrap();
             key.to_pkcs1_der().unwrap().as_bytes().to_vec()
         });
@@ -246,7 +246,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, own: &str, stat
                     format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}")
                 }
                 Mood::Silent => {
-                    // Until the other side gives up.
+                    // Wait until the client gives up.
                     let _ = stream.read(&mut chunk).await;
                     return;
                 }

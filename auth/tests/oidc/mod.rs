@@ -1,4 +1,4 @@
-//! Tokens of identity providers, good ones and forged ones, against a provider on this machine.
+//! Tests valid and forged provider tokens against a local identity provider.
 
 #![expect(
     clippy::unwrap_used,
@@ -26,7 +26,7 @@ use idp::{Idp, Key};
 /// Unix seconds at which every test takes place.
 const NOW: u64 = 1_800_000_000;
 
-/// A provider with one P-256 key, and somebody who trusts it.
+/// A provider with one P-256 key, and a verifier that trusts it.
 struct World {
     idp: Idp,
     key: Key,
@@ -66,7 +66,7 @@ impl World {
         self.verify_after(token, 0).await
     }
 
-    /// Verifies some seconds after the beginning, as far as the age of documents goes.
+    /// Verifies as if cached documents had aged by `seconds` since the start. The token's clock stays at `NOW`.
     async fn verify_after(&self, token: &str, seconds: u64) -> Result<Vouched, VerifyFailed> {
         let token = read(token)?;
         let at = self.began + std::time::Duration::from_secs(seconds);
@@ -80,7 +80,7 @@ impl World {
         }
     }
 
-    /// A good token of a person, changed.
+    /// A signed token for `alice`, with its claims edited by `change`.
     fn token(&self, change: impl FnOnce(&mut Value)) -> String {
         let mut claims = self.idp.claims("alice", NOW);
         change(&mut claims);
