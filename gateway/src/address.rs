@@ -1,8 +1,8 @@
-//! Where a request comes from and what address the browser thinks it speaks to, behind so many proxies.
+//! Works out a request's client address and the origin that the browser used, behind trusted proxies.
 //!
-//! What a client writes into headers is believed only as far as proxies that are counted on have written it: each of
-//! them appends the address that connected to it to `X-Forwarded-For`, so with n of them the n-th entry from the right
-//! is the client's, and everything left of it is hearsay.
+//! Only header entries that trusted proxies wrote are believed. Each proxy appends its peer's address to
+//! `X-Forwarded-For`. With n proxies, the n-th entry from the right is the client's, and the client could
+//! have forged everything left of it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,32 +12,33 @@ use felix_process::client_network;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// What proxies add to a request of somebody else.
+/// Headers that proxies add to a request they relay.
 const RELAYED: [HeaderName; 4] = [
     FORWARDED_FOR,
     HeaderName::from_static("x-real-ip"),
     HeaderName::from_static("forwarded"),
     HeaderName::from_static("via"),
 ];
-/// Bytes of a forwarding header that are looked at.
+/// The most bytes of a forwarding header that are read.
 const HEADER_BYTES_MAX: usize = 8 * 1024;
 
-/// A request's surroundings.
+/// The client address, scheme and host of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// The client, as limits count it ([`client_network`]).
+    /// The client's address, grouped as the limits count it ([`client_network`]).
     pub(crate) ip: IpAddr,
-    /// Whether the browser speaks TLS to whoever is in front.
+    /// Whether the browser uses TLS to reach the proxy.
     pub(crate) secure: bool,
-    /// The `Host` the browser named, in lower case and without its scheme's own port.
+    /// The `Host` header, in lower case and without the scheme's default port.
     pub(crate) host: Option<String>,
-    /// Whether the client is on this machine, as far as that is certain: a proxy that nobody counts on connects from here
-    /// as well, and says so by what it adds.
+    /// Whether the client is certainly on this machine. An untrusted proxy on this machine also connects over
+    /// loopback, but the headers that it adds give it away.
     pub(crate) is_from_here: bool,
 }
 
 impl Seen {
-    /// Reads a request. `peer` is who connected; `trusted_proxies` is how many proxies are counted on.
+    /// Reads a request's headers. `peer` is the TCP peer, and `trusted_proxies` is the number of trusted
+    /// proxies.
     pub(crate) fn read(headers: &HeaderMap, peer: IpAddr, trusted_proxies: usize) -> Self {
         let secure = is_secure(headers, trusted_proxies);
         let named = named_ip(headers, trusted_proxies);
@@ -57,7 +58,7 @@ impl Seen {
         self.host.as_ref().map(|host| format!("{scheme}://{host}"))
     }
 
-    /// Whether the browser named this machine itself.
+    /// Whether the `Host` header names a loopback address.
     pub(crate) fn is_loopback(&self) -> bool {
         let Some(host) = &self.host else { return false };
         let name = match host.strip_prefix('[') {
@@ -68,8 +69,8 @@ impl Seen {
     }
 }
 
-/// The client's address as proxies name it. A header with fewer entries than proxies was not written by them and counts
-/// for nothing.
+/// The client's address as the proxies report it. A header with fewer entries than there are proxies did not
+/// come from them, and is ignored.
 fn named_ip(headers: &HeaderMap, trusted_proxies: usize) -> Option<IpAddr> {
     let entry = from_the_right(headers, &FORWARDED_FOR, trusted_proxies)?;
     let ip = entry.parse::<IpAddr>();
@@ -77,7 +78,7 @@ fn named_ip(headers: &HeaderMap, trusted_proxies: usize) -> Option<IpAddr> {
         .ok()
 }
 
-/// Proxies write the scheme once, or each its own.
+/// Either one proxy writes the scheme, or each proxy appends its own.
 fn is_secure(headers: &HeaderMap, trusted_proxies: usize) -> bool {
     let said = (1..=trusted_proxies)
         .rev()
@@ -85,7 +86,7 @@ fn is_secure(headers: &HeaderMap, trusted_proxies: usize) -> bool {
     said.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
-/// The n-th entry of a list from the right, over all headers of that name; none for n = 0.
+/// The n-th entry from the right, across all headers of that name. Returns `None` for n = 0.
 fn from_the_right<'h>(headers: &'h HeaderMap, name: &HeaderName, place: usize) -> Option<&'h str> {
     let mut left = HEADER_BYTES_MAX;
     let mut entries = Vec::new();
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_is_the_nth_entry_from_the_right_and_hearsay_left_of_it_counts_for_nothing() {
+    fn the_client_is_the_nth_forwarded_entry_from_the_right() {
         let peer: IpAddr = "10.0.0.9".parse().unwrap();
         for (forwarded, proxies, expected) in [
             (&["1.1.1.1"][..], 0, "10.0.0.9"),
@@ -132,7 +133,7 @@ mod tests {
             (&["6.6.6.6, 1.1.1.1"], 1, "1.1.1.1"),
             (&["6.6.6.6, 1.1.1.1, 2.2.2.2"], 2, "1.1.1.1"),
             (&["6.6.6.6", "1.1.1.1, 2.2.2.2"], 2, "1.1.1.1"),
-            // Fewer entries than proxies: nobody trusted wrote this.
+            // With fewer entries than proxies, no trusted proxy wrote the header.
             (&["1.1.1.1"], 2, "10.0.0.9"),
             (&[], 1, "10.0.0.9"),
             (&["6.6.6.6, unknown"], 1, "10.0.0.9"),
@@ -168,9 +169,9 @@ mod tests {
             ("127.0.0.1", &[("x-real-ip", "1.1.1.1")], 1, false),
             ("127.0.0.1", &[("x-forwarded-for", "1.1.1.1")], 1, false),
             ("127.0.0.1", &[("x-forwarded-for", "127.0.0.1")], 1, true),
-            // Written by fewer proxies than are counted on.
+            // The header has fewer entries than there are trusted proxies.
             ("127.0.0.1", &[("x-forwarded-for", "127.0.0.1")], 2, false),
-            // Whoever writes it from afar stays afar.
+            // A remote client cannot become local by sending the header.
             ("10.0.0.9", &[("x-forwarded-for", "127.0.0.1")], 0, false),
         ] {
             let seen = Seen::read(&headers(pairs), peer.parse().unwrap(), proxies);
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scheme_is_taken_from_a_proxy_only_where_one_is_counted_on() {
+    fn the_forwarded_scheme_is_used_only_behind_a_trusted_proxy() {
         let seen = |pairs: &[(&'static str, &str)], proxies| {
             Seen::read(&headers(pairs), "127.0.0.1".parse().unwrap(), proxies).origin()
         };
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_is_known_by_its_names() {
+    fn loopback_host_names_are_recognised() {
         let seen = |host: &str| {
             let headers = headers(&[("host", host)]);
             Seen::read(&headers, "127.0.0.1".parse().unwrap(), 0).is_loopback()

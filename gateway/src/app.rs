@@ -1,4 +1,4 @@
-//! What every request and every session of a gateway shares.
+//! Holds the state that all requests and sessions of a gateway share.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -28,34 +28,34 @@ pub(crate) struct App {
     pub(crate) scope: Arc<Scope>,
 }
 
-/// What there is of it.
+/// The contents of an [`App`].
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) shared_streams: OnceLock<Box<dyn SharedStreams>>,
-    /// What people have left of their limits.
+    /// Each user's remaining write budget.
     pub(crate) people: People,
-    /// Scopes whose streams and caches are there.
+    /// The scopes whose streams and caches are known to exist.
     pub(crate) rooms: Rooms,
-    /// Sessions by address and by person.
+    /// Counts sessions by address; `of_person` counts them by user.
     pub(crate) at_ip: Arc<Slots<IpAddr>>,
     pub(crate) of_person: Arc<Slots<Arc<str>>>,
-    /// How brokers are reached.
+    /// Opens connections to the brokers.
     pub(crate) reach: Reach,
     /// Subscriptions that browsers share.
     pub(crate) feeds: Arc<Feeds<StreamKey>>,
-    /// And watches.
+    /// Cache watches that browsers share.
     pub(crate) watches: Arc<Feeds<CacheKey>>,
-    /// Beacons that are carried out, by where they come from.
+    /// Counts the beacons in progress, by client address.
     pub(crate) beacons: Arc<Slots<IpAddr>>,
-    /// When this gateway started: what its own times count from.
+    /// The start time, from which the gateway measures its own times.
     pub(crate) started: Instant,
     /// Authenticates browsers.
     pub(crate) auth: Auth,
-    /// Who looks at the console.
+    /// The console's users and limits.
     pub(crate) console: Console,
-    /// Cancelled when the gateway drains: sessions say goodbye.
+    /// Cancelled when the gateway drains, which tells sessions to close.
     pub(crate) draining: CancellationToken,
     /// Every session, so that a drain can wait for them.
     pub(crate) sessions: TaskTracker,
@@ -75,7 +75,7 @@ impl App {
         self
     }
 
-    /// How long this gateway runs.
+    /// The time since the gateway started.
     pub(crate) fn uptime(&self) -> Duration {
         self.started.elapsed()
     }

@@ -22,27 +22,27 @@ const SECRET_BYTES_MAX: usize = 4_096;
 /// Why authentication could not be set up. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthRefused {
-    /// The tenant cannot exist.
+    /// The tenant's name is invalid.
     #[error("tenant: {0}")]
     Tenant(felix_model::BadName),
     /// An origin is not valid.
     #[error("public_url or origins: {0}")]
     Origin(#[from] BadOrigin),
-    /// The control plane's address.
+    /// The control plane's address is invalid.
     #[error("controlplane_url: {0}")]
     ControlPlane(#[from] BadEndpoint),
-    /// A file cannot be read, or is not what it should be.
+    /// A file cannot be read, or its content is invalid.
     #[error("{key}: {}: {why}", path.display())]
     File {
-        /// The key that names it.
+        /// The configuration key that names the file.
         key: &'static str,
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The problem with the file.
         why: String,
     },
     /// The HTTP client could not be made.
-    #[error("no HTTP client for the provider: {0}")]
+    #[error("cannot create an HTTP client for the identity provider: {0}")]
     Client(#[from] reqwest::Error),
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Auth {
     pub(crate) sign_in: Arc<SignIn>,
     pub(crate) identity: Identity,
     tenant: TenantId,
-    /// PEM.
+    /// The roots that are trusted for the control plane's certificate.
     trust: Trust,
 }
 

@@ -1,5 +1,5 @@
-//! Everything an operator can decide about a gateway: defaults, then the file, then the environment. What a scope
-//! holds and how much a browser may do is in the scope file.
+//! Loads the gateway's configuration: defaults, then the file, then the environment. A scope's resources and
+//! the limits on browsers are in the scope file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,21 +12,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where browsers connect (plain HTTP and WebSocket; put a proxy with TLS in front). Port 0 picks a free one.
+    /// The address that browsers connect to (plain HTTP and WebSocket; put a proxy with TLS in front). Port 0
+    /// picks a free one.
     pub listen: SocketAddr,
-    /// TOML file that says what a scope is: streams, caches, counters, limits. Without it, only the console is served.
+    /// TOML file that defines a scope's streams, caches, counters and limits. Without it, only the console is
+    /// served.
     pub scope_file: Option<PathBuf>,
     /// The tenant that every browser belongs to. Required.
     pub tenant: String,
     /// The namespace of the scope's streams and caches.
     pub namespace: String,
-    /// The provider at which people sign in, as its tokens name it.
+    /// The identity provider where users sign in, as named in its tokens.
     pub oidc_issuer: String,
-    /// The client that pages and the gateway are at the provider. Required.
+    /// The client id that pages and the gateway use at the provider. Required.
     pub oidc_client_id: String,
-    /// What is asked of the provider, with spaces between.
+    /// The scopes to request from the provider, separated by spaces.
     pub oidc_scopes: String,
-    /// File that holds the client's secret, for providers that want one when the gateway itself signs people in.
+    /// File with the client secret, for providers that require one when the gateway signs users in.
     pub oidc_client_secret_file: Option<PathBuf>,
     /// The origin under which browsers reach this gateway, `https://app.example`. Needed for signing in at the gateway
     /// itself, and when a proxy changes the host name.
@@ -34,34 +36,37 @@ pub struct Config {
     /// Origins of other pages that may connect, each exactly as browsers send it. The gateway's own is always allowed.
     #[serde(deserialize_with = "list")]
     pub origins: Vec<String>,
-    /// Directory with files to serve; none are without it.
+    /// Directory of static files to serve. Without it, none are served.
     pub web_dir: Option<PathBuf>,
-    /// `true`: the console may change things, with the rights of whoever uses it. Otherwise it only shows.
+    /// `true` lets the console make changes, with its user's permissions. Otherwise the console is read-only.
     #[serde(deserialize_with = "flag")]
     pub console_writes: bool,
-    /// Brokers to begin with, `host:port`; more are learned from them.
+    /// The first brokers to contact, as `host:port`. The gateway learns the others from them.
     #[serde(deserialize_with = "list")]
     pub brokers: Vec<String>,
     /// Name in the brokers' certificates.
     pub broker_name: String,
-    /// PEM file with the roots for the certificates of brokers, of an https control plane and, beside the machine's own, of
-    /// the provider. Absent: the machine's own, and of control planes only plain http is spoken to.
+    /// PEM file with the roots to trust for brokers, an https control plane and the provider. For the
+    /// provider, the system's roots are trusted too. Without it, the system's roots are used, and the control
+    /// plane must be plain http.
     pub broker_ca: Option<PathBuf>,
     /// Base URL of the control plane that exchanges tokens.
     pub controlplane_url: String,
-    /// File with the gateway's own token of the provider. With certificate and key: connections to brokers are shared,
-    /// and each browser's session acts as its user through a delegated token.
+    /// File with the gateway's own token from the provider. With `client_cert` and `client_key`, it makes
+    /// browsers share connections to brokers. Each session then acts as its user through a delegated token.
     pub credential_file: Option<PathBuf>,
-    /// PEM certificate that the gateway shows to brokers.
+    /// PEM certificate that the gateway presents to brokers.
     pub client_cert: Option<PathBuf>,
     /// PEM private key of `client_cert`.
     pub client_key: Option<PathBuf>,
-    /// How many connections to brokers are shared at first. There are more when more than 200 people are on each.
+    /// The initial number of shared connections to brokers. The gateway opens another when each has 200
+    /// users.
     pub shared_connections: usize,
-    /// A browser is pinged after this many seconds without a ping; 0: never, and silence is never the end.
+    /// Seconds between pings to a browser. 0 turns off both pings and the timeout.
     #[serde(deserialize_with = "seconds")]
     pub ping_interval_s: u64,
-    /// A browser from which nothing is heard for this many seconds is gone; 0: never. More than `ping_interval_s`.
+    /// Seconds of silence after which a browser is disconnected; 0 means never. Must exceed
+    /// `ping_interval_s`.
     #[serde(deserialize_with = "seconds")]
     pub ping_timeout_s: u64,
 }
@@ -95,7 +100,7 @@ impl Default for Config {
     }
 }
 
-/// Environment variables and the keys they set. The names are the ones the field knows.
+/// Environment variables and the keys they set.
 pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("GATEWAY_LISTEN", "listen"),
     ("GATEWAY_SCOPE_FILE", "scope_file"),
@@ -121,13 +126,13 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("GATEWAY_PING_TIMEOUT_S", "ping_timeout_s"),
 ];
 
-/// The variable that names the file itself.
+/// The variable that names the configuration file.
 const CONFIG: &str = "GATEWAY_CONFIG";
 
 /// Why the configuration was refused. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigRefused {
-    /// A key or the file.
+    /// The file or one of its keys is invalid.
     #[error(transparent)]
     Load(#[from] LoadRefused),
     /// A setting is missing.
@@ -138,7 +143,7 @@ pub enum ConfigRefused {
         /// The variable that sets it.
         variable: &'static str,
     },
-    /// Two settings do not go together, or one cannot be.
+    /// Two settings conflict, or one has an impossible value.
     #[error("{0}")]
     Conflict(&'static str),
 }
@@ -147,12 +152,12 @@ impl Config {
     /// Reads defaults, then the file, then the environment. Later wins.
     ///
     /// # Errors
-    /// [`ConfigRefused`] names the key and where it stands.
+    /// [`ConfigRefused`] names the key and where it was set.
     pub fn load(file: Option<&Path>) -> Result<Self, ConfigRefused> {
         Ok(felix_process::load(file, ENVIRONMENT)?)
     }
 
-    /// Refuses what is missing and what does not go together. The argument has no effect, because a scope is optional.
+    /// Refuses missing and conflicting settings. The argument has no effect, because a scope is optional.
     pub fn check(&self, _has_scope: bool) -> Result<(), ConfigRefused> {
         let missing = |absent: bool, key, variable| match absent {
             true => Err(ConfigRefused::Missing { key, variable }),
@@ -174,7 +179,10 @@ impl Config {
             given != 0 && given != own.len(),
             "credential_file, client_cert and client_key must be set together",
         )?;
-        conflict(self.brokers.is_empty(), "brokers must name at least one")?;
+        conflict(
+            self.brokers.is_empty(),
+            "brokers must name at least one broker",
+        )?;
         conflict(
             self.shared_connections == 0,
             "shared_connections must be at least 1",
@@ -220,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_be_set_is_named_with_its_variable() {
+    fn a_missing_setting_is_reported_with_its_variable() {
         assert!(minimal().check(false).is_ok());
         let error = Config::default().check(false).unwrap_err().to_string();
         assert_eq!(error, "tenant must be set (GATEWAY_TENANT)");
@@ -242,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_can_be_read_back() {
+    fn the_printed_configuration_can_be_read_back() {
         let config: Config = felix_process::parse_toml(&minimal().to_toml()).unwrap();
         assert_eq!(config, minimal());
         assert!(felix_process::parse_toml::<Config>("listn = '127.0.0.1:1'").is_err());
     }
 
     #[test]
-    fn a_variable_that_nobody_reads_is_found() {
+    fn an_unknown_variable_is_reported() {
         let set = ["GATEWAY_LISTEN", "GATEWAY_LISTE", CONFIG, "PATH"].map(String::from);
         let unknown = Config::unknown_variables(set.into_iter());
         assert_eq!(unknown, ["GATEWAY_LISTE"]);

@@ -1,4 +1,4 @@
-//! The life of a gateway: start, serve, drain, stop.
+//! Starts, serves, drains and stops a gateway.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ use crate::scope::buckets::People;
 use crate::scope::{Scope, ScopeRefused, SharedStreams};
 use crate::upstream::reach::{Reach, RootsRefused};
 
-/// What a gateway is started with beside its configuration, by a process that embeds it.
+/// Extra inputs from a process that embeds the gateway.
 #[derive(Debug, Default)]
 pub struct Embedding {
     /// The text of the scope file, in place of the file the configuration names.
@@ -40,10 +40,10 @@ pub struct Embedding {
 /// Why a gateway did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartRefused {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigRefused),
-    /// What the configuration says of who lets people in.
+    /// Authentication could not be set up.
     #[error(transparent)]
     Door(#[from] AuthRefused),
     /// The scope file cannot be read.
@@ -51,26 +51,26 @@ pub enum StartRefused {
     ScopeFile {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The scope file says something that cannot be.
+    /// The scope file is invalid.
     #[error("the scope file is refused: {0}")]
     Scope(#[from] ScopeRefused),
-    /// Trusted roots.
+    /// The trusted roots cannot be loaded.
     #[error(transparent)]
     Roots(#[from] RootsRefused),
-    /// The listener.
+    /// The address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// A running gateway. Dropping it without [`Running::shutdown`] is a crash as far as browsers can tell.
+/// A running gateway. Dropping it without [`Running::shutdown`] looks like a crash to browsers.
 #[derive(Debug)]
 pub struct Running {
     app: App,
@@ -162,7 +162,7 @@ async fn launch(
 }
 
 impl Running {
-    /// Where browsers connect.
+    /// The address that browsers connect to.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -173,8 +173,8 @@ impl Running {
         self.app.shared_streams.get_or_init(|| Box::new(streams));
     }
 
-    /// Takes no more browsers, tells those it has to go elsewhere, lets their writes finish, closes. `true` when all
-    /// were gone in time.
+    /// Stops accepting browsers, tells connected ones to reconnect elsewhere, and lets their writes finish.
+    /// Returns `true` if all of them left in time.
     pub async fn shutdown(self) -> bool {
         self.app.draining.cancel();
         self.connections.close();

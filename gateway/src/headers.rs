@@ -1,4 +1,4 @@
-//! Headers of every answer that a browser shows or runs.
+//! Adds security headers to every response.
 
 use axum::extract::Request;
 use axum::http::header::{self, HeaderName, HeaderValue};
@@ -11,7 +11,8 @@ const OPENER: HeaderName = HeaderName::from_static("cross-origin-opener-policy")
 const RESOURCE: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 const PERMISSIONS: HeaderName = HeaderName::from_static("permissions-policy");
 
-/// What pages may do: run and load what comes from here, talk to the gateway and to the provider, be framed by nobody.
+/// Builds the content security policy. Pages may load only from the gateway, may connect only to it and the
+/// provider, and may not be framed.
 pub(crate) fn policy(config: &Config) -> Option<HeaderValue> {
     let mut connect = "'self'".to_owned();
     let origins = [
@@ -33,7 +34,7 @@ pub(crate) fn policy(config: &Config) -> Option<HeaderValue> {
     HeaderValue::from_str(&text).ok()
 }
 
-/// `scheme://host[:port]` of a URL; `None` when it has none that could stand in a policy.
+/// Returns a URL's `scheme://host[:port]`, or `None` if that is not safe to put in a policy.
 fn origin_of(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;
     let host = rest.split(['/', '?', '#']).next()?;
@@ -42,7 +43,7 @@ fn origin_of(url: &str) -> Option<String> {
     fits.then(|| format!("{scheme}://{host}"))
 }
 
-/// Puts them on an answer, unless it brought its own.
+/// Adds each security header that the response does not already have.
 pub(crate) async fn protect(policy: Option<HeaderValue>, request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_may_talk_to_the_gateway_and_the_provider_and_to_nobody_else() {
+    fn pages_may_connect_only_to_the_gateway_and_the_provider() {
         let config = Config {
             oidc_issuer: "https://login.example/realms/a".into(),
             public_url: Some("https://app.example".into()),
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_origin_never_gets_into_the_policy() {
+    fn an_invalid_origin_never_enters_the_policy() {
         assert_eq!(origin_of("https://a; script-src *"), None);
         assert_eq!(origin_of("javascript:alert(1)"), None);
         assert_eq!(origin_of("http://[::1]:9/x").unwrap(), "http://[::1]:9");

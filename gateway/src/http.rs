@@ -14,7 +14,7 @@ use crate::headers;
 use crate::limits::ANSWER_TIMEOUT;
 use crate::pages::{Page, Pages};
 
-/// How to sign in: what a page needs to begin.
+/// The settings that a page needs to start signing in.
 #[derive(Debug, Serialize)]
 struct Oidc<'a> {
     issuer: &'a str,
@@ -22,7 +22,7 @@ struct Oidc<'a> {
     scopes: &'a str,
 }
 
-/// All routes: each room brings its own, and what none of them knows is a file.
+/// Merges the routes of every module. Any other path is served as a file.
 pub(crate) fn router(app: App, pages: Option<Pages>) -> Router {
     let policy = headers::policy(&app.config);
     let mut routes = crate::console::routes(&app).route("/live", get(|| async { "ok\n" }));
@@ -54,7 +54,7 @@ pub(crate) fn router(app: App, pages: Option<Pages>) -> Router {
         .with_state(app)
 }
 
-/// Gives up a request whose answer does not begin in time.
+/// Times out a request whose response does not start in time.
 async fn in_time(request: Request, next: Next) -> Response {
     let answering = next.run(request);
     match tokio::time::timeout(ANSWER_TIMEOUT, answering).await {

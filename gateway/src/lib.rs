@@ -1,18 +1,23 @@
-//! The browser gateway: WebSockets of browsers in front, the native protocol behind.
+//! The browser gateway, which translates browsers' WebSocket messages into the native protocol.
 //!
-//! What lives here: what a scope is and how much a browser may do (`scope`), the messages and the order of a session
-//! (`session`, pure), its socket (`socket`), who somebody is
-//! (`identity`, `sign_in`), whose pages may ask (`origin.rs`, `address.rs`), the connections and shared subscriptions to brokers (`upstream`), the
-//! routes beside the socket (`http.rs`), and what the console's page asks (`console`).
+//! The modules:
+//! - `scope` defines a scope and its limits.
+//! - `session` handles a session's messages, without I/O, and `socket` runs it on a WebSocket.
+//! - `identity` and `sign_in` authenticate users; `origin.rs` and `address.rs` check where a request comes
+//!   from.
+//! - `upstream` holds the connections to brokers and the shared subscriptions.
+//! - `http.rs` lists the routes, and `console` serves the console.
 //!
-//! What never does: rights. Whatever a browser asks is asked of brokers and control plane with its user's own token; the
-//! gateway decides nothing by itself, opens no payload and keeps nothing that outlives it, so any number of them can run.
+//! The gateway never decides on permissions. It sends every request to the brokers or the control plane with
+//! the user's own token. It does not inspect payloads and stores nothing durably, so any number of gateways
+//! can run.
 //!
-//! Begin with [`start`], then follow a message: `socket` hears it, `session` says what it means, `upstream` does it.
+//! Begin with [`start`], then follow a message: `socket` receives it, `session` interprets it, and `upstream`
+//! carries it out.
 
 #![expect(
     clippy::result_large_err,
-    reason = "a fault is made for a request that is refused, once; the box would be the cost"
+    reason = "a fault is built only for a refused request, so boxing it would gain nothing"
 )]
 
 mod address;

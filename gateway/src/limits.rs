@@ -1,125 +1,126 @@
-//! Bounds that nobody turns: each with the reason for its value. What an operator turns is in the scope file.
+//! The gateway's fixed limits, each with the reason for its value. Configurable limits are in the scope file.
 
 use std::time::Duration;
 
-/// A browser's first message must be there after this long.
+/// The time that a browser has to send its first message.
 pub(crate) const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a first message may take to be judged, with everybody asked who has a say: then the browser is told to come
-/// back later.
+/// The time limit for a join, including calls to other servers. After it, the browser is told to retry later.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a browser may take to take in the answer to its first message. With [`GOODBYE_TIMEOUT`] it is less than
-/// [`DRAIN_TIMEOUT`].
+/// The time that a browser has to accept the answer to its join. Together with [`GOODBYE_TIMEOUT`], it is
+/// less than [`DRAIN_TIMEOUT`].
 pub(crate) const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Characters of foreign text that an error repeats: a name that may be is no longer.
+/// The most characters of a browser's text that an error quotes. No valid name is longer.
 pub(crate) const QUOTED_CHARS_MAX: usize = 64;
 
-/// Characters of an error's message, where others have a say in it: parsers repeat what they read.
+/// The most characters in an error message. Parsers quote their input, which the browser controls.
 pub(crate) const FAULT_CHARS_MAX: usize = 256;
 
-/// Headers of a request. Browsers and the proxies before us add many.
+/// The most headers in a request. Browsers and proxies add many.
 pub(crate) const HEADERS_MAX: usize = 100;
 
-/// How long a gateway that stops waits for sessions to end after it told them to go.
+/// How long a stopping gateway waits for its sessions to end.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections of browsers in total, WebSockets for as long as they stand; more are closed at once. One holds under 40 KB
-/// while it is idle, so that this guards descriptors, of which there is one for each.
+/// The most open connections, WebSockets included. Further ones are closed at once. An idle connection takes
+/// under 40 KB, so this limit mainly protects file descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 20_000;
 
-/// Connections of one address for each session that it may have, where no proxy stands between: a browser opens several for
-/// the files of a page.
+/// Without a proxy, an address may open this many connections per allowed session. A browser opens several to
+/// load a page.
 pub(crate) const CONNECTIONS_PER_SESSION: usize = 8;
 
-/// An answer must begin after this long, however slowly its request comes: nobody holds a connection with half a body.
+/// A response must start within this time, so that a client cannot hold a connection by sending its request
+/// slowly.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Beacons that are carried out at a time, of everybody and of one address. A browser sends one for each tab it closes.
+/// The most beacons in progress. A browser sends one for each tab that it closes.
 pub(crate) const BEACONS_MAX: usize = 1_024;
 
-/// Of one address.
+/// The most beacons in progress for one address.
 pub(crate) const BEACONS_PER_ADDRESS: usize = 16;
 
-/// When a beacon may come again that found no place.
+/// The retry delay for a beacon that was over the limit.
 pub(crate) const BEACON_WAIT: Duration = Duration::from_secs(1);
 
-/// Subscriptions and watches that a session may begin: so many at once, and then so many a second. A page that comes back
-/// begins all of its own in one message; nobody needs to begin them over and over.
+/// The burst of subscriptions and watches that a session may start. A page that reconnects starts all of them
+/// at once, but has no reason to keep restarting them.
 pub(crate) const BEGINS_BURST: u64 = 256;
 
-/// And then so many a second.
+/// The rate at which a session may start more after the burst.
 pub(crate) const BEGINS_PER_SECOND: u64 = 16;
 
-/// How often histograms are folded and rates that have filled up again are forgotten.
+/// How often histograms and the gauge of feeds are updated.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often people who have all their writes again are forgotten.
+/// How often users whose write budget is full again are forgotten.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Writes of one session that are not answered yet. Then no more is heard from it.
+/// The most unanswered writes per session. At the limit, the gateway stops reading the socket.
 pub(crate) const WRITES_WAITING_MAX: usize = 256;
 
 /// Unanswered writes to one resource, with `independent_writes`. More are refused, so that the socket is still read.
 pub(crate) const RESOURCE_WRITES_MAX: usize = WRITES_WAITING_MAX / 2;
 
-/// Questions of one session that are not answered yet. Then no more is heard from it.
+/// The most unanswered queries per session. At the limit, the gateway stops reading the socket.
 pub(crate) const ASKS_WAITING_MAX: usize = 64;
 
-/// Pages and look-ups by time that one session may wait for.
+/// The most pending page reads and time look-ups per session.
 pub(crate) const READS_WAITING_MAX: usize = 4;
 
 /// Subscriptions of one session, unless its scope has more streams.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 64;
 
-/// People on one shared connection. A broker carries 1,024 streams of a connection, and a person takes up to five.
+/// The most users on one shared connection. A broker allows a connection 1,024 streams, and a user needs up
+/// to five.
 pub(crate) const PEOPLE_PER_CONNECTION: usize = 200;
 
-/// Events that are held for a browser that does not take them. Then nothing more is read for it.
+/// The most events that a feed keeps for slow browsers.
 pub(crate) const EVENTS_HELD_MAX: usize = 1_024;
 
-/// And of so many bytes at most, for streams of large records: what a feed holds of a stream, whoever reads it.
+/// The most bytes that a feed keeps, however many browsers read it. This limit matters for large records.
 pub(crate) const EVENTS_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Bytes of keys and values that a cache may hold which browsers watch: all of it is one message to each of them.
+/// The most bytes of keys and values in a watched cache. Each browser gets all of them in one message.
 pub(crate) const WATCHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Events that are written before the socket is flushed.
+/// The most events that are written before the socket is flushed.
 pub(crate) const EVENTS_PER_FLUSH: usize = 128;
 
-/// Buffers of a socket. Small, because most browsers are idle: they grow with what is written at once.
+/// A socket's read buffer. It is small because most browsers are idle, and it grows when needed.
 pub(crate) const SOCKET_READ_BYTES: usize = 2 * 1024;
 
-/// What is written to a socket is handed to the system once it is this much, or when nothing more is at hand.
+/// A socket's write buffer. It is flushed when it is full, or when there is nothing more to send.
 pub(crate) const SOCKET_WRITE_BYTES: usize = 16 * 1024;
 
 /// Bytes of a beacon's body: an ID token and a few names.
 pub(crate) const BEACON_BYTES_MAX: usize = 64 * 1024;
 
-/// How long a goodbye may take before the socket is dropped.
+/// How long the closing handshake may take before the socket is dropped.
 pub(crate) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the writes of a browser that left may take.
+/// How long a disconnected browser's pending writes may take.
 pub(crate) const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a browser is told to wait at least before it comes back from a gateway that stops.
+/// The shortest reconnect delay that a stopping gateway gives a browser.
 pub(crate) const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 
-/// Over how long the browsers of a gateway that stops are spread.
+/// The period over which a stopping gateway spreads its browsers' reconnects.
 pub(crate) const RECONNECT_SPREAD: Duration = Duration::from_millis(2_500);
 
-/// What a browser that was refused for its number of sessions is told to wait.
+/// The retry delay for a browser that has too many sessions.
 pub(crate) const SESSIONS_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a session looks whether its rights still cover what it reads.
+/// How often a session checks that its permissions still cover its subscriptions and watches.
 pub(crate) const RIGHTS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often a session looks whether a ping is due and whether its browser is dead.
+/// How often a session checks whether a ping is due or the browser has timed out.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the writes of a browser may take that is told to go.
+/// How long a browser's pending writes may take during a drain.
 pub(crate) const DRAIN_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Rooms that are remembered to be there, so that joining them asks nobody.
+/// The most rooms that are remembered to exist. Joining one of them needs no check.
 pub(crate) const ROOMS_KNOWN_MAX: usize = 100_000;

@@ -1,5 +1,5 @@
-//! What a gateway counts, in two forms: JSON, as pages and scripts of the field read it, and Prometheus text. Labels
-//! of the Prometheus form are bounded: none.
+//! Serves the gateway's metrics as JSON, in the published gateway's format, and as Prometheus text without
+//! labels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::app::App;
 
 felix_process::metrics! {
     connections = "counter" "felix_gateway_connections_total"
-        "Connections of browsers accepted.";
+        "Browser connections accepted.";
     connections_refused = "counter" "felix_gateway_connections_refused_total"
         "Connections closed at once because a limit was reached.";
     sessions = "gauge" "felix_gateway_sessions"
@@ -27,31 +27,31 @@ felix_process::metrics! {
     joins_refused = "counter" "felix_gateway_joins_refused_total"
         "Joins that were refused, for any reason.";
     peers_dead = "counter" "felix_gateway_peers_dead_total"
-        "Sessions ended because nothing was heard of the browser any more.";
+        "Sessions ended because the browser stopped responding.";
     messages = "counter" "felix_gateway_messages_total"
-        "Messages heard from browsers.";
+        "Messages received from browsers.";
     messages_bad = "counter" "felix_gateway_messages_bad_total"
-        "Messages of browsers that were not understood or not allowed.";
+        "Browser messages that were invalid or not allowed.";
     writes = "counter" "felix_gateway_writes_total"
-        "Publishes, counter adds and cache writes of browsers.";
+        "Publishes, counter adds and cache writes from browsers.";
     writes_limited = "counter" "felix_gateway_writes_limited_total"
-        "Writes of browsers refused by a limit of the scope file.";
+        "Browser writes refused by a limit in the scope file.";
     events = "counter" "felix_gateway_events_total"
         "Events sent to browsers.";
     event_bytes = "counter" "felix_gateway_event_bytes_total"
-        "Bytes of events sent to browsers, as they stand on the socket.";
+        "Bytes of encoded events sent to browsers.";
     feeds = "gauge" "felix_gateway_feeds"
         "Subscriptions and cache watches at brokers that are shared by browsers.";
     browsers_slow = "counter" "felix_gateway_browsers_slow_total"
-        "Times a browser was too slow for a shared subscription and went on with its own reading.";
+        "Times a browser fell behind a shared subscription and had to read on its own.";
     publish_seconds = "histogram" "felix_gateway_publish_seconds"
-        "From sending a publish to the broker to its answer.";
+        "Time from sending a publish to the broker until its answer.";
     relay_seconds = "histogram" "felix_gateway_relay_seconds"
-        "From an event's arrival from the broker to its write to a browser's socket.";
+        "Time from an event's arrival from the broker until it is sent to a browser.";
     @field measured: Mutex<Measured>;
 }
 
-/// Why a limit refused something, as the JSON form names it.
+/// The limit that refused a request, as named in the JSON metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Limited {
     MessageSize,
@@ -84,7 +84,7 @@ impl Limited {
     }
 }
 
-/// What only the JSON form has.
+/// The metrics that only the JSON form has.
 #[derive(Debug, Default)]
 struct Measured {
     browser_rtt: Spread,
@@ -93,11 +93,11 @@ struct Measured {
     refused: BTreeMap<Limited, u64>,
 }
 
-/// Times in microseconds, to two figures, up to a minute. Made when the first one comes.
+/// A histogram of microseconds, to two significant digits and up to a minute. It is allocated on first use.
 #[derive(Debug, Default)]
 struct Spread(Option<Times<u32>>);
 
-/// Longest time that is told apart, in microseconds.
+/// The largest recorded time, in microseconds. Longer times are clamped to it.
 const LONGEST_US: u64 = 60_000_000;
 
 impl Spread {
@@ -150,7 +150,7 @@ impl Metrics {
         record_for(&mut self.measured().event_relay, alias, took);
     }
 
-    /// A limit refused something.
+    /// Counts a refusal by a limit.
     pub(crate) fn limited(&self, why: Limited) {
         *self.measured().refused.entry(why).or_default() += 1;
     }
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_json_form_has_the_fields_of_the_field() {
+    fn the_json_metrics_have_the_published_fields() {
         let metrics = Metrics::new();
         metrics.publish_ack("edits", Duration::from_micros(700));
         metrics.limited(Limited::AliasRate);

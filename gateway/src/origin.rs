@@ -1,7 +1,7 @@
-//! Whose pages may speak to this gateway from a browser.
+//! Decides which origins' pages may use this gateway.
 //!
-//! A browser says on every WebSocket and every request that changes something which origin the page is of, and a page
-//! cannot change that. Origins are compared whole and exactly: nothing is allowed for being longer, shorter or alike.
+//! A browser sends the page's origin with every WebSocket and every request that makes a change, and a page
+//! cannot forge it. Origins must match exactly; a prefix, suffix or similar name is refused.
 
 use axum::http::HeaderMap;
 use axum::http::header::ORIGIN;
@@ -9,37 +9,38 @@ use felix_login::url::Url;
 
 use crate::address::Seen;
 
-/// Why an entry of the configuration is no origin.
+/// A configured origin is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not an origin; write scheme, host and, if it is not the scheme's own, port: `https://app.example`"
+    "`{0}` is not an origin; use scheme, host and any non-default port, as in \
+     `https://app.example`"
 )]
 pub struct BadOrigin(String);
 
-/// Why a request is refused.
+/// Why a request's origin is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OriginRefused {
-    /// It comes from a page of another site.
+    /// The request comes from another site's page.
     #[error("pages of this origin may not connect here; add the origin to the gateway's `origins`")]
     Foreign,
-    /// It does not say where it comes from, and must.
+    /// The request needs an `Origin` header and has none.
     #[error("the request does not say which origin it comes from")]
     Absent,
 }
 
-/// What a request says of its page.
+/// The result of checking a request's `Origin` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Page {
-    /// It is one that may.
+    /// The origin is allowed.
     Allowed,
-    /// There is none: this is no browser, or it asks for something that no other site can read.
+    /// There is no header. The client is not a browser, or no other site can read the response.
     Unsaid,
 }
 
-/// The origins that may.
+/// The allowed origins.
 #[derive(Clone, Debug)]
 pub(crate) struct Origins {
-    /// The gateway's own, where it is configured; otherwise it is what the request was sent to.
+    /// The gateway's own origin, if configured. Otherwise it is taken from each request.
     own: Option<String>,
     others: Vec<String>,
 }
@@ -61,7 +62,7 @@ impl Origins {
         self.own.clone().or_else(|| seen.origin())
     }
 
-    /// Whether the gateway's own origin is configured, and not only what a request says.
+    /// Whether the gateway's own origin is configured rather than taken from the request.
     pub(crate) const fn is_configured(&self) -> bool {
         self.own.is_some()
     }
@@ -82,7 +83,7 @@ impl Origins {
         }
     }
 
-    /// As [`Origins::check`], for what acts by a cookie: it must say which page it comes from.
+    /// Like [`Origins::check`], but requires the header. Use it for requests that a cookie authenticates.
     pub(crate) fn must(&self, headers: &HeaderMap, seen: &Seen) -> Result<(), OriginRefused> {
         match self.check(headers, seen)? {
             Page::Allowed => Ok(()),
@@ -91,7 +92,7 @@ impl Origins {
     }
 }
 
-/// An origin as browsers write it. A slash at the end is forgiven in the configuration.
+/// Parses an origin into the form that browsers send. A trailing slash is allowed.
 fn parse(text: &str) -> Result<String, BadOrigin> {
     let bad = || BadOrigin(text.to_owned());
     let url = Url::parse(text).map_err(|_| bad())?;
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_configured_origin_it_is_the_one_the_request_was_sent_to() {
+    fn the_own_origin_defaults_to_the_requests_host() {
         let origins = Origins::new(None, &[]).unwrap();
         for (host, origin, allowed) in [
             ("127.0.0.1:8787", "http://127.0.0.1:8787", true),
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn absence_is_denied_where_a_cookie_acts_and_only_there() {
+    fn only_a_cookie_request_needs_an_origin_header() {
         let origins = Origins::new(None, &[]).unwrap();
         let (headers, seen) = request("localhost:1", &[]);
         assert_eq!(origins.check(&headers, &seen), Ok(Page::Unsaid));
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_no_origin_is_refused_by_name() {
+    fn an_invalid_origin_is_refused_and_quoted() {
         for bad in [
             "https://app.example/path",
             "app.example",

@@ -1,4 +1,4 @@
-//! Files that a process which embeds a gateway brings along.
+//! Holds the static files that an embedding process supplies.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub struct Page {
     /// Its media type.
     pub kind: &'static str,
-    /// What is in it.
+    /// Its content.
     pub bytes: Cow<'static, [u8]>,
 }
 
@@ -20,7 +20,7 @@ pub struct Pages(Arc<Find>);
 type Find = dyn Fn(&str) -> Option<Page> + Send + Sync;
 
 impl Pages {
-    /// Files that `find` knows.
+    /// Serves the files that `find` returns.
     pub fn new(find: impl Fn(&str) -> Option<Page> + Send + Sync + 'static) -> Self {
         Self(Arc::new(find))
     }

@@ -1,7 +1,7 @@
-//! Rooms that are made when somebody first joins them: a namespace's templates say what belongs to one.
+//! Creates a room from the namespace's templates when a user first joins it.
 //!
-//! The gateway creates nothing by itself. It asks the control plane in the joining person's name; who may not is not
-//! kept from joining a room that is there.
+//! The gateway asks the control plane with the joining user's token. A user who may not create rooms can
+//! still join one that exists.
 
 use std::collections::HashSet;
 
@@ -16,13 +16,13 @@ use crate::app::App;
 use crate::identity::{Ask, Presented};
 use crate::limits::ROOMS_KNOWN_MAX;
 
-/// Rooms that were found to be there. They may be deleted since: then a subscription says so.
+/// Rooms that are known to exist. If one is deleted later, subscribing to it reports that.
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     known: Mutex<HashSet<(String, String)>>,
 }
 
-/// A room somebody joins.
+/// A room that a user joins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room<'a> {
     pub(crate) namespace: &'a str,
@@ -38,7 +38,7 @@ impl Rooms {
 
     fn learn(&self, room: Room<'_>) {
         let mut known = self.lock();
-        // Looking again is cheap, so forgetting them all is good enough.
+        // Checking a room again is cheap, so clearing the whole set is good enough.
         if known.len() >= ROOMS_KNOWN_MAX {
             known.clear();
         }
@@ -50,7 +50,7 @@ impl Rooms {
     }
 }
 
-/// Sees to it that a room is there, as far as the person who joins may.
+/// Creates the room if it is missing and the joining user may create it.
 pub(crate) async fn open(app: &App, room: Room<'_>, client: &Client, presented: Presented) {
     if app.rooms.is_known(room) {
         return;
@@ -78,7 +78,8 @@ fn is_unknown(failed: &CallFailed) -> bool {
     failed.code() == "not_found"
 }
 
-/// Asks the control plane for the room, with everything that the person may do there.
+/// Asks the control plane to create the room, with all of the user's permissions. Returns `false` if no
+/// template matches.
 async fn make(app: &App, room: Room<'_>, name: &str, presented: Presented) -> Result<bool, String> {
     let ask = Ask::Everything(Audience::ControlPlane);
     let granted = app.auth.identity.admit(presented, ask).await;

@@ -1,4 +1,4 @@
-//! Brokers, as the one that answers knows them.
+//! Lists the brokers that the connected broker knows.
 
 use axum::Json;
 use serde::Serialize;
@@ -12,14 +12,14 @@ use super::shown::Listing;
 pub(super) struct Broker {
     address: String,
     node: Option<String>,
-    /// Whether it is the one that answers here.
+    /// Whether the console is connected to this broker.
     entry: bool,
-    /// Whether it takes clients.
+    /// Whether the broker accepts clients.
     ok: bool,
     detail: Option<String>,
 }
 
-/// The brokers that take clients, and the one that answers.
+/// Lists the brokers that accept clients, and the connected broker.
 pub(super) async fn list(caller: Caller) -> Result<Json<Listing<Broker>>, Refusal> {
     let client = caller.client(&caller.app.config.namespace).await?;
     let known = client.topology().await?;

@@ -1,4 +1,4 @@
-//! Changes of a cache: those to come, and those of one key that its log still holds.
+//! Serves live changes of a cache, and the history of one key from the cache's log.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -10,10 +10,10 @@ use felix_client::{Cache, ReadFailed, WatchFrom, WatchSignal, Watched};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::caller::{Caller, Onlooker};
+use super::caller::{Caller, Viewer};
 use super::entries::Key;
 use super::limits::{CALL_TIMEOUT, HISTORY_QUIET, PREVIEW_BYTES, VERSIONS};
-use super::live::{self, Teller, Told};
+use super::live::{self, Update, UpdateSender};
 use super::refusal::Refusal;
 use super::shown::{Shown, cut};
 
@@ -31,18 +31,18 @@ pub(super) struct Change {
 /// Versions of a key.
 #[derive(Debug, Serialize)]
 pub(super) struct History {
-    /// The newest of them, ascending.
+    /// The newest versions, oldest first.
     changes: VecDeque<Change>,
-    /// Whether older ones are gone, or not shown.
+    /// Whether older versions were removed or left out.
     compacted: bool,
 }
 
-/// Which keys.
+/// The query of a watch.
 #[derive(Debug, Deserialize)]
 pub(super) struct Keys {
     #[serde(default)]
     prefix: String,
-    /// Whether what the keys hold now comes first.
+    /// Whether the watch starts with the current values.
     #[serde(default)]
     retained: bool,
 }
@@ -63,9 +63,9 @@ impl From<felix_client::Change> for Change {
     }
 }
 
-/// Follows keys that begin so.
+/// Streams the changes of keys with a prefix.
 pub(super) async fn watch(
-    who: Onlooker,
+    who: Viewer,
     Path((namespace, cache)): Path<(String, String)>,
     Query(wanted): Query<Keys>,
 ) -> Result<Response, Refusal> {
@@ -82,20 +82,20 @@ pub(super) async fn watch(
     let mut watched = cache.watch_prefix(&wanted.prefix).from(from).await?;
     let (tell, told) = live::channel();
     let work = tokio::spawn(async move {
-        let mut teller = Teller::new(tell);
+        let mut updates = UpdateSender::new(tell);
         let end = loop {
             match watched.next_signal().await {
-                Ok(Some(WatchSignal::Change(change))) => teller.item(Change::from(change), None),
+                Ok(Some(WatchSignal::Change(change))) => updates.item(Change::from(change), None),
                 Ok(Some(WatchSignal::Reset { shard, cause })) => {
                     let notice = format!("Shard {shard} was {cause}. Its current values follow.");
-                    teller.must(Told::Reset(notice)).await;
+                    updates.must(Update::Reset(notice)).await;
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => break Refusal::not_found("the cache was deleted"),
                 Err(failed) => break failed.into(),
             }
         };
-        teller.must(Told::End(end)).await;
+        updates.must(Update::End(end)).await;
     });
     Ok(live::answer(who, "changes", told, work))
 }
@@ -116,12 +116,12 @@ pub(super) async fn history(
         changes: VecDeque::new(),
         compacted,
     };
-    // What was read when the time is over is shown.
+    // On timeout, return the versions read so far.
     let _ = timeout(CALL_TIMEOUT, history.read(watched, current)).await;
     Ok(Json(history))
 }
 
-/// Begins at the oldest change that there is, and says whether there were older ones.
+/// Starts a watch at the oldest retained change. The flag says whether older changes were removed.
 async fn begin(cache: &Cache, key: &str) -> Result<(Watched, bool), Refusal> {
     match cache.watch(key).from(WatchFrom::Offset(0)).await {
         Ok(watched) => Ok((watched, false)),
@@ -134,7 +134,8 @@ async fn begin(cache: &Cache, key: &str) -> Result<(Watched, bool), Refusal> {
 }
 
 impl History {
-    /// Reads up to the version that the key has now. A key that holds nothing has none: then silence is the end.
+    /// Reads up to the key's current version. A key without a value has no version, so reading then stops
+    /// when the watch goes quiet.
     async fn read(&mut self, mut watched: Watched, current: Option<u64>) {
         loop {
             let quiet = async {

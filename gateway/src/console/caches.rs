@@ -1,4 +1,4 @@
-//! Caches: those that the caller manages, and those that his rights name.
+//! Lists the caches that the caller manages, and those that the caller's permissions name.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) struct Cache {
     may_add: bool,
 }
 
-/// What those who manage a cache see of it.
+/// The settings of a cache, shown only to users who manage it.
 #[derive(Debug, Serialize)]
 struct Settings {
     shards: u32,
@@ -64,7 +64,7 @@ pub(super) async fn list(
     Ok(Json(Listing { items, next }))
 }
 
-/// One cache. Whether there is one is only known of those that the caller manages.
+/// Shows one cache. Its existence is checked only if the caller manages it.
 pub(super) async fn one(
     caller: Caller,
     Path((namespace, name)): Path<(String, String)>,
@@ -90,7 +90,7 @@ pub(super) async fn one(
     Ok(Json(Cache::of(&permissions, &namespace, name, record)))
 }
 
-/// What the caller manages, as the control plane lists it.
+/// Asks the control plane for the caches that the caller manages.
 async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, Refusal> {
     let console = &caller.app.console;
     let (Some(api), Ok(namespace)) = (caller.person.api(console).await?, namespace.parse()) else {
@@ -98,7 +98,7 @@ async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, R
     };
     match api.caches(console.tenant(), &namespace).await {
         Ok(records) => Ok(records),
-        // Who manages nothing here is not told what there is.
+        // The control plane lists nothing for a user who manages nothing here.
         Err(CallFailed::Refused {
             status: 403 | 404, ..
         }) => Ok(Vec::new()),
@@ -106,7 +106,7 @@ async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, R
     }
 }
 
-/// Caches that a right names without a wildcard.
+/// The caches that a permission names without a wildcard.
 fn named(permissions: &Permissions, wanted: &str) -> BTreeMap<String, Option<CacheRecord>> {
     let exact = |pattern: &NamePattern| match pattern {
         NamePattern::Exact(name) => Some(name.to_string()),
@@ -161,7 +161,8 @@ impl Cache {
     }
 }
 
-/// Whether a right is about keys of this cache: then the page offers what the broker may refuse for others.
+/// Whether a permission covers some keys of this cache. The page then offers the action, although the broker
+/// may refuse it for other keys.
 fn on_some_key(permissions: &Permissions, action: Action, wanted: &str, name: &str) -> bool {
     permissions.grants().iter().any(|grant| {
         let gives = grant.action == action || action.implied_by().contains(&grant.action);
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_over_named_caches_list_them_and_others_do_not() {
+    fn only_permissions_that_name_a_cache_list_it() {
         let rights = [
             "cache.read:cache:t/ns/config",
             "cache.write:cache:t/ns/state/room1/*",

@@ -1,4 +1,4 @@
-//! Who asks, and whether this request may change anything.
+//! Identifies the caller of a console request, and checks whether the request may make changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::app::App;
 use crate::identity::Secret;
 use crate::sign_in::session_of;
 
-/// A header that no page of another site can send without being asked about it first.
+/// A header that another site's page cannot send without a CORS preflight.
 const HEADER: HeaderName = HeaderName::from_static("x-felix-console");
 
-/// Somebody who asks, with one of his places among those that run, and room for what he sends.
+/// The user behind a request. Holds one of the user's request slots, and memory for the request body.
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) app: App,
@@ -34,16 +34,16 @@ pub(super) struct Caller {
     _room: Option<Room>,
 }
 
-/// Somebody who looks on while something happens.
+/// The user behind a live view. Holds one of the user's live view slots.
 #[derive(Debug)]
-pub(super) struct Onlooker {
+pub(super) struct Viewer {
     pub(super) app: App,
     pub(super) person: Arc<Person>,
     _place: Slot<Arc<str>>,
 }
 
 impl Caller {
-    /// Brokers, asked in his name.
+    /// A client for the brokers, with the caller's token.
     pub(super) async fn client(&self, namespace: &str) -> Result<Client, Refusal> {
         self.person.client(&self.app, namespace).await
     }
@@ -83,7 +83,7 @@ impl FromRequestParts<App> for Caller {
     }
 }
 
-impl FromRequestParts<App> for Onlooker {
+impl FromRequestParts<App> for Viewer {
     type Rejection = Refusal;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Refusal> {
@@ -100,7 +100,7 @@ impl FromRequestParts<App> for Onlooker {
     }
 }
 
-/// Bytes that may come as a body, whose length its head need not say.
+/// The most bytes that the body can have. The headers do not always give its length.
 fn body_bytes(headers: &HeaderMap) -> usize {
     if headers.contains_key(TRANSFER_ENCODING) {
         return BODY_BYTES;
@@ -142,8 +142,8 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<Secret> {
         .then(|| Secret::new(token.trim()))
 }
 
-/// Lets requests that change something through only when the gateway lets its console write, the header is there that
-/// other sites cannot send, and the page is one of the allowed origins.
+/// Guards requests that make changes. The gateway must allow console writes, the request must carry the
+/// header that other sites cannot send, and its origin must be allowed.
 pub(super) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
     if let Err(refusal) = may_change(&app, &request) {
         return refusal.into_response();
@@ -167,7 +167,7 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
         let message = format!("send the header {HEADER}: 1");
         return Err(Refusal::forbidden("csrf", message));
     }
-    // A token in a header was put there by whoever holds it; a cookie is sent by any page.
+    // Only the token's holder can put it in a header, but any page can make the browser send a cookie.
     match bearer(headers) {
         Some(_) => app.auth.origins.check(headers, &seen).map(drop),
         None => app.auth.origins.must(headers, &seen),

@@ -1,4 +1,5 @@
-//! What somebody's own token says of him. Nothing is verified: whoever is asked with the token does that.
+//! Reads the claims of a user's own token without verifying it. The server that receives the token verifies
+//! it.
 
 use felix_auth::{Permissions, TOKEN_BYTES_MAX};
 use serde::Deserialize;
@@ -14,7 +15,7 @@ pub(super) struct Claims {
     pub(super) tenant: String,
     #[serde(rename = "aud", default)]
     pub(super) audience: String,
-    /// Good only from the machine that it was made on.
+    /// Whether the token is valid only on the machine that issued it.
     #[serde(rename = "loopback", default)]
     pub(super) loopback_only: bool,
     #[serde(rename = "exp")]
@@ -43,7 +44,7 @@ impl Claims {
             .ok_or_else(|| Refusal::signed_out("this is not a Felix token"))
     }
 
-    /// What it allows, as servers would judge it.
+    /// The token's permissions, compiled as the servers compile them.
     pub(super) fn permissions(&self) -> Permissions {
         Permissions::compile_claim(&self.tenant, self.perms.iter().map(String::as_str))
     }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_token_is_nobody() {
+    fn text_that_is_not_a_token_is_refused() {
         for bad in ["", "a.b", "a.b.c", "a.e30.c"] {
             assert!(Claims::read(bad).is_err(), "{bad}");
         }

@@ -10,7 +10,7 @@ use super::limits::LETTERS;
 use super::refusal::Refusal;
 use super::shown::{Extent, Header, Listing, Shown, cut, headers};
 
-/// Letters that one call moves.
+/// The most dead letters that one call redrives or discards.
 const MOVED: usize = 1_000;
 
 /// One record that was set aside.
@@ -27,7 +27,7 @@ pub(super) struct DeadLetterView {
     headers: Vec<Header>,
 }
 
-/// Which letters.
+/// The query of a listing.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
@@ -36,7 +36,7 @@ pub(super) struct Wanted {
     limit: Option<usize>,
 }
 
-/// Which letters are moved. All of them at once are not: somebody may set others aside meanwhile.
+/// The dead letters to redrive or discard. There is no "all", because a worker may add more in the meantime.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Chosen {
@@ -44,7 +44,7 @@ pub(super) struct Chosen {
     offsets: Vec<u64>,
 }
 
-/// What became of them.
+/// The result of a redrive or discard.
 #[derive(Debug, Serialize)]
 pub(super) struct Moved {
     count: u64,
@@ -53,7 +53,7 @@ pub(super) struct Moved {
 
 type Names = Path<(String, String, String)>;
 
-/// Letters of a shard, ascending.
+/// Lists a shard's dead letters in offset order.
 pub(super) async fn list(
     caller: Caller,
     Path((namespace, stream, group)): Names,
@@ -98,7 +98,7 @@ pub(super) async fn one(
     )))
 }
 
-/// Hands letters out again.
+/// Returns dead letters to the group for redelivery.
 pub(super) async fn redrive(
     caller: Caller,
     Path((namespace, stream, group)): Names,
@@ -111,7 +111,7 @@ pub(super) async fn redrive(
     Ok(Json(Moved { count, missing }))
 }
 
-/// Drops letters for good.
+/// Discards dead letters permanently.
 pub(super) async fn discard(
     caller: Caller,
     Path((namespace, stream, group)): Names,

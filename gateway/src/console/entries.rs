@@ -12,7 +12,7 @@ use super::limits::{ITEMS, PREVIEW_BYTES};
 use super::refusal::Refusal;
 use super::shown::{Listing, Shown, bytes_of, cut};
 
-/// What a key holds; no value and no version when it holds nothing.
+/// A key's entry. Value and version are absent if the key has none.
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     key: String,
@@ -21,7 +21,7 @@ pub(super) struct Entry {
     expires_at_ms: Option<u64>,
 }
 
-/// Which keys.
+/// The query of a key listing.
 #[derive(Debug, Deserialize)]
 pub(super) struct Keys {
     #[serde(default)]
@@ -30,14 +30,14 @@ pub(super) struct Keys {
     limit: Option<u32>,
 }
 
-/// Which key, and for a deletion under which version.
+/// Names a key and, for a deletion, the expected version.
 #[derive(Debug, Deserialize)]
 pub(super) struct Key {
     pub(super) key: String,
     if_version: Option<u64>,
 }
 
-/// What a key is set to. A condition must be said: the version that was seen, or that the key held nothing.
+/// The body of a put. It must state a condition: the expected version, or that the key is absent.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Put {
@@ -55,7 +55,7 @@ pub(super) struct Stored {
     version: Option<u64>,
 }
 
-/// What is added to a counter.
+/// The body of a counter add.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Add {
@@ -63,7 +63,7 @@ pub(super) struct Add {
     delta: i64,
 }
 
-/// A sum, as text: a page's numbers do not hold all of them.
+/// A counter's sum as text, because JavaScript numbers cannot hold every `i64`.
 #[derive(Debug, Serialize)]
 pub(super) struct Sum {
     value: Option<String>,
@@ -82,7 +82,7 @@ impl From<KeyEntry> for Entry {
     }
 }
 
-/// Keys that begin so, with their entries.
+/// Lists the keys with a prefix, and their entries.
 pub(super) async fn keys(
     caller: Caller,
     Path((namespace, cache)): Names,
@@ -102,7 +102,7 @@ pub(super) async fn keys(
     }))
 }
 
-/// What one key holds, with all its bytes.
+/// Returns one key's entry with its whole value.
 pub(super) async fn get(
     caller: Caller,
     Path((namespace, cache)): Names,
@@ -119,7 +119,7 @@ pub(super) async fn get(
     }))
 }
 
-/// Sets a key, if it is as it was seen.
+/// Sets a key if the condition holds.
 pub(super) async fn put(
     caller: Caller,
     Path((namespace, cache)): Names,
@@ -140,7 +140,7 @@ pub(super) async fn put(
     Ok(Json(Stored { version }))
 }
 
-/// Removes a key, if it is as it was seen.
+/// Removes a key if it still has the expected version.
 pub(super) async fn delete(
     caller: Caller,
     Path((namespace, cache)): Names,

@@ -1,4 +1,4 @@
-//! The page itself, compiled into the program: what `gateway/console` holds of HTML, styles and compiled TypeScript.
+//! Serves the console's HTML, styles and compiled TypeScript, which are embedded from `gateway/console`.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -17,17 +17,17 @@ struct Public;
 #[folder = "console/dist"]
 struct Compiled;
 
-/// `/console` without its slash.
+/// Redirects `/console` to `/console/`.
 pub(super) async fn moved() -> Redirect {
     Redirect::permanent(ROOT)
 }
 
-/// A file, or the page for every address that is a view of it.
+/// Serves a file, or `index.html` for the address of a view.
 pub(super) async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let name = uri.path().strip_prefix(ROOT).unwrap_or_default();
     match find(name) {
         Some(file) => answer(name, &file, &headers),
-        // What looks like a file and is none must not be taken for the page: a script would be answered with HTML.
+        // A missing file must not fall back to the page, or the browser would get HTML for a script.
         None if is_file(name) => StatusCode::NOT_FOUND.into_response(),
         None => match find("index.html") {
             Some(page) => answer("index.html", &page, &headers),
@@ -40,7 +40,8 @@ fn find(name: &str) -> Option<EmbeddedFile> {
     Public::get(name).or_else(|| Compiled::get(name))
 }
 
-/// Whether a path ends in a kind of file that the page has; names of streams may hold dots.
+/// Whether a path ends in one of the console's file extensions. A dot is not enough: stream names may contain
+/// dots.
 fn is_file(name: &str) -> bool {
     let ending = name.rsplit_once('.').map(|(_, ending)| ending);
     let flat = name.split('/').count() <= 2;
@@ -62,7 +63,7 @@ fn answer(name: &str, file: &EmbeddedFile, headers: &HeaderMap) -> Response {
     };
     let head = [
         (header::CONTENT_TYPE, Pages::kind_of(name).to_owned()),
-        // Asked for again each time, and answered without a body while it is the same.
+        // The browser revalidates each time, and gets no body while the file is unchanged.
         (header::CACHE_CONTROL, "no-cache".to_owned()),
         (header::ETAG, tag),
     ];
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_view_has_an_address_and_a_missing_script_is_no_page() {
+    async fn views_serve_the_page_and_a_missing_script_is_not_found() {
         for view in [
             "/console/",
             "/console/default/streams/room.7/tail",
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_is_known_is_not_sent_again() {
+    async fn an_unchanged_file_is_not_sent_again() {
         let first = get("/console/main.js").await;
         let mut headers = HeaderMap::new();
         headers.insert(header::IF_NONE_MATCH, first.headers()[header::ETAG].clone());
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_makes_no_markup_of_text_and_carries_no_script_or_style_of_its_own() {
+    fn the_page_never_parses_text_as_html_and_has_no_inline_script_or_style() {
         for name in Compiled::iter() {
             let text = String::from_utf8(Compiled::get(&name).unwrap().data.to_vec()).unwrap();
             for forbidden in [
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_browser_loads_first_is_below_a_hundred_kilobytes() {
+    fn the_first_page_load_is_below_a_hundred_kilobytes() {
         let views = |name: &str| name.starts_with("views/") && name != "views/overview.js";
         let compiled = Compiled::iter().filter(|name| name.ends_with(".js") && !views(name));
         let code: usize = compiled

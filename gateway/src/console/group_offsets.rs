@@ -1,4 +1,4 @@
-//! Moving a group: first what would happen, then exactly what was shown.
+//! Moves a group's position in two steps: plan the move, then apply exactly the planned offsets.
 
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -12,7 +12,7 @@ use super::records::Log;
 use super::refusal::Refusal;
 use super::streams::{self, Shard};
 
-/// Where a group stands on a shard, and where it would stand or stands then.
+/// A group's current and target position on one shard.
 #[derive(Debug, Serialize)]
 pub(super) struct Move {
     shard: u32,
@@ -29,14 +29,14 @@ pub(super) struct Moves {
     moves: Vec<Move>,
 }
 
-/// Where a group would go.
+/// The query of a plan.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     to: String,
     shard: Option<u32>,
 }
 
-/// Where a group goes: the offsets that a plan showed.
+/// The body of a seek: the offsets that a plan showed.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Agreed {
@@ -52,7 +52,7 @@ struct Target {
 
 type Names = Path<(String, String, String)>;
 
-/// What a move would do. Changes nothing.
+/// Shows what a move would do, and changes nothing.
 pub(super) async fn plan(
     caller: Caller,
     Path((namespace, stream, group)): Names,
@@ -85,7 +85,7 @@ pub(super) async fn seek(
     }
     let client = caller.client(&namespace).await?;
     let found = Found::look(&client, &namespace, &stream, &group).await?;
-    // Everything is looked at before anything is moved.
+    // Check every target before moving anything.
     let mut moves = Vec::new();
     for target in &agreed.offsets {
         let pairs = found.pairs(Some(target.shard))?;
@@ -127,7 +127,7 @@ impl Found {
         Ok(Self { standings, shards })
     }
 
-    /// Standings with their shards: of one shard, or of all.
+    /// Pairs the group's progress with each shard, or with `only` that shard.
     fn pairs(&self, only: Option<u32>) -> Result<Vec<(&ShardProgress, &Shard)>, Refusal> {
         let wanted = |shard: u32| only.is_none_or(|only| only == shard);
         let pairs = self

@@ -1,4 +1,4 @@
-//! Consumer groups: how far they are on every shard.
+//! Shows the progress of consumer groups on every shard.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use super::refusal::Refusal;
 use super::shown::Listing;
 use super::streams::{Part, names};
 
-/// Calls that a listing has under way.
+/// The most calls that a listing runs at once.
 const AT_ONCE: usize = 8;
 
-/// How a group is doing on one shard.
+/// A group's progress on one shard.
 #[derive(Debug, Serialize)]
 pub(super) struct ShardProgress {
     pub(super) shard: u32,
@@ -46,10 +46,10 @@ pub(super) struct Member {
     last_seen_ms: u64,
 }
 
-/// Which groups.
+/// The query of a group listing.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
-    /// Only those of one stream.
+    /// Lists only the groups of this stream.
     stream: Option<String>,
     after: Option<String>,
 }
@@ -68,7 +68,7 @@ impl ShardProgress {
     }
 }
 
-/// The groups of a stream, or of the streams of a namespace, some streams at a time.
+/// Lists the groups of one stream, or of one page of a namespace's streams.
 pub(super) async fn list(
     caller: Caller,
     Path(namespace): Path<String>,
@@ -92,7 +92,7 @@ pub(super) async fn list(
     while let Some(found) = looks.next().await {
         match found {
             Ok(groups) => items.extend(groups),
-            // A stream that one may publish to and not read shows no groups.
+            // Skip a stream that the caller may not read, or that no longer exists.
             Err(refusal) if matches!(refusal.code(), "forbidden" | "not_found") => {}
             Err(refusal) => return Err(refusal),
         }
@@ -145,7 +145,7 @@ pub(super) async fn members(
     Ok(Json(Listing::whole(members.collect())))
 }
 
-/// How a group is doing on every shard.
+/// Fetches a group's progress on every shard.
 pub(super) async fn look(client: &Client, stream: &str, group: &str) -> Result<Group, Refusal> {
     complete(client, stream, group, BTreeMap::new()).await
 }

@@ -1,4 +1,4 @@
-//! Groups of the Kafka protocol, to look at.
+//! Lists Kafka groups, read-only.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use super::refusal::Refusal;
 use super::shown::Listing;
 use super::streams::{self, error};
 
-/// Groups that are looked at, of as many as there are.
+/// The most groups that are listed.
 const GROUPS: usize = 100;
-/// Positions of one group that are shown.
+/// The most positions shown for one group.
 const POSITIONS: usize = 1_000;
 
 /// One group.
@@ -47,7 +47,7 @@ struct Position {
     end: Option<u64>,
 }
 
-/// Ends of shards by namespace and stream; each stream is looked at once.
+/// The end offsets of shards, by namespace and stream, so that each stream is described only once.
 type Ends = BTreeMap<(String, String), Vec<(u32, u64)>>;
 
 /// The groups of the tenant that the caller may see.

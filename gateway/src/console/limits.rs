@@ -1,33 +1,33 @@
-//! Bounds of the console: each with the reason for its value.
+//! The console's limits, each with the reason for its value.
 
 use std::time::Duration;
 
-/// Requests of one person that run at a time. A page asks for three things at once; several tabs fit.
+/// Concurrent requests per user. A page sends three at once, so several tabs fit.
 pub(super) const CALLS: usize = 16;
-/// Live views of one person at a time: one a tab.
+/// Concurrent live views per user. Each tab has one.
 pub(super) const LIVES: usize = 8;
-/// Requests of one person that change something and run at a time. Each may have a body as large as any.
+/// Concurrent changing requests per user. Each may carry a body of the largest size.
 pub(super) const CHANGES: usize = 4;
-/// Bytes of bodies that are held at a time, of everybody. With what is made of a body it takes up to three times as much.
+/// Bytes of request bodies in memory, across all users. Decoding a body takes up to three times its size.
 pub(super) const BODIES_BYTES: usize = 256 * 1024 * 1024;
-/// Tokens of one person that are known at a time. One more takes the place of his that was not used for the longest.
+/// Tokens kept per user. A new token replaces that user's least recently used one.
 pub(super) const TOKENS: usize = 8;
-/// People whose connections are kept. The one who was not here for the longest goes first.
+/// Users whose connections are kept. The least recently active user is dropped first.
 pub(super) const PEOPLE: usize = 256;
-/// Tokens that a broker is asked about at a time, of people who were not here lately: of all, and of one address. Whoever
-/// sends tokens that are none costs connections to brokers, and no more than these.
-pub(super) const STRANGERS: usize = 64;
-/// Of one address: several tabs that are opened at once fit.
-pub(super) const STRANGERS_PER_ADDRESS: usize = 8;
-/// A person who asked nothing for this long is forgotten, with his connections.
+/// New tokens that brokers are checking at once, across all addresses. Each check costs a broker connection,
+/// so this bounds the cost of invalid tokens.
+pub(super) const NEW_TOKENS: usize = 64;
+/// New tokens being checked at once for one address. It allows for several tabs that open together.
+pub(super) const NEW_TOKENS_PER_ADDRESS: usize = 8;
+/// A user who is idle for this long is forgotten, and the user's connections are closed.
 pub(super) const IDLE: Duration = Duration::from_secs(300);
-/// What a call to brokers or the control plane may take before the page is told so.
+/// The timeout of a call to a broker or the control plane.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long dialling a broker may take.
+/// The timeout for connecting to a broker.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a body: a record of the largest size a stream may allow, as base64.
+/// The largest request body. It fits the largest record that a stream can allow, as base64.
 pub(super) const BODY_BYTES: usize = 23 * 1024 * 1024;
-/// Bytes of a value in a listing; the whole of it is asked for by itself.
+/// Bytes of a value in a listing. The page fetches the whole value separately.
 pub(super) const PREVIEW_BYTES: usize = 4 * 1024;
 /// Bytes of a key in a listing, and of a header's value.
 pub(super) const KEY_BYTES: usize = 1024;
@@ -35,39 +35,39 @@ pub(super) const KEY_BYTES: usize = 1024;
 pub(super) const HEADERS: usize = 64;
 /// Rows of a page of records.
 pub(super) const ROWS: u64 = 200;
-/// Things of a page of a listing.
+/// Items on one page of a listing.
 pub(super) const ITEMS: u32 = 200;
-/// Bytes of batches that one fetch takes; pages are read with several when they need to be.
+/// The most bytes in one fetch. A page may take several fetches.
 pub(super) const FETCH_BYTES: u32 = 1024 * 1024;
 /// Fetches that one page of records may take. Compacted logs hold long stretches without a record.
 pub(super) const FETCHES: u32 = 64;
-/// Records that one call of a search looks at, at most.
+/// The most records that one search call scans.
 pub(super) const SEARCH_RECORDS: u64 = 10_000;
-/// What one call of a search may take; then the page is told how far it came.
+/// The time limit of one search call. The reply then says how far the search got.
 pub(super) const SEARCH_TIME: Duration = Duration::from_secs(2);
-/// Matches of one call of a search.
+/// The most matches that one search call returns.
 pub(super) const MATCHES: usize = 100;
-/// Bytes of what is searched for.
+/// The longest search text, in bytes.
 pub(super) const NEEDLE_BYTES: usize = 512;
 /// Shards that one live view follows.
 pub(super) const TAIL_SHARDS: usize = 64;
-/// Records that wait for a browser which is slower than the stream; more are dropped and counted.
+/// Records queued for a browser that is slower than the stream. Further records are dropped and counted.
 pub(super) const TAIL_WAITING: usize = 512;
-/// Records of one event of a live view.
+/// The most records in one event of a live view.
 pub(super) const TAIL_BATCH: usize = 128;
-/// How often a live view says that it is alive while nothing happens.
+/// How often an idle live view sends a heartbeat.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
-/// Streams whose groups one listing looks at.
+/// The most streams whose groups one listing covers.
 pub(super) const GROUP_STREAMS: usize = 50;
-/// Dead letters of a page.
+/// Dead letters on one page.
 pub(super) const LETTERS: usize = 100;
-/// Versions of a key that its history shows, the newest.
+/// How many of a key's newest versions its history shows.
 pub(super) const VERSIONS: usize = 200;
-/// How long a history waits for the next version of a key that holds nothing now, so that its end is not known.
+/// How long a history waits for another version of a deleted key, whose last version is unknown.
 pub(super) const HISTORY_QUIET: Duration = Duration::from_millis(700);
 /// Shards of one leader whose replica lag the cluster page measures. Each costs a request.
 pub(super) const LAG_SHARDS: usize = 200;
-/// Such requests that run at a time for each leader.
+/// Concurrent lag requests per leader.
 pub(super) const LAG_CALLS: usize = 8;
 /// How long the cluster page waits for a leader.
 pub(super) const LAG_TIME: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
-//! Live views over server-sent events: what waits for a browser is bounded, what does not fit is counted, and silence is
-//! broken so that a dead browser is noticed.
+//! Serves live views as server-sent events. Each browser has a bounded queue, and dropped items are counted.
+//! Heartbeats detect a browser that has gone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -14,72 +14,72 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::caller::Onlooker;
+use super::caller::Viewer;
 use super::limits::{HEARTBEAT, TAIL_BATCH, TAIL_WAITING};
 use super::refusal::Refusal;
 
-/// What happens, on its way to the browser.
+/// An update on its way to the browser.
 #[derive(Debug)]
-pub(super) enum Told<T> {
-    /// Something that is shown, with the place after it, if it has one.
+pub(super) enum Update<T> {
+    /// An item to show, with its shard and the next offset, if it has one.
     Item(T, Option<(u32, u64)>),
-    /// Where a shard is, before anything came.
+    /// A shard's position before its first item.
     At(u32, u64),
     /// The log that the offsets of a shard belong to from here on.
     Log(u32, LogId),
     /// A log was truncated or recreated; the text is for the user.
     Reset(String),
-    /// This much is missing.
+    /// This many items were dropped.
     Lost(u64),
-    /// Nothing follows.
+    /// The view has ended.
     End(Refusal),
 }
 
-/// Hands things to a browser and never waits for it.
+/// Queues items for a browser without waiting for it.
 #[derive(Debug)]
-pub(super) struct Teller<T> {
-    tell: mpsc::Sender<Told<T>>,
+pub(super) struct UpdateSender<T> {
+    tell: mpsc::Sender<Update<T>>,
     lost: u64,
 }
 
-impl<T> Teller<T> {
-    pub(super) fn new(tell: mpsc::Sender<Told<T>>) -> Self {
+impl<T> UpdateSender<T> {
+    pub(super) fn new(tell: mpsc::Sender<Update<T>>) -> Self {
         Self { tell, lost: 0 }
     }
 
-    /// Gives something to the browser, or counts it as lost while there is no room.
+    /// Queues an item, or counts it as lost if the queue is full.
     pub(super) fn item(&mut self, item: T, at: Option<(u32, u64)>) {
-        if self.lost > 0 && self.tell.try_send(Told::Lost(self.lost)).is_ok() {
+        if self.lost > 0 && self.tell.try_send(Update::Lost(self.lost)).is_ok() {
             self.lost = 0;
         }
-        if self.lost > 0 || self.tell.try_send(Told::Item(item, at)).is_err() {
+        if self.lost > 0 || self.tell.try_send(Update::Item(item, at)).is_err() {
             self.lost += 1;
         }
     }
 
-    /// Something was lost before it came here.
+    /// Counts items that were lost upstream.
     pub(super) fn lost(&mut self, count: u64) {
         self.lost += count;
     }
 
-    /// Says something that must arrive; waits for room.
-    pub(super) async fn must(&self, told: Told<T>) {
-        // Nobody listens any more: then nobody misses it.
+    /// Queues an update that must not be dropped, and waits if the queue is full.
+    pub(super) async fn must(&self, told: Update<T>) {
+        // Sending fails only if the browser has gone.
         let _ = self.tell.send(told).await;
     }
 }
 
 struct View<T> {
     name: &'static str,
-    told: mpsc::Receiver<Told<T>>,
-    /// What came at once and is not sent yet.
-    waiting: VecDeque<Told<T>>,
+    told: mpsc::Receiver<Update<T>>,
+    /// Updates that were received together and are not sent yet.
+    waiting: VecDeque<Update<T>>,
     places: BTreeMap<u32, u64>,
     over: CancellationToken,
     draining: CancellationToken,
     ended: bool,
     work: JoinHandle<()>,
-    _who: Onlooker,
+    _who: Viewer,
 }
 
 #[derive(Serialize)]
@@ -94,16 +94,16 @@ struct Notice<'a> {
 }
 
 /// A channel for one view.
-pub(super) fn channel<T>() -> (mpsc::Sender<Told<T>>, mpsc::Receiver<Told<T>>) {
+pub(super) fn channel<T>() -> (mpsc::Sender<Update<T>>, mpsc::Receiver<Update<T>>) {
     mpsc::channel(TAIL_WAITING)
 }
 
-/// Answers with what `work` tells, under the name `name`, until the browser goes, the person signs out, or the gateway
-/// drains. `work` ends with the answer.
+/// Streams the updates from `work` as events called `name`, until the browser leaves, the user signs out or
+/// the gateway drains. Dropping the response aborts `work`.
 pub(super) fn answer<T: Serialize + Send + 'static>(
-    who: Onlooker,
+    who: Viewer,
     name: &'static str,
-    told: mpsc::Receiver<Told<T>>,
+    told: mpsc::Receiver<Update<T>>,
     work: JoinHandle<()>,
 ) -> Response {
     let view = View {
@@ -123,7 +123,7 @@ pub(super) fn answer<T: Serialize + Send + 'static>(
     });
     let alive = KeepAlive::new().interval(HEARTBEAT).text("alive");
     let mut response = Sse::new(events).keep_alive(alive).into_response();
-    // A proxy that keeps back what was sent makes a live view dead.
+    // A proxy that buffers the response would stall the live view.
     let header = axum::http::HeaderName::from_static("x-accel-buffering");
     response
         .headers_mut()
@@ -142,7 +142,7 @@ impl<T: Serialize> View<T> {
                 biased;
                 () = self.draining.cancelled() => {}
                 () = self.over.cancelled() => {
-                    came.push(Told::End(Refusal::signed_out("your session has ended")));
+                    came.push(Update::End(Refusal::signed_out("your session has ended")));
                 }
                 _ = self.told.recv_many(&mut came, TAIL_BATCH) => {}
             }
@@ -150,21 +150,21 @@ impl<T: Serialize> View<T> {
         }
         let told = self.waiting.pop_front();
         let event = match told? {
-            Told::Item(item, at) => self.items(item, at),
-            Told::At(shard, next) => {
+            Update::Item(item, at) => self.items(item, at),
+            Update::At(shard, next) => {
                 self.places.insert(shard, next);
                 self.event("position", &self.places)
             }
-            Told::Log(shard, log) => self.event("log", &(shard, log.to_string())),
-            Told::Reset(message) => {
+            Update::Log(shard, log) => self.event("log", &(shard, log.to_string())),
+            Update::Reset(message) => {
                 let (code, message) = ("log_reset", message.as_str());
                 self.event("reset", &Notice { code, message })
             }
-            Told::Lost(count) => self.event("dropped", &Count { count }),
-            Told::End(refusal) => {
+            Update::Lost(count) => self.event("dropped", &Count { count }),
+            Update::End(refusal) => {
                 self.ended = true;
                 let (code, message) = (refusal.code(), refusal.message());
-                // What may come back is told by the end of the answer alone: the page asks again.
+                // After a temporary failure, just end the response. The page then reconnects.
                 if !refusal.is_never() {
                     return None;
                 }
@@ -174,21 +174,21 @@ impl<T: Serialize> View<T> {
         Some(event)
     }
 
-    /// Puts what came at once into one event.
+    /// Combines consecutive items into one event.
     fn items(&mut self, first: T, at: Option<(u32, u64)>) -> Event {
         let mut items = vec![first];
         self.places.extend(at);
         while let Some(told) = self.waiting.pop_front() {
             match told {
-                Told::Item(item, at) => {
+                Update::Item(item, at) => {
                     items.push(item);
                     self.places.extend(at);
                 }
-                other @ (Told::At(..)
-                | Told::Log(..)
-                | Told::Reset(_)
-                | Told::Lost(_)
-                | Told::End(_)) => {
+                other @ (Update::At(..)
+                | Update::Log(..)
+                | Update::Reset(_)
+                | Update::Lost(_)
+                | Update::End(_)) => {
                     self.waiting.push_front(other);
                     break;
                 }
@@ -203,7 +203,7 @@ impl<T: Serialize> View<T> {
             true => event,
             false => event.id(write_places(&self.places)),
         };
-        // The shapes here always have a JSON form.
+        // These types always serialise.
         let text = serde_json::to_string(data).unwrap_or_default();
         event.data(text)
     }
@@ -215,7 +215,7 @@ impl<T> Drop for View<T> {
     }
 }
 
-/// Places as the id of an event: `0:58,1:13`.
+/// Formats shard positions as an event id: `0:58,1:13`.
 fn write_places(places: &BTreeMap<u32, u64>) -> String {
     let written: Vec<String> = places
         .iter()

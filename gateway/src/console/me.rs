@@ -1,4 +1,4 @@
-//! Who asks, and what he may.
+//! Shows the caller's identity and explains the caller's permissions.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use super::limits::ITEMS;
 use super::people::Via;
 use super::refusal::Refusal;
 
-/// Rights that are listed, of as many as there are.
+/// The most permissions that are listed.
 const GRANTS: usize = 1_000;
 
-/// Who asks.
+/// The caller's identity and permissions.
 #[derive(Debug, Serialize)]
 pub(super) struct Me {
     principal: String,
@@ -44,14 +44,14 @@ struct Grant {
     object: String,
 }
 
-/// A question about one's rights.
+/// Asks whether the caller may perform an action on an object.
 #[derive(Debug, Deserialize)]
 pub(super) struct Question {
     action: String,
     object: String,
 }
 
-/// Its answer.
+/// The answer to a [`Question`].
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Explained {
     allowed: bool,
@@ -65,7 +65,7 @@ struct NearMiss {
     lacks: &'static str,
 }
 
-/// Who asks, as his token says and a broker confirms by letting him in.
+/// Returns the identity in the caller's token, which a broker has accepted.
 pub(super) async fn me(caller: Caller) -> Result<Json<Me>, Refusal> {
     let claims = caller.person.claims().await?;
     let namespaces = namespaces(&caller, &claims.permissions()).await?;
@@ -96,7 +96,7 @@ pub(super) async fn me(caller: Caller) -> Result<Json<Me>, Refusal> {
     }))
 }
 
-/// Namespaces of which the caller knows something: of his streams, of his rights, and of those he manages.
+/// Collects namespaces from the caller's streams and permissions, and those that the caller manages.
 async fn namespaces(
     caller: &Caller,
     permissions: &Permissions,
@@ -129,13 +129,15 @@ async fn namespaces(
                     .iter()
                     .map(|space| space.namespace.as_ref().to_owned()),
             ),
-            Err(failed) => tracing::debug!(%failed, "the control plane lists no namespaces"),
+            Err(failed) => {
+                tracing::debug!(%failed, "could not list namespaces at the control plane")
+            }
         }
     }
     Ok(names.into_iter().take(ITEMS as usize).collect())
 }
 
-/// The namespace that a right names.
+/// The namespace that a permission names.
 fn named(object: &Object) -> Option<String> {
     match object {
         Object::Namespace { namespace, .. }
@@ -150,7 +152,7 @@ fn named(object: &Object) -> Option<String> {
     }
 }
 
-/// May the caller do this to that, and why?
+/// Explains whether the caller may perform an action on an object.
 pub(super) async fn explain(
     caller: Caller,
     Query(question): Query<Question>,
@@ -194,7 +196,7 @@ fn answer(permissions: &Permissions, question: &Question) -> Result<Explained, R
     })
 }
 
-/// A question about many things at once: one right must hold them all.
+/// Answers a question about a pattern. A single permission must cover all of it.
 fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
     let gives = |grant: &&Permission| {
         grant.action == ask.action || ask.action.implied_by().contains(&grant.action)
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_right_that_decides_is_named_and_what_is_near_is_shown() {
+    fn an_explanation_names_the_deciding_permission_and_near_misses() {
         let yes = ask("cache.watch", "cache:t/ns/config").unwrap();
         assert!(yes.allowed && yes.because.contains("implies cache.watch"));
         let no = ask("stream.publish", "stream:t/ns/b").unwrap();

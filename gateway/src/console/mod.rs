@@ -1,7 +1,7 @@
-//! The console: what its page asks of brokers and the control plane, with the token of whoever looks at it.
+//! Serves the console, which calls the brokers and the control plane with its user's token.
 //!
-//! Nothing is decided here. A request is bounded, asked on in the caller's own name, and its answer is put into JSON;
-//! `docs/console.md` lists the shapes. Whatever changes something passes [`caller::guard`] first.
+//! The console makes no access decisions. It bounds each request, forwards it as the caller, and returns the
+//! answer as JSON; `docs/console.md` lists the formats. Every change passes [`caller::guard`] first.
 
 mod accounts;
 mod brokers;
@@ -45,7 +45,7 @@ pub(crate) use local::{LocalConsole, check_host};
 pub(crate) use people::Console;
 use refusal::Refusal;
 
-/// The routes of this room.
+/// The console's routes.
 pub(crate) fn routes(app: &App) -> Router<App> {
     Router::new()
         .nest("/console/api", api(app))
@@ -68,7 +68,7 @@ fn api(app: &App) -> Router<App> {
         .merge(of_streams())
         .merge(of_caches())
         .merge(of_groups())
-        // A route and no fallback: the page answers for every other path below `/console`.
+        // This cannot be a fallback, because the page's route matches every other path below `/console`.
         .route(
             "/{*rest}",
             any(|| async { Refusal::not_found("the console's API has no such path") }),

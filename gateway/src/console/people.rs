@@ -1,4 +1,4 @@
-//! People at the console: each with his own token, his own connections, and bounds of his own.
+//! Tracks the console's users. Each user has separate tokens, connections and limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::claims::Claims;
 use super::limits::{
-    CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, PEOPLE, STRANGERS, STRANGERS_PER_ADDRESS, TOKENS,
+    CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, NEW_TOKENS, NEW_TOKENS_PER_ADDRESS, PEOPLE, TOKENS,
 };
 use super::local::{LocalConsole, LocalUser};
 use super::refusal::Refusal;
@@ -31,49 +31,49 @@ use crate::config::Config;
 use crate::identity::{Ask, Ended, Granted, Presented, Refused, Secret, now};
 use crate::sign_in::SessionId;
 
-/// How somebody is known.
+/// How a user was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Via {
-    /// By the cookie of a sign-in here.
+    /// By the cookie of a sign-in at this gateway.
     Session,
-    /// By a token he sends with every request.
+    /// By a token sent with every request.
     Token,
     /// By the key of `felixctl console`, which acts with its context.
     Context,
 }
 
-/// What a request says of who asks.
+/// The credential in a request.
 #[derive(Debug)]
 pub(super) enum Credential {
     Session(SessionId),
     Token(Secret),
 }
 
-/// Everybody who was here lately, and where brokers and control plane are.
+/// The console's recent users, and its client for the control plane.
 #[derive(Debug)]
 pub(crate) struct Console {
     tenant: TenantId,
     api: Api,
     people: Mutex<BTreeMap<[u8; 32], Arc<Person>>>,
-    /// What people take of it while they ask.
+    /// Per-user limits on requests in progress.
     pub(super) places: UserLimits,
-    /// Tokens that a broker is asked about, by where they come from.
-    strangers: Arc<Slots<IpAddr>>,
+    /// Counts the new tokens that brokers are checking, by client address.
+    new_tokens: Arc<Slots<IpAddr>>,
     /// Set in `felixctl console`, which has one user and no sign-in.
     pub(crate) local: Option<LocalConsole>,
 }
 
-/// Somebody.
+/// One user of the console.
 pub(super) struct Person {
     pub(super) via: Via,
     pub(super) name: Option<String>,
-    /// Ends what is live when the sign-in does.
+    /// Cancelled when the sign-in ends, which ends the user's live views.
     pub(super) over: CancellationToken,
     principal: Arc<str>,
     tokens: TokenSource,
     client: OnceCell<Client>,
     used: Mutex<Instant>,
-    /// What he was granted at brokers and at the control plane; his rights last as long as these are held.
+    /// The user's grants for brokers and for the control plane. Dropping a grant ends its session.
     broker: Option<Granted>,
     controlplane: Option<Granted>,
     watch: Option<JoinHandle<()>>,
@@ -81,7 +81,7 @@ pub(super) struct Person {
 }
 
 impl Console {
-    /// Prepares; nothing is asked yet.
+    /// Creates the console without making any request.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the control plane's address or roots cannot be used.
@@ -96,12 +96,12 @@ impl Console {
             api,
             people: Mutex::default(),
             places: UserLimits::default(),
-            strangers: Arc::default(),
+            new_tokens: Arc::default(),
             local: None,
         })
     }
 
-    /// Calls to the control plane, without a token.
+    /// A client for the control plane, without a token.
     pub(crate) const fn api(&self) -> &Api {
         &self.api
     }
@@ -111,7 +111,7 @@ impl Console {
         &self.tenant
     }
 
-    /// Who this is; lets him in if he was not here lately.
+    /// Finds the user of a credential, and admits the user if the credential is new.
     pub(super) async fn person(
         &self,
         app: &App,
@@ -134,8 +134,8 @@ impl Console {
         }
     }
 
-    /// Somebody who brings a token of ours. Brokers and control plane verify it with every request, so this gateway has
-    /// nothing of its own to give away; a place here is taken only once a broker has let the token in.
+    /// Admits a user who presents a Felix token. The servers verify the token on every request, so the
+    /// gateway lends no authority of its own. The user is stored only after a broker has accepted the token.
     async fn of_token(
         &self,
         app: &App,
@@ -143,24 +143,25 @@ impl Console {
         token: &Secret,
     ) -> Result<Arc<Person>, Refusal> {
         let claims = Claims::read(token.reveal())?;
-        self.may_come(&claims, seen)?;
+        self.check_claims(&claims, seen)?;
         let key = key_of("token", &token.digest());
         if let Some(person) = self.known(&key) {
             return Ok(person);
         }
         let place = self
-            .strangers
-            .take(seen.ip, STRANGERS, STRANGERS_PER_ADDRESS);
-        let _place = place.ok_or_else(|| Refusal::too_many("new tokens", STRANGERS_PER_ADDRESS))?;
+            .new_tokens
+            .take(seen.ip, NEW_TOKENS, NEW_TOKENS_PER_ADDRESS);
+        let _place =
+            place.ok_or_else(|| Refusal::too_many("new tokens", NEW_TOKENS_PER_ADDRESS))?;
         let principal = claims.principal.into();
         let person = Person::new(Via::Token, principal, TokenSource::fixed(token.reveal()));
         person.client(app, &app.config.namespace).await?;
         self.keep(key, Arc::new(person))
     }
 
-    /// What can be seen of a token without its key. That it is good on this machine only is for this gateway to keep: a
-    /// broker beside it takes the gateway for the one who asks.
-    fn may_come(&self, claims: &Claims, seen: &Seen) -> Result<(), Refusal> {
+    /// Checks the claims that need no signing key. The gateway must enforce loopback-only tokens itself,
+    /// because a broker on the same machine sees only the gateway's address.
+    fn check_claims(&self, claims: &Claims, seen: &Seen) -> Result<(), Refusal> {
         if claims.tenant != self.tenant.as_ref() {
             let message = format!("the token is not for tenant {}", self.tenant);
             return Err(Refusal::forbidden("forbidden", message));
@@ -169,7 +170,7 @@ impl Console {
             let message = "the console takes a token for brokers (audience felix-broker)";
             return Err(Refusal::forbidden("forbidden", message));
         }
-        // It counts over the certificate of whoever acts with it, and that is not whoever sent it here.
+        // A delegated token is valid only with its actor's certificate, which the sender has not presented.
         if claims.actor().is_some() {
             let message = "the console does not accept delegated tokens; sign in instead";
             return Err(Refusal::forbidden("forbidden", message));
@@ -195,36 +196,37 @@ impl Console {
         Some(Arc::clone(found))
     }
 
-    /// Gives somebody a place, or the one he was given meanwhile. Where there is none left, whoever brings a token goes
-    /// before whoever signed in, and never takes his; nor do many tokens of one take the places of others.
+    /// Stores a user, or returns the entry that another request stored first. When the table is full, token
+    /// users are evicted first, and a token user never evicts a signed-in user. A user with too many tokens
+    /// evicts only that user's own.
     fn keep(&self, key: [u8; 32], person: Arc<Person>) -> Result<Arc<Person>, Refusal> {
         let mut people = self.lock();
         if let Some(other) = people.get(&key).filter(|one| !one.over.is_cancelled()) {
             return Ok(Arc::clone(other));
         }
         people.retain(|_, person| {
-            // Whoever looks on holds him as well.
+            // A live view also holds a reference to its user.
             let idle = person.last_used().elapsed() > IDLE && Arc::strong_count(person) == 1;
             !idle && !person.over.is_cancelled()
         });
         let own = |one: &Person| one.via == Via::Token && one.principal == person.principal;
-        let goes = if person.via == Via::Token
+        let evicted = if person.via == Via::Token
             && people.values().filter(|one| own(one)).count() >= TOKENS
         {
             oldest(&people, own)
         } else if people.len() >= PEOPLE {
-            let goes = oldest(&people, |one| one.via == Via::Token);
-            let goes = goes.or_else(|| match person.via {
+            let evicted = oldest(&people, |one| one.via == Via::Token);
+            let evicted = evicted.or_else(|| match person.via {
                 Via::Session => oldest(&people, |_| true),
                 Via::Token | Via::Context => None,
             });
             let full = || Refusal::full("the console has too many users; try again later");
-            Some(goes.ok_or_else(full)?)
+            Some(evicted.ok_or_else(full)?)
         } else {
             None
         };
-        if let Some(goes) = goes {
-            people.remove(&goes);
+        if let Some(evicted) = evicted {
+            people.remove(&evicted);
         }
         people.insert(key, Arc::clone(&person));
         Ok(person)
@@ -235,7 +237,7 @@ impl Console {
     }
 }
 
-/// Who among some was not here for the longest.
+/// The key of the least recently active user for which `among` holds.
 fn oldest(
     people: &BTreeMap<[u8; 32], Arc<Person>>,
     among: impl Fn(&Person) -> bool,
@@ -245,7 +247,8 @@ fn oldest(
     oldest.map(|(key, _)| *key)
 }
 
-/// Somebody who signed in here: a token for brokers, and one for the control plane if his roles give anything there.
+/// Admits a signed-in user with a token for brokers, and one for the control plane if the user has a role
+/// there.
 async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<Person, Refusal> {
     let admit = |audience| {
         let presented = Presented::Session(id.clone());
@@ -267,14 +270,15 @@ async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<P
     person.broker = Some(broker);
     person.controlplane = api;
     person.watch = Some(tokio::spawn(async move {
-        // An error means that the membership is gone, which is an end as well.
+        // An error means that the membership was dropped, which also ends the sign-in.
         let _ = ended.wait_for(Option::is_some).await;
         over.cancel();
     }));
     Ok(person)
 }
 
-/// The certificate that goes with somebody's tokens. A token that he brought is not the gateway's to vouch for.
+/// The client certificate to use with a user's tokens. The gateway does not vouch for a token that the user
+/// supplied.
 fn certificate(via: Via, config: &Config) -> Option<(&Path, &Path)> {
     match via {
         Via::Session => config
@@ -315,12 +319,12 @@ impl Person {
         person
     }
 
-    /// Who he is, whatever he came in with.
+    /// The user's principal, which is the same for all of the user's credentials.
     pub(super) fn principal(&self) -> Arc<str> {
         Arc::clone(&self.principal)
     }
 
-    /// What his token says of him.
+    /// The claims of the user's current token.
     pub(super) async fn claims(&self) -> Result<Claims, Refusal> {
         let token = self.tokens.token().await;
         let ended = || self.broker.as_ref().and_then(end_of);
@@ -330,7 +334,7 @@ impl Person {
         })?)
     }
 
-    /// Brokers, asked in his name, in a namespace.
+    /// A client for the brokers in `namespace`, with this user's token.
     pub(super) async fn client(&self, app: &App, namespace: &str) -> Result<Client, Refusal> {
         let client = self
             .client
@@ -361,7 +365,7 @@ impl Person {
         builder
     }
 
-    /// The control plane, asked in his name; `None` when his token is not for it.
+    /// A client for the control plane with this user's token, or `None` if the user has no token for it.
     pub(super) async fn api(&self, console: &Console) -> Result<Option<Api>, Refusal> {
         if let Some((api, tokens)) = self.local.as_ref().and_then(|it| it.controlplane.as_ref()) {
             let token = tokens.token().await.map_err(Refusal::signed_out)?;
@@ -372,7 +376,7 @@ impl Person {
         };
         match (granted.tokens.token().await, end_of(granted)) {
             (Ok(token), _) => Ok(Some(console.api.with_token(ApiToken::fixed(&token)))),
-            // His roles gave him something there and do not any more.
+            // The user has lost every role at the control plane.
             (Err(_), Some(Ended::Removed)) => Ok(None),
             (Err(_), ended) => Err(Refusal::no_token(ended)),
         }
@@ -387,7 +391,7 @@ impl Person {
     }
 }
 
-/// How what was granted ended, if it did.
+/// The reason why a grant ended, if it has.
 fn end_of(granted: &Granted) -> Option<Ended> {
     *granted.ended().borrow()
 }
@@ -435,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn many_tokens_of_one_person_take_nobodys_place_but_his_own() {
+    fn many_tokens_of_one_user_evict_only_that_user() {
         let console = console();
         let ann = kept(&console, Via::Token, "ann", "ann's").unwrap();
         let first = kept(&console, Via::Token, "eve", "eve's").unwrap();
@@ -448,14 +452,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whose_token_cannot_be_renewed_now_is_not_signed_out() {
+    async fn a_failed_token_renewal_does_not_sign_the_user_out() {
         let tokens = TokenSource::provider(|| async { Err::<String, _>("away") });
         let person = Person::new(Via::Session, "ann".into(), tokens);
         assert_eq!(person.claims().await.unwrap_err().code(), "unavailable");
     }
 
     #[test]
-    fn whoever_brings_a_token_never_takes_the_place_of_whoever_signed_in() {
+    fn a_token_user_never_evicts_a_signed_in_user() {
         let console = console();
         let signed_in: Vec<_> = (0..PEOPLE - 1)
             .map(|number| comes(&console, Via::Session, number))
@@ -466,7 +470,7 @@ mod tests {
         }
         assert!(signed_in.iter().all(|key| console.known(key).is_some()));
         assert!(console.known(&last).is_some(), "the newest token is kept");
-        // One more who signs in takes the place of the token, and then there is none for tokens.
+        // One more sign-in evicts the token user, and leaves no slot for tokens.
         comes(&console, Via::Session, PEOPLE);
         assert!(console.known(&last).is_none());
         let stranger = kept(&console, Via::Token, "stranger", "stranger's");
@@ -475,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateways_certificate_goes_with_tokens_of_sign_ins_alone() {
+    fn the_gateways_certificate_is_used_only_for_signed_in_users() {
         let config = Config {
             client_cert: Some("chain.pem".into()),
             client_key: Some("key.pem".into()),
@@ -486,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_for_this_machine_is_good_from_nowhere_else() {
+    fn a_loopback_token_is_refused_from_other_machines() {
         let console = console();
         let claims = |more: &str| -> Claims {
             let text = format!(r#"{{"sub":"p","tid":"t","aud":"felix-broker"{more}}}"#);
@@ -499,24 +503,24 @@ mod tests {
             is_from_here,
         };
         let dev = claims(r#","loopback":true"#);
-        assert!(console.may_come(&dev, &seen(true)).is_ok());
-        let refused = console.may_come(&dev, &seen(false)).unwrap_err();
+        assert!(console.check_claims(&dev, &seen(true)).is_ok());
+        let refused = console.check_claims(&dev, &seen(false)).unwrap_err();
         assert_eq!(refused.code(), "signed_out");
-        assert!(console.may_come(&claims(""), &seen(false)).is_ok());
+        assert!(console.check_claims(&claims(""), &seen(false)).is_ok());
         assert!(
             console
-                .may_come(&claims(r#","exp":1"#), &seen(true))
+                .check_claims(&claims(r#","exp":1"#), &seen(true))
                 .is_err()
         );
         let delegated = claims(r#","act":{"sub":"sa:gateway"}"#);
-        let refused = console.may_come(&delegated, &seen(true)).unwrap_err();
+        let refused = console.check_claims(&delegated, &seen(true)).unwrap_err();
         assert_eq!(refused.code(), "forbidden");
         for other in [
             r#"{"sub":"p","tid":"u","aud":"felix-broker"}"#,
             r#"{"sub":"p","tid":"t","aud":"felix-controlplane"}"#,
         ] {
             let claims = serde_json::from_str(other).unwrap();
-            let refused = console.may_come(&claims, &seen(true)).unwrap_err();
+            let refused = console.check_claims(&claims, &seen(true)).unwrap_err();
             assert_eq!(refused.code(), "forbidden");
         }
     }

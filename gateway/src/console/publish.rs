@@ -1,4 +1,4 @@
-//! Publishing one record.
+//! Publishes one record.
 
 use axum::Json;
 use axum::extract::Path;
@@ -11,7 +11,7 @@ use super::limits::HEADERS;
 use super::refusal::Refusal;
 use super::shown::bytes_of;
 
-/// A record that is to be published; bytes as base64.
+/// The record to publish, with its bytes as base64.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Wanted {
@@ -28,14 +28,14 @@ struct Header {
     value: String,
 }
 
-/// Where it stands.
+/// The shard and offset of the published record.
 #[derive(Debug, Serialize)]
 pub(super) struct Published {
     shard: u32,
     offset: Option<u64>,
 }
 
-/// Publishes, and answers when the stream's promise holds.
+/// Publishes a record, and replies once the broker has acknowledged it.
 pub(super) async fn publish(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,

@@ -1,4 +1,4 @@
-//! Records of a shard: pages that begin exactly where they were asked to, both ways.
+//! Reads pages of a shard's records, forwards or backwards from an exact offset.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -18,43 +18,43 @@ use super::shown::{Extent, Row};
 use super::start_position::{self, StartPosition};
 use super::streams::{self, Shard, error};
 
-/// Rows of a page when no number was asked for.
+/// The default number of rows on a page.
 const ROWS_DEFAULT: u64 = 50;
 
 /// A page of records.
 #[derive(Debug, Serialize)]
 pub(super) struct Page {
     shard: u32,
-    /// What was asked for, resolved: the first row is the first record at or after it.
+    /// The requested position as an offset. The first row is the first record at or after it.
     from: u64,
     start: u64,
     end: u64,
     records: Vec<Row>,
-    /// Where the page after this one begins.
+    /// The first offset of the next page.
     next: Option<u64>,
-    /// What the page before this one ends below.
+    /// The exclusive end of the previous page.
     previous: Option<u64>,
 }
 
-/// Which page.
+/// The query of a page.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
     shard: u32,
     from: Option<String>,
-    /// An offset or `end`: the records just below it, instead of those from `from` on.
+    /// An offset or `end`. If set, the page holds the records just below it, and `from` is ignored.
     before: Option<String>,
     count: Option<u64>,
 }
 
-/// Which shard.
+/// A query that names a shard.
 #[derive(Debug, Deserialize)]
 pub(super) struct OfShard {
     #[serde(default)]
     shard: u32,
 }
 
-/// A shard that is read.
+/// A shard to read from.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Log<'a> {
     pub(super) client: &'a Client,
@@ -63,17 +63,17 @@ pub(super) struct Log<'a> {
     pub(super) shard: u32,
 }
 
-/// One step of reading.
+/// The result of one fetch.
 pub(super) struct Step {
     /// In order, from the offset that was asked for.
     pub(super) records: Vec<(Record, Option<String>)>,
-    /// Where the next step begins.
+    /// The offset for the next fetch.
     pub(super) next: u64,
 }
 
 impl Log<'_> {
-    /// Reads batches from an offset on, as many as fit one fetch, and drops what lies outside `from..until`. A step
-    /// without records that does not advance is the end of what there is.
+    /// Fetches batches starting at `from`, and drops the records outside `from..until`. An empty step that
+    /// does not advance marks the end of the log.
     pub(super) async fn step(&self, from: u64, until: u64) -> Result<Step, Refusal> {
         let shard = FetchShard {
             shard: self.shard,
@@ -112,8 +112,8 @@ impl Log<'_> {
         match error(found.error) {
             None => unpack(batches.joined(), from, until),
             Some(RawError::OffsetOutOfRange) => {
-                // Retention was quicker than the page.
-                let message = format!("offset {from} is gone");
+                // Retention removed the offset after the page asked for it.
+                let message = format!("offset {from} is no longer retained");
                 Err(Refusal::unavailable("offset_too_old", message).with_number(Some(found.start)))
             }
             Some(RawError::TopicAuthorizationFailed) => {
@@ -128,7 +128,7 @@ impl Log<'_> {
         }
     }
 
-    /// At most `most` rows of `from..until`, and where the next one would be.
+    /// Returns at most `most` rows of `from..until`, and the offset at which to continue.
     async fn rows(
         &self,
         from: u64,
@@ -158,7 +158,8 @@ impl Log<'_> {
         Ok((rows, at.min(until)))
     }
 
-    /// The last `most` rows of `from..until`, and how far was read; no more than they is held.
+    /// Returns the last `most` rows of `from..until`, and the offset that reading reached. Never keeps more
+    /// rows than that.
     async fn last_rows(
         &self,
         from: u64,
@@ -186,7 +187,7 @@ impl Log<'_> {
                 ));
             }
             if step.next <= at {
-                // What is there ends here, and below the place that was asked for there is nothing more.
+                // The log ends here, so there are no more records below `until`.
                 at = until;
                 break;
             }
@@ -195,7 +196,7 @@ impl Log<'_> {
         Ok((rows, at.min(until)))
     }
 
-    /// Finds the offset of a place.
+    /// Resolves a start position to an offset.
     pub(super) async fn start_position(&self, text: &str, shard: &Shard) -> Result<u64, Refusal> {
         let from = match start_position::parse(text, SystemTime::now())? {
             StartPosition::Earliest => shard.start,
@@ -219,7 +220,12 @@ impl Log<'_> {
 }
 
 fn unpack(mut batches: Bytes, from: u64, until: u64) -> Result<Step, Refusal> {
-    let malformed = |why: String| Refusal::unavailable("protocol", format!("a batch: {why}"));
+    let malformed = |why: String| {
+        Refusal::unavailable(
+            "protocol",
+            format!("the broker sent a malformed batch: {why}"),
+        )
+    };
     let mut step = Step {
         records: Vec::new(),
         next: from,
@@ -244,7 +250,7 @@ fn unpack(mut batches: Bytes, from: u64, until: u64) -> Result<Step, Refusal> {
     Ok(step)
 }
 
-/// A page of a shard: from a place on, or below one.
+/// Returns a page of a shard that starts at a position or ends below one.
 pub(super) async fn page(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
@@ -287,8 +293,8 @@ async fn onwards(log: &Log<'_>, shard: &Shard, from: u64, count: u64) -> Result<
     })
 }
 
-/// The last records below an offset. How far back they begin is not known where records were compacted away, so the
-/// window grows until it holds enough of them, and shrinks where it holds more bytes than one page may read.
+/// Returns the last records below an offset. Compaction leaves gaps, so their start is unknown. The window
+/// grows until it holds enough records, and shrinks if it holds more bytes than one page may read.
 async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<Page, Refusal> {
     let mut window = Window::new(count);
     loop {
@@ -315,7 +321,7 @@ async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<
     }
 }
 
-/// How many offsets below a place are looked at.
+/// The number of offsets to scan below a position.
 #[derive(Debug)]
 struct Window {
     span: u64,
@@ -340,7 +346,7 @@ impl Window {
         may
     }
 
-    /// Where even one record is too much there is nothing smaller.
+    /// Returns `false` if the window was already a single offset.
     fn shrink(&mut self) -> bool {
         let may = self.span > 1;
         self.span = (self.span / 4).max(1);
@@ -349,7 +355,7 @@ impl Window {
     }
 }
 
-/// One record with everything in it.
+/// Returns one record in full.
 pub(super) async fn one(
     caller: Caller,
     Path((namespace, stream, offset)): Path<(String, String, u64)>,
@@ -386,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_begins_exactly_where_it_was_asked_to_although_batches_come_whole() {
+    fn a_step_starts_at_the_requested_offset_inside_a_batch() {
         let batches = [batch(40, 30), batch(70, 30)].concat();
         let step = unpack(batches.into(), 57, 80).unwrap();
         let offsets: Vec<u64> = step
@@ -399,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_grows_until_it_holds_enough_and_once_it_held_too_much_it_only_shrinks() {
+    fn a_window_never_grows_after_it_has_shrunk() {
         let mut window = Window::new(50);
         let mut growths = 0;
         while window.grow() {
@@ -412,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_cut_off_is_refused_and_not_shown_in_part() {
+    fn a_truncated_batch_is_refused() {
         let mut bytes = batch(0, 3);
         bytes.truncate(bytes.len() - 1);
         assert!(unpack(bytes.into(), 0, 9).is_err());

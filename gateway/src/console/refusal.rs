@@ -1,4 +1,4 @@
-//! What the console answers when it does not answer what was asked: one shape, a stable code, and what to do.
+//! Defines the console's error responses: one format, a stable code, and advice on retrying.
 
 use std::fmt;
 
@@ -13,19 +13,19 @@ use serde::Serialize;
 
 use crate::identity::{Ended, Refused};
 
-/// Bytes of a refusal of the framework that are passed on.
+/// The most bytes of an axum rejection that are passed on.
 const REFUSAL_BYTES: usize = 4 * 1024;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// Whether trying again can help, as the page reads it.
+/// Tells the page whether a retry can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Again {
     /// Nothing was changed; try again.
     Later,
-    /// It may have been carried out; look before repeating it.
+    /// The request may have taken effect; check before repeating it.
     LookFirst,
-    /// It gives the same answer again.
+    /// A retry would fail in the same way.
     Never,
 }
 
@@ -64,7 +64,7 @@ impl Refusal {
         }
     }
 
-    /// The question itself is wrong.
+    /// The request is invalid.
     pub(super) fn invalid(message: impl fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", message)
     }
@@ -81,7 +81,7 @@ impl Refusal {
         Self::new(StatusCode::FORBIDDEN, code, message)
     }
 
-    /// There is no token to ask with, because what it rests on ended so or, without an end, for the moment.
+    /// The user has no token. `ended` says why the session ended; `None` means that the failure is temporary.
     pub(super) fn no_token(ended: Option<Ended>) -> Self {
         match ended {
             Some(ended @ Ended::SignedOut) => Self::signed_out(ended),
@@ -92,7 +92,7 @@ impl Refusal {
         }
     }
 
-    /// It cannot be answered now.
+    /// The request cannot be served at the moment.
     pub(super) fn unavailable(code: &str, message: impl fmt::Display) -> Self {
         Self {
             retry: Again::Later,
@@ -100,12 +100,12 @@ impl Refusal {
         }
     }
 
-    /// There is no room for one more, whoever he is.
+    /// A limit that all users share is reached.
     pub(super) fn full(message: impl fmt::Display) -> Self {
         Self::unavailable("full", message)
     }
 
-    /// The person asks for too much at once.
+    /// The user has reached a per-user limit.
     pub(super) fn too_many(what: &str, most: usize) -> Self {
         let message =
             format!("you have reached the limit of {most} {what}; close some tabs or wait");
@@ -115,7 +115,7 @@ impl Refusal {
         }
     }
 
-    /// The number the refusal is about: the version or offset that stands.
+    /// Adds the current version or offset that the refusal refers to.
     pub(super) fn with_number(self, number: Option<u64>) -> Self {
         Self { number, ..self }
     }
@@ -128,13 +128,14 @@ impl Refusal {
         self.retry == Again::Never
     }
 
-    /// What a person who reads a live view is told of it.
+    /// The text that a live view shows to the user.
     pub(super) fn message(&self) -> &str {
         &self.message
     }
 
     fn of_client(code: &str, retry: Retry, message: String) -> Self {
-        // Whoever has signed out is told so before brokers are asked; here the next token cannot be had now.
+        // A signed-out user is refused before any call to a broker, so this failure to get a token is
+        // temporary.
         if code == "no_token" {
             return Self::no_token(None);
         }
@@ -293,16 +294,16 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// Gives every request a number, and refusals their body with it.
+/// Gives every request an id, and renders a refusal's body with that id.
 pub(super) async fn finish(request: Request, next: Next) -> Response {
     let id = request_id();
-    let response = worded(next.run(request).await).await;
+    let response = wrap_rejection(next.run(request).await).await;
     let refusal = response.extensions().get::<Refusal>();
     let mut response = match refusal {
         None => response,
         Some(refusal) => {
             if refusal.status.is_server_error() {
-                tracing::info!(request = %id, code = %refusal.code, "the console could not answer");
+                tracing::info!(request = %id, code = %refusal.code, "a console request failed");
             }
             let body = Body {
                 code: &refusal.code,
@@ -326,8 +327,8 @@ pub(super) async fn finish(request: Request, next: Next) -> Response {
     response
 }
 
-/// Puts what the framework refused, a body that is too long or a query that cannot be read, into the one shape.
-async fn worded(response: Response) -> Response {
+/// Converts an axum rejection, such as an oversized body or an invalid query, into a [`Refusal`].
+async fn wrap_rejection(response: Response) -> Response {
     let status = response.status();
     let plain = response.extensions().get::<Refusal>().is_none();
     if !(plain && (status.is_client_error() || status.is_server_error())) {
@@ -348,7 +349,7 @@ async fn worded(response: Response) -> Response {
 
 fn request_id() -> String {
     let mut bytes = [0; 8];
-    // Without randomness a number says less, and the request is answered all the same.
+    // If there is no randomness, answer anyway with a less useful id.
     let _ = getrandom::fill(&mut bytes);
     format!("{:016x}", u64::from_be_bytes(bytes))
 }
@@ -360,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_answer_to_a_change_is_to_be_looked_at_first() {
+    fn a_change_whose_answer_was_lost_must_be_checked_before_a_retry() {
         let lost = CallFailed::Unanswered {
             why: "lost".into(),
             changes: true,
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn that_no_token_can_be_had_now_is_no_sign_out() {
+    fn a_temporary_token_failure_is_not_a_sign_out() {
         let away = TokenFailed::TimedOut;
         let away = Refusal::from(CallFailed::Connect(ConnectFailed::Token(away)));
         for (refusal, status, code) in [
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_moved_is_a_conflict_with_its_number() {
+    fn a_version_mismatch_is_a_conflict_with_the_current_version() {
         let refusal = Refusal::from(CacheFailed::VersionMismatch {
             current_version: Some(7),
         });

@@ -1,4 +1,4 @@
-//! Looking for a text in a window of a shard, piece by piece: the page shows how far it came and can stop.
+//! Searches a shard for a text, one range per call, so that the page can show progress and stop.
 
 use std::time::Instant;
 
@@ -14,24 +14,24 @@ use super::refusal::Refusal;
 use super::shown::{Extent, Row};
 use super::streams;
 
-/// What one call found.
+/// The result of one search call.
 #[derive(Debug, Serialize)]
 pub(super) struct Found {
     matches: Vec<Row>,
     scanned: u64,
-    /// Where the next call goes on; null when everything was looked at.
+    /// The offset for the next call, or null at the end of the shard.
     next: Option<u64>,
     end: u64,
 }
 
-/// What is looked for, and where.
+/// The query of a search.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
     shard: u32,
     from: Option<String>,
     q: String,
-    /// Of `key`, `value` and `headers`, with commas between.
+    /// A comma-separated list of `key`, `value` and `headers`.
     #[serde(rename = "in", default)]
     places: String,
     most: Option<u64>,
@@ -46,7 +46,7 @@ struct Needle {
     headers: bool,
 }
 
-/// Looks at the next records of a window.
+/// Searches the next range of records.
 pub(super) async fn search(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
@@ -91,7 +91,7 @@ pub(super) async fn search(
             }
         }
         let next = full_at.unwrap_or(step.next);
-        // A log that gives nothing more below its end ends in offsets without records.
+        // If a fetch does not advance, the remaining offsets hold no records.
         at = if next > at { next.min(until) } else { until };
     }
     found.scanned = at - from;
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn case_does_not_matter_and_places_do() {
+    fn a_search_ignores_case_and_covers_only_the_chosen_parts() {
         let record = Record {
             offset: felix_model::Offset(1),
             timestamp_ms: 0,

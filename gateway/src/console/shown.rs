@@ -1,4 +1,5 @@
-//! The shapes of answers: bytes as base64, bounded, and said to be cut when they are.
+//! Defines the JSON forms of records and listings. Bytes are base64, and a truncated value is marked as
+//! `cut`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -44,13 +45,13 @@ pub(super) struct Listing<T> {
 }
 
 impl<T> Listing<T> {
-    /// All of it.
+    /// A listing with no further page.
     pub(super) fn whole(items: Vec<T>) -> Self {
         Self { items, next: None }
     }
 }
 
-/// At most this many bytes of something.
+/// Encodes at most `most` bytes for the page.
 pub(super) fn cut(bytes: &[u8], most: usize) -> Shown {
     let head = bytes.get(..most).unwrap_or(bytes);
     Shown {
@@ -60,7 +61,7 @@ pub(super) fn cut(bytes: &[u8], most: usize) -> Shown {
     }
 }
 
-/// Bytes that a body brought as base64.
+/// Decodes base64 from a request body.
 pub(super) fn bytes_of(text: &str, what: &str) -> Result<Bytes, Refusal> {
     let bytes = STANDARD.decode(text);
     bytes
@@ -87,7 +88,7 @@ impl Extent {
     }
 }
 
-/// Headers as they are shown.
+/// Converts headers for the page.
 pub(super) fn headers<'h>(
     pairs: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>,
     extent: Extent,
@@ -103,7 +104,7 @@ pub(super) fn headers<'h>(
 }
 
 impl Row {
-    /// A record of a log.
+    /// Converts a record that was fetched from a log.
     pub(super) fn of_record(
         shard: u32,
         record: &felix_model::Record,
@@ -122,7 +123,7 @@ impl Row {
         }
     }
 
-    /// A record of a subscription.
+    /// Converts a subscription's event.
     pub(super) fn of_event(event: &Event, extent: Extent) -> Self {
         let (value, key, _) = extent.bounds();
         let at = event.timestamp_micros.map(|micros| micros / 1_000);
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_cut_says_so_and_how_long_it_was() {
+    fn a_truncated_value_is_marked_and_keeps_its_full_length() {
         let shown = cut(&[7; 10], 4);
         assert_eq!((shown.bytes, shown.cut), (10, true));
         assert_eq!(bytes_of(&shown.base64, "x").unwrap(), vec![7; 4]);

@@ -1,4 +1,4 @@
-//! Where reading begins, as a person writes it: an offset, an end, a time, or how long ago.
+//! Parses a start position as a user types it: an offset, `earliest`, `latest`, a time, or a time ago.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use felix_process::{duration, zoned_time};
 
 use super::refusal::Refusal;
 
-/// A place in a shard.
+/// A position in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StartPosition {
     Earliest,
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_of_writing_a_place_is_read() {
+    fn every_form_of_position_is_parsed() {
         let now = at(1_000_000);
         let read = |text: &str| parse(text, now).unwrap();
         assert_eq!(read("earliest"), StartPosition::Earliest);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused() {
+    fn an_invalid_position_is_refused() {
         for bad in [
             "",
             "-",

@@ -1,4 +1,4 @@
-//! Streams and their shards, as the caller's own rights show them.
+//! Shows the streams and shards that the caller's permissions allow.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) struct Stream {
     retention_bytes: Option<i64>,
 }
 
-/// A stream with what the control plane keeps of it.
+/// A stream with its settings from the control plane.
 #[derive(Debug, Serialize)]
 pub(super) struct Full {
     #[serde(flatten)]
@@ -53,7 +53,7 @@ pub(super) struct Full {
     acknowledged_means: String,
 }
 
-/// What those who manage a stream see of it.
+/// The settings of a stream, shown only to users who manage it.
 #[derive(Debug, Serialize)]
 struct Settings {
     sync: SyncMode,
@@ -67,7 +67,7 @@ struct Settings {
     max_record_size: String,
 }
 
-/// Which part of a listing.
+/// Selects one page of a listing.
 #[derive(Debug, Deserialize)]
 pub(super) struct Part {
     pub(super) after: Option<String>,
@@ -95,7 +95,7 @@ pub(super) async fn list(
     Ok(Json(Listing { items, next }))
 }
 
-/// Names of a page, and where the next one begins.
+/// Returns one page of stream names, and the cursor for the next page.
 pub(super) async fn names(
     client: &Client,
     namespace: &str,
@@ -202,7 +202,8 @@ pub(super) async fn one(
     }))
 }
 
-/// What the control plane keeps of it; `None` for who does not manage it.
+/// Fetches the stream's record from the control plane. Returns `None` if the caller does not manage the
+/// stream.
 async fn record(
     caller: &Caller,
     namespace: &str,
@@ -217,15 +218,15 @@ async fn record(
     };
     match api.stream(console.tenant(), &namespace, &stream).await {
         Ok(record) => Ok(Some(record)),
-        // The page shows what brokers say all the same.
+        // The page can still show what the brokers report.
         Err(failed) => {
-            tracing::debug!(%failed, "the control plane does not show a stream");
+            tracing::debug!(%failed, "could not read a stream's settings from the control plane");
             Ok(None)
         }
     }
 }
 
-/// One sentence: what a record that was acknowledged survives.
+/// Says in one sentence which failures an acknowledged record survives.
 fn acknowledged_means(stream: &Stream, record: Option<&StreamRecord>) -> String {
     if !stream.durable {
         return "the broker has it in memory; it is lost when the broker stops".into();
@@ -305,7 +306,7 @@ impl Settings {
     }
 }
 
-/// What a number of the `raw` extension stands for; `None` for no error.
+/// Decodes an error number of the `raw` extension. Returns `None` for 0.
 pub(super) fn error(number: i16) -> Option<RawError> {
     let known = RawError::ALL
         .iter()

@@ -1,4 +1,4 @@
-//! Records as they come.
+//! Streams new records to the console.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -11,18 +11,18 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::caller::Onlooker;
+use super::caller::Viewer;
 use super::limits::TAIL_SHARDS;
-use super::live::{self, Teller, Told};
+use super::live::{self, Update, UpdateSender};
 use super::refusal::Refusal;
 use super::shown::{Extent, Row};
 use super::start_position::{self, StartPosition};
 use super::streams::{self, Stream};
 
-/// Where a browser says how far it came.
+/// The header in which a browser reports its last position.
 const LAST: &str = "last-event-id";
 
-/// Which shards, and where they begin.
+/// The shards to follow, and where to start.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     shard: Option<String>,
@@ -40,10 +40,10 @@ struct Follow {
     start: Start,
 }
 
-/// Follows shards of a stream. The place of every shard is the id of each event, so that a browser which comes back
-/// with the last one misses nothing that is still in the log.
+/// Follows shards of a stream. Each event's id holds the position of every shard, so a browser that
+/// reconnects with the last id misses no retained record.
 pub(super) async fn tail(
-    who: Onlooker,
+    who: Viewer,
     Path((namespace, stream)): Path<(String, String)>,
     Query(wanted): Query<Wanted>,
     headers: HeaderMap,
@@ -64,7 +64,7 @@ pub(super) async fn tail(
         let mut follows = JoinSet::new();
         for (shard, start) in starts {
             if let Start::Offset(offset) | Start::Position(LogPosition { offset, .. }) = start {
-                let _ = tell.send(Told::At(shard, offset)).await;
+                let _ = tell.send(Update::At(shard, offset)).await;
             }
             let stream = stream.clone();
             let client = client.clone();
@@ -82,8 +82,8 @@ pub(super) async fn tail(
     Ok(live::answer(who, "records", told, work))
 }
 
-/// Where each wanted shard begins. A stream with offsets that is followed from its end begins at the offset which is
-/// next now, so that even a browser which saw nothing yet can come back to it.
+/// Picks the start of each requested shard. For a durable stream, `latest` becomes the current end offset, so
+/// a browser can resume even before it has seen a record.
 fn starts(
     stream: &Stream,
     wanted: &Wanted,
@@ -126,25 +126,25 @@ fn starts(
 }
 
 impl Follow {
-    async fn run(mut self, tell: mpsc::Sender<Told<Row>>) {
-        let mut teller = Teller::new(tell);
-        while let Err(failed) = self.follow(&mut teller).await {
+    async fn run(mut self, tell: mpsc::Sender<Update<Row>>) {
+        let mut updates = UpdateSender::new(tell);
+        while let Err(failed) = self.follow(&mut updates).await {
             let ReadFailed::Reset { cause, at, .. } = failed else {
-                return teller.must(Told::End(failed.into())).await;
+                return updates.must(Update::End(failed.into())).await;
             };
             let shard = self.shard;
             let notice = format!("Shard {shard} was {cause}. Continuing at offset {at}.");
-            teller.must(Told::Reset(notice)).await;
-            teller.must(Told::At(shard, at)).await;
+            updates.must(Update::Reset(notice)).await;
+            updates.must(Update::At(shard, at)).await;
             self.start = Start::Offset(at);
         }
     }
 
-    async fn follow(&mut self, teller: &mut Teller<Row>) -> Result<(), ReadFailed> {
+    async fn follow(&mut self, updates: &mut UpdateSender<Row>) -> Result<(), ReadFailed> {
         let mut records = match self.begin().await {
-            // Retention was quicker than the browser: it goes on with what there is, and is told.
+            // Retention overtook the browser. Report the loss and continue at the oldest record.
             Err(ReadFailed::TooOld { requested, oldest }) => {
-                teller.lost(oldest.saturating_sub(requested));
+                updates.lost(oldest.saturating_sub(requested));
                 self.start = Start::Earliest;
                 self.begin().await?
             }
@@ -155,20 +155,20 @@ impl Follow {
             if let Some(log) = records.log()
                 && announced.replace(log) != Some(log)
             {
-                teller.must(Told::Log(self.shard, log)).await;
+                updates.must(Update::Log(self.shard, log)).await;
             }
             match records.next_signal().await? {
                 Some(Signal::Batch(batch)) => {
-                    teller.lost(batch.lost_before());
+                    updates.lost(batch.lost_before());
                     for event in batch.events() {
                         let resume_at = event.offset.map(|at| (event.shard, at.saturating_add(1)));
-                        teller.item(Row::of_event(&event, Extent::Preview), resume_at);
+                        updates.item(Row::of_event(&event, Extent::Preview), resume_at);
                     }
                 }
-                Some(Signal::Lagged { lost, .. }) => teller.lost(lost),
+                Some(Signal::Lagged { lost, .. }) => updates.lost(lost),
                 Some(Signal::Deleted) | None => {
                     let gone = Refusal::not_found(format!("stream {} was deleted", self.stream));
-                    teller.must(Told::End(gone)).await;
+                    updates.must(Update::End(gone)).await;
                     return Ok(());
                 }
                 Some(Signal::Resumed { .. } | Signal::Moved { .. } | _) => {}
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_back_as_they_were_written_and_nonsense_is_left_out() {
+    fn valid_positions_are_parsed_and_invalid_ones_are_skipped() {
         let places = live::read_places::<u64>("0:58,3:0,x:1,7,9:-1");
         assert_eq!(places.into_iter().collect::<Vec<_>>(), [(0, 58), (3, 0)]);
     }

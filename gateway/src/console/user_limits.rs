@@ -1,5 +1,5 @@
-//! What people take of the console while they ask: requests, live views and room for what they send. It is counted by
-//! person and not by token, of which anybody can have many.
+//! Limits each console user's requests, live views and request bodies. Limits are per principal, because a
+//! user can have any number of tokens.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::limits::{BODIES_BYTES, CHANGES};
 use super::refusal::Refusal;
 
-/// What there is of it.
+/// The slots and memory in use.
 #[derive(Debug)]
 pub(super) struct UserLimits {
-    /// Requests that run.
+    /// Requests in progress.
     pub(super) calls: Arc<Slots<Arc<str>>>,
     /// Live views.
     pub(super) lives: Arc<Slots<Arc<str>>>,
@@ -20,7 +20,7 @@ pub(super) struct UserLimits {
     bytes: Arc<Semaphore>,
 }
 
-/// Room for what one request sends; given back when dropped.
+/// Memory reserved for one request body, and released on drop.
 #[derive(Debug)]
 pub(super) struct Room {
     _change: Slot<Arc<str>>,
@@ -39,10 +39,10 @@ impl Default for UserLimits {
 }
 
 impl UserLimits {
-    /// Room for a body of somebody.
+    /// Reserves memory for a user's request body.
     ///
     /// # Errors
-    /// When his own share is taken, or everything.
+    /// When the user has too many changes in progress, or the shared memory is used up.
     pub(super) fn room(&self, principal: Arc<str>, bytes: usize) -> Result<Room, Refusal> {
         let change = self.changes.take(principal, usize::MAX, CHANGES);
         let change = change.ok_or_else(|| Refusal::too_many("changes", CHANGES))?;
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sent_is_bounded_for_one_person_and_for_all() {
+    fn request_bodies_are_bounded_per_user_and_in_total() {
         let places = UserLimits::default();
         let mut held = Vec::new();
         for person in 0.. {

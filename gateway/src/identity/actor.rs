@@ -1,4 +1,4 @@
-//! The gateway's own tokens, for acting for people over shared connections.
+//! Fetches the gateway's own tokens, with which it acts for users over shared connections.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use super::ask::Minted;
 use super::now;
 use super::refused::Failed;
 
-/// A token is used until this long before it runs out, so that it cannot run out on its way.
+/// A token is replaced this long before it expires, so that it cannot expire in transit.
 const SPARE_MS: u64 = 60_000;
 
 /// The gateway as a principal. Its credential is read from its file each time it is used.
@@ -20,7 +20,7 @@ const SPARE_MS: u64 = 60_000;
 pub(super) struct Actor {
     exchanger: Exchanger,
     credential: PathBuf,
-    /// Held while one caller fetches for all.
+    /// The cached token. One caller holds the lock while it fetches a token for all.
     held: Mutex<Option<Minted>>,
 }
 
@@ -52,7 +52,7 @@ impl Actor {
         Ok(token)
     }
 
-    /// The control plane refused this token; the next caller gets another.
+    /// Drops a token that the control plane refused, so that the next caller fetches a new one.
     pub(super) async fn forget(&self, refused: &Secret) {
         let mut held = self.held.lock().await;
         if held
@@ -63,7 +63,7 @@ impl Actor {
         }
     }
 
-    /// A token for brokers that is good for opening connections, and for nothing else.
+    /// A token for brokers that allows only opening connections.
     pub(super) async fn connection_token(&self) -> Result<String, Failed> {
         let spec = ExchangeSpec {
             audience: Some("felix-broker".into()),
@@ -95,13 +95,13 @@ impl Actor {
         let answer = answer.map_err(|failed| {
             tracing::warn!(%failed, "the gateway itself cannot sign in");
             match Failed::from(failed) {
-                // What is wrong with the gateway is no verdict on the person.
+                // A problem with the gateway's credential must not count as a refusal of the user.
                 Failed::Decided(refused) | Failed::NotAccepted(refused) => {
                     Failed::Undecided(refused.to_string())
                 }
-                failed @ (Failed::ActorRefused | Failed::Away { .. } | Failed::Undecided(_)) => {
-                    failed
-                }
+                failed @ (Failed::ActorRefused
+                | Failed::Unreachable { .. }
+                | Failed::Undecided(_)) => failed,
             }
         })?;
         Minted::read(&answer.felix_token, at).map_err(|error| undecided(error.to_string()))

@@ -1,4 +1,4 @@
-//! What a session asks for, and what it was given.
+//! Describes the permissions that a session requests, and the token that it receives.
 
 use std::sync::Arc;
 
@@ -10,21 +10,20 @@ use sha2::{Digest, Sha256};
 
 use super::Secret;
 
-/// What a token shall be good for.
+/// The permissions to request for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// Exactly these actions on exactly these things, for brokers. Without one of the required there is no session; an
-    /// optional one may be missing.
+    /// Exactly these permissions, for brokers. The session is refused if a required one is missing.
     Exactly {
         required: Vec<Permission>,
         optional: Vec<Permission>,
     },
-    /// Whatever the person's roles give him, as the console needs it.
+    /// Everything that the user's roles allow. The console uses this.
     Everything(Audience),
 }
 
 impl Ask {
-    /// The body of the exchange. `actor` is the gateway's own token, when it is to act for people.
+    /// The body of the exchange. `actor` is the gateway's own token, if the gateway acts for the user.
     pub(crate) fn spec(&self, actor: Option<&Secret>) -> ExchangeSpec {
         let mut spec = ExchangeSpec {
             audience: Some(self.audience().name().to_owned()),
@@ -49,7 +48,7 @@ impl Ask {
         }
     }
 
-    /// The first required thing that these rights do not allow.
+    /// The first required permission that `rights` do not allow.
     pub(crate) fn lacking(&self, rights: &Permissions) -> Option<&Permission> {
         match self {
             Self::Exactly { required, .. } => required.iter().find(|one| !allows(rights, one)),
@@ -57,7 +56,7 @@ impl Ask {
         }
     }
 
-    /// What tells this ask with this credential from every other.
+    /// A digest that identifies this request with this credential.
     pub(crate) fn key(&self, credential: &[u8; 32]) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(credential);
@@ -77,7 +76,7 @@ impl Ask {
     }
 }
 
-/// Whether rights cover what a permission names. Grants are patterns, so this is a question and no comparison of texts.
+/// Whether `rights` cover a permission. Grants are patterns, so comparing their text would not be enough.
 pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
     match &wanted.object {
         Object::Stream {
@@ -104,7 +103,7 @@ pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
                 cache,
             },
         ),
-        // A pattern is asked for as a whole.
+        // A requested pattern must be covered as a whole.
         object @ (Object::Cluster
         | Object::Node(_)
         | Object::Tenant(_)
@@ -116,24 +115,25 @@ pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
     }
 }
 
-/// A token as it was minted for somebody.
+/// A user's token and its claims.
 #[derive(Clone, Debug)]
 pub(crate) struct Minted {
     pub(crate) token: Secret,
     pub(crate) principal: Arc<str>,
     pub(crate) rights: Arc<Permissions>,
     pub(crate) minted_at: TimeMs,
-    /// Exclusive.
+    /// The first instant at which the token is invalid.
     pub(crate) expires_at: TimeMs,
 }
 
-/// Why an answer of the control plane holds no token that can be used.
+/// The control plane's answer holds no usable token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the control plane's token is not one that this gateway can read")]
+#[error("the gateway cannot read the token that the control plane issued")]
 pub(crate) struct Unreadable;
 
 impl Minted {
-    /// Reads what a token says. Nothing is verified: it comes from the control plane itself, and brokers verify it.
+    /// Reads a token's claims without verifying it. The token comes straight from the control plane, and
+    /// brokers verify it.
     pub(crate) fn read(token: &str, now: TimeMs) -> Result<Self, Unreadable> {
         #[derive(Deserialize)]
         struct Claims {
@@ -154,7 +154,7 @@ impl Minted {
         })
     }
 
-    /// When the next one is due: after two thirds of its life.
+    /// The time to renew the token: after two thirds of its life.
     pub(crate) fn due_at(&self) -> TimeMs {
         let life = self.expires_at.0.saturating_sub(self.minted_at.0);
         TimeMs(self.minted_at.0.saturating_add(life / 3 * 2))
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_asks_for_pairs_and_for_nothing_else() {
+    fn an_exchange_requests_only_the_listed_permissions() {
         let spec = ask().spec(None);
         assert_eq!(spec.requested.as_deref(), Some(&[][..]));
         assert_eq!(spec.resources, None);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_granted_is_asked_of_patterns_and_not_compared_as_text() {
+    fn grants_are_matched_as_patterns() {
         let rights = |perms: &[&str]| Permissions::compile_claim("t", perms.iter().copied());
         let prefix = rights(&[
             "stream.subscribe:stream:t/ns/board-*",
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_tells_every_ask_and_every_credential_apart() {
+    fn the_key_differs_for_each_request_and_credential() {
         let (ann, bob) = (Secret::new("ann").digest(), Secret::new("bob").digest());
         let all = Ask::Everything(Audience::Broker);
         let keys = [ask().key(&ann), ask().key(&bob), all.key(&ann)];

@@ -1,7 +1,7 @@
-//! Ends at the control plane what sessions leave behind, so that nobody's list of sessions fills with closed tabs.
+//! Ends finished sessions at the control plane, so that closed tabs do not fill a user's list of sessions.
 //!
-//! A session is ended when its last token has run out, and not before: until then a page that is loaded again while the
-//! control plane is away goes on with that token. Whoever signs out is not waited for.
+//! A session is ended only once its last token has expired. Until then, a page that reloads during a control
+//! plane outage can reuse that token. A sign-out ends the session at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -12,11 +12,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::Secret;
-use super::desk::Desk;
+use super::desk::TokenClient;
 use super::now;
 
-/// Sessions that wait for their end. Of more, those that have the longest to wait are left to run out by themselves, so
-/// that closed tabs never take the place of somebody who signed out.
+/// The most sessions that wait to be ended. Beyond that, the one due last is left to expire, so closed tabs
+/// never displace a sign-out.
 const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Debug)]
@@ -25,11 +25,11 @@ pub(super) struct Closer(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     waiting: Mutex<Waiting>,
-    /// Something changed that the task should know of.
+    /// Wakes the task when the queue changes or is dropped.
     changed: Arc<Notify>,
 }
 
-/// Sessions by when they are to be ended.
+/// Refresh tokens, ordered by when their sessions are to be ended.
 #[derive(Debug, Default)]
 struct Waiting {
     chains: BTreeMap<(TimeMs, u64), Secret>,
@@ -37,8 +37,8 @@ struct Waiting {
 }
 
 impl Closer {
-    /// Starts the task that ends sessions; it ends with the last handle.
-    pub(super) fn start(desk: Arc<Desk>) -> Self {
+    /// Starts the task that ends sessions. The task stops when the last handle is dropped.
+    pub(super) fn start(desk: Arc<TokenClient>) -> Self {
         let changed = Arc::new(Notify::new());
         let shared = Arc::new(Shared {
             waiting: Mutex::default(),
@@ -77,7 +77,7 @@ impl Waiting {
         }
     }
 
-    /// The first that is due, or else how long until there is one.
+    /// Removes the first session that is due, or returns the time until one is.
     fn due(&mut self, at: TimeMs) -> Result<Secret, Duration> {
         let Some(first) = self.chains.first_entry() else {
             return Err(Duration::MAX);
@@ -90,7 +90,7 @@ impl Waiting {
     }
 }
 
-async fn run(desk: Arc<Desk>, shared: Weak<Shared>, changed: Arc<Notify>) {
+async fn run(desk: Arc<TokenClient>, shared: Weak<Shared>, changed: Arc<Notify>) {
     loop {
         let due = match shared.upgrade() {
             Some(shared) => shared.waiting().due(now()),
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_signs_out_has_a_place_before_any_number_of_closed_tabs() {
+    fn a_sign_out_is_queued_even_when_closed_tabs_fill_the_queue() {
         let mut waiting = Waiting::default();
         for tab in 0..WAITING_MAX as u64 + 10 {
             waiting.put(TimeMs(1_000 + tab), Secret::new("tab"));

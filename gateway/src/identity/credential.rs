@@ -1,4 +1,4 @@
-//! What a session was let in with, for as long as it may be asked again.
+//! Keeps the credential that admitted a session, so that it can be exchanged again.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use super::now;
 use super::refused::Refused;
 use crate::sign_in::Session;
 
-/// Whose failures count together at the control plane ([`super::failures`]).
+/// The user to whom failed exchanges are charged ([`super::failures`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Payer([u8; 32]);
 
-/// A token of the provider, and who pays if the control plane does not accept it.
+/// A provider's token, and the user who is charged if the control plane rejects it.
 #[derive(Clone, Debug)]
-pub(super) struct Shown {
+pub(super) struct ProviderToken {
     pub(super) token: Secret,
     pub(super) payer: Payer,
 }
@@ -25,31 +25,31 @@ pub(super) struct Shown {
 /// A token that a page holds, or a sign-in that the gateway keeps.
 #[derive(Clone, Debug)]
 pub(super) enum Credential {
-    Held(Shown),
+    Held(ProviderToken),
     Session(Arc<Session>),
-    /// A newer token of a page that came in by a sign-in here. What it may is in the token; it ends with the sign-in all
-    /// the same, because whoever signs out means every socket of his browser.
+    /// A newer token from a page that joined with a gateway sign-in. The token sets the permissions, but the
+    /// session still ends with the sign-in, because signing out must close all of the browser's sockets.
     Renewed {
-        shown: Shown,
+        shown: ProviderToken,
         session: Arc<Session>,
     },
 }
 
 impl Payer {
-    /// Everybody of whom it is not known who he is.
+    /// The shared account of all users who cannot be identified.
     pub(super) const UNKNOWN: Self = Self([0; 32]);
 
-    /// The person of this name at the provider.
+    /// The user with this subject at the provider.
     pub(super) fn of(subject: &str) -> Self {
         Self(Sha256::digest(subject).into())
     }
 }
 
 impl Credential {
-    /// A token of the provider, fresh where it can be renewed.
-    pub(super) async fn shown(&self) -> Result<Shown, Refused> {
+    /// Returns the provider's token, renewed first if necessary and possible.
+    pub(super) async fn shown(&self) -> Result<ProviderToken, Refused> {
         match self {
-            // What the page brought has run out; the sign-in here may still stand.
+            // The page's token has expired, but the gateway sign-in may still be valid.
             Self::Renewed { shown, session } if expiry(&shown.token) <= now() => {
                 of_session(session).await
             }
@@ -58,10 +58,10 @@ impl Credential {
         }
     }
 
-    /// Asks the provider whether it still knows the person, when what it said last has run out.
+    /// Once the provider's last token has expired, checks that the provider still accepts the user.
     ///
     /// # Errors
-    /// [`Refused::SignedOut`] when it does not; that it cannot be asked is no verdict.
+    /// [`Refused::SignedOut`] if it does not. An unreachable provider does not sign the user out.
     pub(super) async fn confirm(&self) -> Result<(), Refused> {
         match self {
             Self::Held(_) | Self::Renewed { .. } => Ok(()),
@@ -69,8 +69,8 @@ impl Credential {
         }
     }
 
-    /// What stands in its place once the page has brought a newer token.
-    pub(super) fn renewed_with(&self, shown: Shown) -> Self {
+    /// The credential to use after the page has sent a newer token.
+    pub(super) fn renewed_with(&self, shown: ProviderToken) -> Self {
         match self {
             Self::Held(_) => Self::Held(shown),
             Self::Session(session) | Self::Renewed { session, .. } => Self::Renewed {
@@ -87,7 +87,7 @@ impl Credential {
         }
     }
 
-    /// When it runs out, as it says itself.
+    /// The expiry time that the credential states.
     pub(super) fn until(&self) -> TimeMs {
         match self {
             Self::Held(shown) | Self::Renewed { shown, .. } => expiry(&shown.token),
@@ -95,7 +95,7 @@ impl Credential {
         }
     }
 
-    /// Waits until the sign-in is over; a token of a page never is before it runs out, which is nobody's concern here.
+    /// Waits until the gateway sign-in ends. For a page's own token, it never returns.
     pub(super) async fn over(&self) {
         match self {
             Self::Held(_) => std::future::pending().await,
@@ -104,14 +104,14 @@ impl Credential {
     }
 }
 
-async fn of_session(session: &Session) -> Result<Shown, Refused> {
-    Ok(Shown {
+async fn of_session(session: &Session) -> Result<ProviderToken, Refused> {
+    Ok(ProviderToken {
         token: session.id_token().await?,
         payer: Payer::of(session.subject()),
     })
 }
 
-/// What a token says of its own end; 0 when it says nothing.
+/// The token's `exp` claim, or 0 if it has none.
 pub(crate) fn expiry(token: &Secret) -> TimeMs {
     #[derive(Deserialize)]
     struct Claims {
@@ -121,7 +121,7 @@ pub(crate) fn expiry(token: &Secret) -> TimeMs {
     TimeMs(claims.map_or(0, |claims| claims.exp.saturating_mul(1000)))
 }
 
-/// Whom a token names; it must have been verified.
+/// The token's `sub` claim. The caller must have verified the token.
 pub(super) fn subject(token: &Secret) -> Option<String> {
     #[derive(Deserialize)]
     struct Claims {

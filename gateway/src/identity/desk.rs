@@ -1,4 +1,4 @@
-//! Where tokens are asked for: one exchange, refresh or delegation at the control plane.
+//! Exchanges, refreshes and delegates tokens at the control plane.
 
 use felix_auth::Audience;
 use felix_controlplane_client::Exchanger;
@@ -8,27 +8,27 @@ use felix_model::TimeMs;
 use super::Secret;
 use super::actor::Actor;
 use super::ask::{Ask, Minted};
-use super::credential::Shown;
+use super::credential::ProviderToken;
 use super::failures::Failures;
 use super::now;
 use super::refused::Failed;
 
-/// Asks the control plane.
+/// Requests tokens from the control plane.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct TokenClient {
     exchanger: Exchanger,
     actor: Option<Actor>,
     failures: Failures,
 }
 
-/// A token and what continues its session, once.
+/// A token, and the single-use refresh token that continues its session.
 #[derive(Clone, Debug)]
 pub(super) struct Issued {
     pub(super) minted: Minted,
     pub(super) chain: Option<Secret>,
 }
 
-impl Desk {
+impl TokenClient {
     pub(super) fn new(exchanger: Exchanger, actor: Option<Actor>) -> Self {
         Self {
             exchanger,
@@ -41,9 +41,13 @@ impl Desk {
         self.actor.as_ref()
     }
 
-    /// Exchanges a provider's token. When the gateway is not taken for an actor, that is tried once more with a fresh
-    /// token of its own.
-    pub(super) async fn exchange(&self, shown: &Shown, ask: &Ask) -> Result<Issued, Failed> {
+    /// Exchanges a provider's token. If the control plane refuses the gateway's actor token, retries once
+    /// with a new one.
+    pub(super) async fn exchange(
+        &self,
+        shown: &ProviderToken,
+        ask: &Ask,
+    ) -> Result<Issued, Failed> {
         let attempt = self.failures.attempt(shown, now())?;
         let outcome = match self.exchange_once(&shown.token, ask).await {
             Err(Failed::ActorRefused) => self.exchange_once(&shown.token, ask).await,
@@ -55,7 +59,7 @@ impl Desk {
             | Err(
                 Failed::Decided(_)
                 | Failed::ActorRefused
-                | Failed::Away { .. }
+                | Failed::Unreachable { .. }
                 | Failed::Undecided(_),
             ) => attempt.passed(),
         }
@@ -75,26 +79,28 @@ impl Desk {
         }
     }
 
-    /// Spends what continues a session.
+    /// Trades a refresh token for the session's next token.
     pub(super) async fn refresh(&self, chain: &Secret, ask: &Ask) -> Result<Issued, Failed> {
-        // Before anything is spent.
+        // Get the actor token first, so that a failure does not waste the refresh token.
         let actor = self.acting_for(ask).await?;
         let answer = self.exchanger.renew(chain.reveal()).await?;
         let issued = self.issued(answer, actor.as_ref()).await;
         issued.map_err(|failed| match failed {
-            Failed::Away { why, .. } | Failed::Undecided(why) => Failed::Away { sent: true, why },
+            Failed::Unreachable { why, .. } | Failed::Undecided(why) => {
+                Failed::Unreachable { sent: true, why }
+            }
             failed @ (Failed::Decided(_) | Failed::NotAccepted(_) | Failed::ActorRefused) => failed,
         })
     }
 
-    /// Ends a session. That it cannot be ended is no news for anybody: it runs out.
+    /// Ends a session. A failure is only logged, because the session expires anyway.
     pub(super) async fn end(&self, chain: &Secret) {
         if let Err(failed) = self.exchanger.end(chain.reveal()).await {
             tracing::debug!(%failed, "could not end a session at the control plane; it will expire");
         }
     }
 
-    /// The gateway's own token, where it acts for people: at brokers, over shared connections.
+    /// The gateway's actor token, if the request is for brokers and connections are shared.
     async fn acting_for(&self, ask: &Ask) -> Result<Option<Secret>, Failed> {
         match (&self.actor, ask.audience()) {
             (Some(actor), Audience::Broker) => actor.token().await.map(Some),
@@ -115,7 +121,7 @@ impl Desk {
         })
     }
 
-    /// The token with which the gateway acts for somebody.
+    /// Fetches the delegated token with which the gateway acts for a user.
     async fn delegated(&self, own: &Minted, actor: &Secret, at: TimeMs) -> Result<Minted, Failed> {
         let spec = DelegateSpec {
             grant_type: GRANT_TYPE_EXCHANGE.to_owned(),
@@ -130,8 +136,9 @@ impl Desk {
                 tracing::warn!(%failed, "the control plane issued no delegated token");
                 let failed = match Failed::from(failed) {
                     Failed::Decided(_) | Failed::NotAccepted(_) => Failed::ActorRefused,
-                    failed
-                    @ (Failed::ActorRefused | Failed::Away { .. } | Failed::Undecided(_)) => failed,
+                    failed @ (Failed::ActorRefused
+                    | Failed::Unreachable { .. }
+                    | Failed::Undecided(_)) => failed,
                 };
                 self.forget(&failed, Some(actor)).await;
                 Err(failed)

@@ -1,48 +1,50 @@
-//! Credentials that the control plane did not accept, and how many of them one person may still present.
+//! Remembers credentials that the control plane rejected, and limits each user's failed attempts.
 //!
-//! The control plane counts failures by the address they come from, and all people come to it from this gateway's. So
-//! each has a small account of failures here, which lies well below what the gateway has there, and one credential is
-//! asked about once and not over and over.
+//! The control plane counts failures per address, and all users share the gateway's address. So each user
+//! gets a failure budget well below the gateway's own, and a rejected credential is not sent again at once.
 
 use std::collections::BTreeMap;
 
 use felix_model::TimeMs;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::credential::{Payer, Shown};
+use super::credential::{Payer, ProviderToken};
 use super::refused::{Failed, Refused};
 
-/// Attempts of one person that may fail at once or be on their way: the control plane forgives an address 200 failures,
-/// and a browser that comes back with all its tabs has as many as this on their way.
+/// Failed or pending attempts allowed per user. The control plane allows an address 200 failures. A browser
+/// that restores all its tabs can have this many pending.
 const AT_ONCE: u64 = 32;
-/// One more every so often: a fiftieth of what the control plane forgives an address.
+/// A user regains one attempt per interval, which is a fiftieth of the rate that the control plane allows an
+/// address.
 const ONE_MORE_MS: u64 = 5_000;
-/// How long a credential stays refused. Short, because its provider may be made known to the tenant meanwhile.
+/// How long a rejection is remembered. It is short, because the tenant may add the token's provider
+/// meanwhile.
 const REFUSED_MS: u64 = 5_000;
-/// People with an account. One more has an account with all others for whom there was no room.
+/// The most users with their own account. Further users share one.
 const ACCOUNTS_MAX: usize = 16_384;
-/// Refused credentials that are known again; of more, the oldest is forgotten.
+/// The most rejections that are remembered. Beyond that, the oldest is forgotten.
 const REFUSED_MAX: usize = 4_096;
 
-/// What failed lately.
+/// Recent failures.
 #[derive(Debug, Default)]
-pub(super) struct Failures(Mutex<Book>);
+pub(super) struct Failures(Mutex<FailureTable>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct FailureTable {
     accounts: BTreeMap<Payer, Account>,
     refused: BTreeMap<[u8; 32], (TimeMs, Refused)>,
 }
 
-/// A person's failures. Whoever has none left to pay for has no account.
+/// A user's recent failures. A user without any has no account.
 #[derive(Clone, Copy, Debug)]
 struct Account {
-    /// Thousandths of a second until all is forgiven.
+    /// Milliseconds until all failures are forgiven.
     owed_ms: u64,
     at: TimeMs,
 }
 
-/// One attempt. It counts as a failure until it is said to be none, because whoever hangs up did not unmake it.
+/// One attempt. It counts as a failure unless it is marked as passed, so a client cannot avoid the cost by
+/// disconnecting.
 #[derive(Debug)]
 pub(super) struct Attempt<'a> {
     failures: &'a Failures,
@@ -51,22 +53,22 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Failures {
-    /// Begins to ask the control plane about a credential.
+    /// Starts an attempt to exchange a credential.
     ///
     /// # Errors
-    /// What it said of it a moment ago, or that this person has failed too often.
-    pub(super) fn attempt(&self, shown: &Shown, at: TimeMs) -> Result<Attempt<'_>, Failed> {
+    /// When the credential was rejected recently, or the user has failed too often.
+    pub(super) fn attempt(&self, shown: &ProviderToken, at: TimeMs) -> Result<Attempt<'_>, Failed> {
         let credential = shown.token.digest();
-        let mut book = self.lock();
-        if let Some((_, refused)) = book
+        let mut table = self.lock();
+        if let Some((_, refused)) = table
             .refused
             .get(&credential)
             .filter(|(until, _)| at < *until)
         {
             return Err(Failed::NotAccepted(refused.clone()));
         }
-        let payer = book.account_of(shown.payer, at);
-        let account = book.accounts.entry(payer);
+        let payer = table.account_of(shown.payer, at);
+        let account = table.accounts.entry(payer);
         let account = account.or_insert(Account { owed_ms: 0, at });
         account.forgive(at);
         if account.owed_ms > (AT_ONCE - 1) * ONE_MORE_MS {
@@ -82,42 +84,43 @@ impl Failures {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Book> {
+    fn lock(&self) -> MutexGuard<'_, FailureTable> {
         self.0.lock()
     }
 }
 
 impl Attempt<'_> {
-    /// It was accepted, or nothing was said of it.
+    /// Refunds the attempt, because the control plane did not reject the credential.
     pub(super) fn passed(self) {
-        let mut book = self.failures.lock();
-        if let Some(account) = book.accounts.get_mut(&self.payer) {
+        let mut table = self.failures.lock();
+        if let Some(account) = table.accounts.get_mut(&self.payer) {
             account.owed_ms = account.owed_ms.saturating_sub(ONE_MORE_MS);
             if account.owed_ms == 0 {
-                book.accounts.remove(&self.payer);
+                table.accounts.remove(&self.payer);
             }
         }
     }
 
-    /// It was not accepted, and would not be if it were presented again.
+    /// Remembers that the credential was rejected, so that it is not sent again at once.
     pub(super) fn refused(self, refused: &Refused, at: TimeMs) {
-        let mut book = self.failures.lock();
-        if book.refused.len() >= REFUSED_MAX {
-            book.refused.retain(|_, (until, _)| at < *until);
+        let mut table = self.failures.lock();
+        if table.refused.len() >= REFUSED_MAX {
+            table.refused.retain(|_, (until, _)| at < *until);
         }
-        if book.refused.len() >= REFUSED_MAX {
-            let oldest = book.refused.iter().min_by_key(|(_, (until, _))| *until);
+        if table.refused.len() >= REFUSED_MAX {
+            let oldest = table.refused.iter().min_by_key(|(_, (until, _))| *until);
             if let Some(oldest) = oldest.map(|(credential, _)| *credential) {
-                book.refused.remove(&oldest);
+                table.refused.remove(&oldest);
             }
         }
         let until = TimeMs(at.0.saturating_add(REFUSED_MS));
-        book.refused
+        table
+            .refused
             .insert(self.credential, (until, refused.clone()));
     }
 }
 
-impl Book {
+impl FailureTable {
     fn account_of(&mut self, payer: Payer, at: TimeMs) -> Payer {
         if self.accounts.len() < ACCOUNTS_MAX || self.accounts.contains_key(&payer) {
             return payer;
@@ -145,8 +148,8 @@ mod tests {
     use super::super::Secret;
     use super::*;
 
-    fn shown(subject: &str, number: usize) -> Shown {
-        Shown {
+    fn shown(subject: &str, number: usize) -> ProviderToken {
+        ProviderToken {
             token: Secret::new(format!("{subject} {number}")),
             payer: Payer::of(subject),
         }
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_refused_again_without_asking_for_a_while() {
+    fn a_rejected_credential_is_refused_locally_for_a_while() {
         let failures = Failures::default();
         let token = shown("ann", 1);
         failures
@@ -170,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn a_person_fails_so_often_and_then_seldom_and_nobody_else_pays() {
+    fn a_failing_user_is_throttled_without_affecting_others() {
         let failures = Failures::default();
         let at = TimeMs(0);
         for number in 0..AT_ONCE as usize {
             let attempt = failures.attempt(&shown("eve", number), at).unwrap();
-            // The others hang up.
+            // The other attempts are abandoned.
             if number % 2 == 0 {
                 attempt.refused(&no(), at);
             }
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_succeeds_pays_nothing_and_leaves_nothing_behind() {
+    fn a_successful_attempt_costs_nothing_and_leaves_no_account() {
         let failures = Failures::default();
         for number in 0..4 * AT_ONCE as usize {
             let attempt = failures.attempt(&shown("ann", number), TimeMs(0));
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn accounts_and_remembered_rejections_are_bounded() {
         let failures = Failures::default();
         for number in 0..ACCOUNTS_MAX + 100 {
             let who = shown(&number.to_string(), 0);
@@ -209,8 +212,8 @@ mod tests {
                 Err(failed) => assert!(matches!(failed, Failed::Undecided(_))),
             }
         }
-        let book = failures.lock();
-        assert_eq!(book.accounts.len(), ACCOUNTS_MAX + 1);
-        assert_eq!(book.refused.len(), REFUSED_MAX);
+        let table = failures.lock();
+        assert_eq!(table.accounts.len(), ACCOUNTS_MAX + 1);
+        assert_eq!(table.refused.len(), REFUSED_MAX);
     }
 }

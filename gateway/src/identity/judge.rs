@@ -1,9 +1,9 @@
-//! A look at a presented token before the control plane is troubled with it.
+//! Checks a provider's token locally before the gateway sends it to the control plane.
 //!
-//! The control plane slows down whoever fails to prove who he is, by the address he comes from, and every browser comes
-//! to it from the gateway's. So what is no token, is signed by nobody or is meant for another application is refused
-//! here. What passes is judged by the control plane all the same, at the expense of the person whom it names
-//! ([`super::failures`]): no browser can use up what all others depend on.
+//! The control plane throttles failed authentication per address, and all browsers share the gateway's
+//! address. So the gateway itself refuses tokens that are malformed, forged or meant for another application.
+//! The control plane still verifies the rest, and a failure is charged to the token's user
+//! ([`super::failures`]). One browser therefore cannot use up the budget of all.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,21 +16,21 @@ use felix_model::TimeMs;
 use rustls::pki_types::CertificateDer;
 
 use super::Secret;
-use super::credential::{Payer, Shown, subject};
+use super::credential::{Payer, ProviderToken, subject};
 use super::refused::Refused;
 
-/// Whoever looks.
+/// Checks tokens against the provider's keys.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Precheck {
     verifier: Verifier,
     issuer: String,
     audiences: [String; 1],
 }
 
-impl Judge {
-    /// `roots` are trusted beside the machine's own.
+impl Precheck {
+    /// `roots` are trusted in addition to the system's roots.
     pub(super) fn new(issuer: &str, client_id: &str, roots: Vec<CertificateDer<'static>>) -> Self {
-        // The operator named the provider, so it may be anywhere.
+        // The operator configured the provider, so any address is allowed.
         let rules = AddressRules {
             private: true,
             loopback: true,
@@ -44,11 +44,11 @@ impl Judge {
         }
     }
 
-    /// Refuses what no provider signed for this gateway.
+    /// Refuses a token that the provider did not sign for this gateway.
     ///
     /// # Errors
-    /// [`Refused`] without a word of the token.
-    pub(super) async fn look(&self, token: Secret, now: TimeMs) -> Result<Shown, Refused> {
+    /// [`Refused`], which never quotes the token.
+    pub(super) async fn check(&self, token: Secret, now: TimeMs) -> Result<ProviderToken, Refused> {
         let read = UpstreamToken::read(token.reveal(), now)
             .map_err(|refused| Refused::SignedOut(refused.to_string()))?;
         if read.issuer() != self.issuer {
@@ -74,18 +74,18 @@ impl Judge {
                         .into(),
                 ));
             }
-            // What else it says is the tenant's business.
+            // The control plane judges the other claims by the tenant's settings.
             Ok(_) | Err(VerifyFailed::Refused(_)) => {
                 subject(&token).map_or(Payer::UNKNOWN, |subject| Payer::of(&subject))
             }
-            // Keys that cannot be had here may be at hand there.
+            // The control plane may have keys that the gateway cannot fetch.
             Err(VerifyFailed::Unavailable(_)) => Payer::UNKNOWN,
         };
-        Ok(Shown { token, payer })
+        Ok(ProviderToken { token, payer })
     }
 }
 
-/// Which of them the tenant accepts is its business.
+/// Allows every algorithm. The control plane decides which ones the tenant accepts.
 fn every_algorithm() -> Algorithms {
     let names = "ES256,ES384,RS256,RS384,RS512,PS256,PS384,PS512,EdDSA";
     names.parse().unwrap_or_default()

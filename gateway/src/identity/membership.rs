@@ -1,9 +1,9 @@
-//! One session's right to be there: its token, the next one, and its end.
+//! Holds one session's token, renews it, and ends the session when renewal is refused.
 //!
-//! Everything about it hangs on one object that dies with the session, so a refresh that was under way cannot outlive
-//! it, and no session has two of them. Tokens are renewed by the session's token source, which asks one at a time: when
-//! two thirds of a token's life have passed, and at once when a broker refuses one. Whoever was removed is noticed that
-//! way: brokers end what a removed person opened, the next token is asked for, and there is none.
+//! All of this state is in one object that is dropped with the session. So a refresh cannot outlive its
+//! session, and a session never runs two. The session's token source renews a token after two thirds of its
+//! life, or at once when a broker refuses it. This also detects a removed user: brokers end the user's
+//! streams, and the renewal that follows fails.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,19 +17,19 @@ use tokio::sync::watch;
 use super::Secret;
 use super::ask::{Ask, Minted};
 use super::closer::Closer;
-use super::credential::{Credential, Shown};
-use super::desk::{Desk, Issued};
+use super::credential::{Credential, ProviderToken};
+use super::desk::{Issued, TokenClient};
 use super::now;
 use super::refused::{Ended, Failed, Refused};
 use super::reuse::Reuse;
 
-/// Pause before the next attempt when a token that is due could not be had.
+/// The pause before retrying a failed renewal.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What every session of a gateway uses.
+/// The services that all sessions share.
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
-    pub(super) desk: Arc<Desk>,
+    pub(super) desk: Arc<TokenClient>,
     pub(super) reuse: Arc<Reuse>,
     pub(super) closer: Closer,
 }
@@ -39,7 +39,7 @@ pub(super) struct Membership {
     shared: Shared,
     ask: Ask,
     state: Mutex<State>,
-    /// Held while a next token is asked for, so that an old one never comes after a new one.
+    /// Held during a renewal, so that an older token never replaces a newer one.
     turn: tokio::sync::Mutex<()>,
     ended: watch::Sender<Option<Ended>>,
 }
@@ -51,12 +51,12 @@ struct State {
     /// The token has not been given out yet.
     unspent: bool,
     chain: Option<Secret>,
-    /// What continued the session before its page brought a newer sign-in, and when the last token of that runs out.
+    /// The refresh token from before the page sent a newer sign-in, and the expiry of its last token.
     earlier: Option<(TimeMs, Secret)>,
 }
 
 impl Membership {
-    /// Begins with a first token.
+    /// Starts a membership with its first token.
     pub(super) fn new(
         shared: Shared,
         ask: Ask,
@@ -109,7 +109,7 @@ impl Membership {
         self.ended.subscribe()
     }
 
-    /// Ends it for good; the first reason stays.
+    /// Ends the membership permanently. Only the first reason is kept.
     pub(super) fn end(&self, why: Ended) {
         let first = self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
@@ -128,8 +128,8 @@ impl Membership {
         }
     }
 
-    /// Goes on with a newer sign-in of the same person.
-    pub(super) async fn renew_with(&self, shown: Shown) -> Result<TimeMs, Refused> {
+    /// Continues with a newer sign-in of the same user.
+    pub(super) async fn renew_with(&self, shown: ProviderToken) -> Result<TimeMs, Refused> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
         let issued = self.shared.desk.exchange(&shown, &self.ask).await;
@@ -179,8 +179,9 @@ impl Membership {
         outcome
     }
 
-    /// Takes over what was issued, unless it is of somebody else or the session ended meanwhile: then that is ended as
-    /// well. All of it under one lock, so that whoever ends the session takes back either nothing of it or everything.
+    /// Stores a new token. If the token is another user's or lacks a required permission, or the session has
+    /// ended, ends the token's session instead. The check for the end and the store share one lock, so a
+    /// concurrent `end` cannot miss the new token.
     fn put<T>(
         &self,
         issued: Issued,
@@ -201,8 +202,8 @@ impl Membership {
         }
     }
 
-    /// By what continues the session, or else by what was presented: a change of roles ends sessions of people who may
-    /// still come in.
+    /// Renews with the refresh token, or else exchanges the credential again. A role change also ends the
+    /// sessions of users who still have access.
     async fn renewed(&self) -> Result<Issued, Refused> {
         let credential = self.state().credential.clone();
         credential.confirm().await?;
@@ -210,7 +211,7 @@ impl Membership {
         if let Some(chain) = chain {
             match self.shared.desk.refresh(&chain, &self.ask).await {
                 Ok(issued) => return Ok(issued),
-                Err(failed @ (Failed::Away { sent: false, .. } | Failed::Undecided(_))) => {
+                Err(failed @ (Failed::Unreachable { sent: false, .. } | Failed::Undecided(_))) => {
                     self.keep_chain(chain);
                     return Err(failed.refused());
                 }
@@ -218,7 +219,7 @@ impl Membership {
                     Failed::Decided(_)
                     | Failed::NotAccepted(_)
                     | Failed::ActorRefused
-                    | Failed::Away { sent: true, .. },
+                    | Failed::Unreachable { sent: true, .. },
                 ) => {}
             }
         }
@@ -227,7 +228,7 @@ impl Membership {
         issued.map_err(Failed::refused)
     }
 
-    /// Whether a new token is of the same person and still enough for the session.
+    /// Checks that a new token is for the same user and still has the required permissions.
     fn fits(&self, minted: &Minted) -> Result<(), Refused> {
         if minted.principal != self.state().minted.principal {
             let message = "this sign-in belongs to another user";
@@ -255,7 +256,7 @@ impl Membership {
         }
     }
 
-    /// Puts back what was not spent.
+    /// Puts back a refresh token that was not used.
     fn keep_chain(&self, chain: Secret) {
         let mut state = self.state();
         match self.check_open() {
@@ -285,7 +286,7 @@ impl Membership {
     }
 }
 
-/// Puts a new token into the place of what is held; gives what was held.
+/// Stores a new token and refresh token, and returns the old ones.
 fn replace(state: &mut State, issued: Issued, unspent: bool) -> (Minted, Option<Secret>) {
     state.unspent = unspent;
     (
@@ -308,8 +309,8 @@ impl Drop for Membership {
     }
 }
 
-/// Sees to it that the next token is there before it is needed, and ends the membership with the sign-in it rests on or
-/// when no token is left. One per session.
+/// Renews a session's token before it expires. Ends the membership when its sign-in ends or its token
+/// expires. Each session runs one such task.
 pub(super) async fn keep(membership: Weak<Membership>, tokens: TokenSource) {
     let mut tried: Option<TimeMs> = None;
     loop {
@@ -342,7 +343,8 @@ pub(super) async fn keep(membership: Weak<Membership>, tokens: TokenSource) {
             () = credential.over() => return end(&membership, Ended::SignedOut),
             () = tokio::time::sleep(wait.min(left)) => {}
         }
-        // The answer is looked at through the membership. In a place of its own, which an idle session does not have.
+        // The membership records the outcome. The future is boxed so that an idle session does not hold its
+        // memory.
         let _ = Box::pin(tokens.token()).await;
         tried = Some(minted_at);
     }

@@ -1,7 +1,6 @@
-//! Who somebody is and what he may do here: a sign-in at a provider becomes a token of the platform that is good for
-//! one scope, and stays so while the session lasts.
+//! Trades a provider's sign-in for a Felix token limited to one scope, and renews it while the session lasts.
 //!
-//! The gateway holds no right of its own over data. What it holds of people's tokens is in memory and dies with it.
+//! The gateway has no permissions of its own on data. It keeps users' tokens only in memory.
 
 mod actor;
 mod ask;
@@ -37,58 +36,58 @@ pub(crate) use slots::{Attached, SlotGuard, Slots};
 use actor::Actor;
 use closer::Closer;
 use credential::Credential;
-use desk::{Desk, Issued};
-use judge::Judge;
+use desk::{Issued, TokenClient};
+use judge::Precheck;
 use membership::{Membership, Shared};
 use refused::Failed;
 
 use crate::sign_in::{SessionId, Sessions};
 
-/// What a join, a beacon or a request of the console carries.
+/// The credential of a join, a beacon or a console request.
 #[derive(Clone, Debug)]
 pub(crate) enum Presented {
     /// A token of the provider.
     IdToken(Secret),
-    /// The cookie of a sign-in at the gateway. Whoever takes it from a request has checked the request's origin.
+    /// The cookie of a gateway sign-in. The caller must have checked the request's origin.
     Session(SessionId),
 }
 
-/// What identity needs to know.
+/// The settings of [`Identity`].
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) tenant: TenantId,
     pub(crate) controlplane_url: String,
-    /// PEM.
+    /// The roots that are trusted for the control plane's certificate.
     pub(crate) controlplane_trust: Trust,
     pub(crate) issuer: String,
     pub(crate) client_id: String,
-    /// Trusted for the provider beside the machine's own.
+    /// Roots that are trusted for the provider, in addition to the system's.
     pub(crate) provider_roots: Vec<CertificateDer<'static>>,
-    /// The gateway's own token of the provider, where connections to brokers are shared.
+    /// The file with the gateway's own provider token, if connections to brokers are shared.
     pub(crate) credential: Option<PathBuf>,
 }
 
-/// Lets people in.
+/// Admits users.
 #[derive(Debug)]
 pub(crate) struct Identity {
-    judge: Judge,
+    judge: Precheck,
     sessions: Arc<Sessions>,
     shared: Shared,
 }
 
-/// Somebody who was let in. What it holds ends when it is dropped.
+/// An admitted user. Dropping it ends the session.
 #[derive(Debug)]
 pub(crate) struct Granted {
-    /// Who it is; the same for the whole session.
+    /// The user's principal, which stays the same for the whole session.
     pub(crate) principal: Arc<str>,
-    /// Always a live token. Renewed at two thirds of its life, one fetch at a time.
+    /// Supplies a valid token. Tokens are renewed at two thirds of their life, one fetch at a time.
     pub(crate) tokens: TokenSource,
     membership: Arc<Membership>,
     keeper: JoinHandle<()>,
 }
 
 impl Identity {
-    /// Prepares; nothing is asked yet.
+    /// Creates the service without making any request.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the control plane's address cannot be used.
@@ -98,9 +97,9 @@ impl Identity {
         let actor = settings
             .credential
             .map(|credential| Actor::new(exchanger.clone(), credential));
-        let desk = Arc::new(Desk::new(exchanger, actor));
+        let desk = Arc::new(TokenClient::new(exchanger, actor));
         Ok(Self {
-            judge: Judge::new(
+            judge: Precheck::new(
                 &settings.issuer,
                 &settings.client_id,
                 settings.provider_roots,
@@ -114,7 +113,7 @@ impl Identity {
         })
     }
 
-    /// Lets somebody in with a token that is good for exactly what is asked.
+    /// Admits a user with a token that has exactly the requested permissions.
     pub(crate) async fn admit(&self, presented: Presented, ask: Ask) -> Result<Granted, Refused> {
         let credential = self.credential(presented).await?;
         let shown = credential.shown().await?;
@@ -138,7 +137,7 @@ impl Identity {
         )))
     }
 
-    /// Tokens for opening shared connections: good for that and for nothing else. `None` where none are shared.
+    /// Tokens that allow only opening shared connections. Returns `None` if connections are not shared.
     pub(crate) fn connection_tokens(&self) -> Option<TokenSource> {
         self.shared.desk.actor()?;
         let desk = Arc::clone(&self.shared.desk);
@@ -156,11 +155,11 @@ impl Identity {
     async fn credential(&self, presented: Presented) -> Result<Credential, Refused> {
         match presented {
             Presented::IdToken(token) => {
-                let shown = self.judge.look(token, now()).await?;
+                let shown = self.judge.check(token, now()).await?;
                 Ok(Credential::Held(shown))
             }
             Presented::Session(id) => {
-                let over = || Refused::SignedOut("there is no such sign-in".into());
+                let over = || Refused::SignedOut("your sign-in has ended; sign in again".into());
                 self.sessions
                     .find(&id)
                     .map(Credential::Session)
@@ -169,10 +168,11 @@ impl Identity {
         }
     }
 
-    /// Goes on with an earlier token of the same sign-in for the same ask, while the control plane is away.
+    /// While the control plane is unreachable, reuses a token that was issued for the same sign-in and
+    /// permissions.
     fn issued_before(&self, failed: Failed, key: &[u8; 32]) -> Result<Issued, Refused> {
         let minted = match &failed {
-            Failed::Away { why, .. } => {
+            Failed::Unreachable { why, .. } => {
                 tracing::warn!(%why, "the control plane cannot be reached");
                 self.shared.reuse.find(key, now())
             }
@@ -204,43 +204,43 @@ impl Granted {
         }
     }
 
-    /// Whether what was granted covers this.
+    /// Whether the session has this permission.
     pub(crate) fn allows(&self, wanted: &Permission) -> bool {
         ask::allows(&self.membership.rights(), wanted)
     }
 
-    /// Everything that was granted.
+    /// All of the session's permissions.
     pub(crate) fn rights(&self) -> Arc<Permissions> {
         self.membership.rights()
     }
 
-    /// When the token held now runs out, unless it is renewed before.
+    /// The expiry of the current token.
     pub(crate) fn expires_at(&self) -> TimeMs {
         self.membership.expires_at()
     }
 
-    /// Tells why the session must end, once it must.
+    /// A channel that reports why the session ended.
     pub(crate) fn ended(&self) -> watch::Receiver<Option<Ended>> {
         self.membership.ended()
     }
 
-    /// Goes on with a newer sign-in of the same person, and says until when.
+    /// Continues with a newer sign-in of the same user, and returns the new expiry.
     ///
     /// # Errors
-    /// [`Refused`]; the session goes on as it was.
+    /// [`Refused`]. The session then continues unchanged.
     pub(crate) async fn renew_with(
         &self,
         identity: &Identity,
         token: Secret,
     ) -> Result<TimeMs, Refused> {
-        let shown = identity.judge.look(token, now()).await?;
+        let shown = identity.judge.check(token, now()).await?;
         let old = self.membership.token();
         let expires_at = self.membership.renew_with(shown).await?;
         self.tokens.invalidate(old.reveal());
         Ok(expires_at)
     }
 
-    /// Ends the session because the person says so: its tokens are taken back.
+    /// Ends the session at the user's request, and revokes its tokens.
     pub(crate) fn sign_out(&self) {
         self.membership.end(Ended::SignedOut);
     }
@@ -252,7 +252,7 @@ impl Drop for Granted {
     }
 }
 
-/// The wall clock, which tokens go by.
+/// The wall-clock time, by which tokens expire.
 pub(crate) fn now() -> TimeMs {
     TimeMs(felix_process::unix_ms())
 }

@@ -1,51 +1,52 @@
-//! Why somebody is not let in, in the words that every answer of the control plane comes down to.
+//! Maps the control plane's failures to the reasons why a user is refused.
 
 use felix_controlplane_client::CallFailed;
 
-/// What the control plane says to somebody whom it knows and whose roles give nothing of what he asks for: the one 403
-/// that counts against nobody.
+/// The control plane's message for a known user whose roles allow none of the request. It is the only 403
+/// that does not count as a failed attempt.
 const NOTHING_LEFT: &str = "no permissions";
 
 /// Why a join, a beacon or a request of the console is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
-    /// What was presented is no sign-in, or none any more.
+    /// The credential is invalid or has expired.
     #[error("{0}")]
     SignedOut(String),
-    /// Known, and not allowed.
+    /// The user is authenticated but lacks permission.
     #[error("{0}")]
     Forbidden(String),
-    /// It cannot be decided now.
+    /// The credential cannot be checked at the moment.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// Why a session that was let in ends.
+/// The reason why an admitted session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ended {
     /// The person signed out, or the sign-in is over.
     #[error("signed out")]
     SignedOut,
-    /// What the session rests on was taken away.
+    /// The user lost a required permission.
     #[error("no longer allowed")]
     Removed,
-    /// The token ran out and no other could be had.
+    /// The token expired before it could be renewed.
     #[error("the sign-in could not be renewed in time")]
     Expired,
 }
 
-/// How a call to the control plane failed, as far as a session is concerned.
+/// The ways in which a call to the control plane can fail for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failed {
-    /// It decided.
+    /// The control plane authenticated the user and refused the request.
     Decided(Refused),
-    /// It did not take what was presented for a proof of who somebody is, and counts that against this gateway.
+    /// The control plane rejected the credential, and counts the failure against this gateway.
     NotAccepted(Refused),
-    /// The gateway's own token was refused as that of an actor.
+    /// The control plane refused the gateway's actor token.
     ActorRefused,
-    /// It cannot be reached: no connection, no answer, or somebody before it says so. `sent`: it may have acted.
-    Away { sent: bool, why: String },
-    /// It answered, and that decides nothing.
+    /// The control plane is unreachable, or a proxy reports so. If `sent` is true, the call may have taken
+    /// effect.
+    Unreachable { sent: bool, why: String },
+    /// The call failed without a decision about the user.
     Undecided(String),
 }
 
@@ -56,7 +57,7 @@ impl Failed {
             Self::ActorRefused => Refused::Unavailable(
                 "the gateway is not allowed to act for users at the moment".into(),
             ),
-            Self::Away { .. } => {
+            Self::Unreachable { .. } => {
                 Refused::Unavailable("signing in is not possible at the moment".into())
             }
             Self::Undecided(_) => {
@@ -89,8 +90,8 @@ impl From<CallFailed> for Failed {
             CallFailed::Refused {
                 status: 502..=504, ..
             }
-            | CallFailed::Unreachable { .. } => Self::Away { sent: false, why },
-            CallFailed::NoAnswer { .. } => Self::Away { sent: true, why },
+            | CallFailed::Unreachable { .. } => Self::Unreachable { sent: false, why },
+            CallFailed::NoAnswer { .. } => Self::Unreachable { sent: true, why },
             CallFailed::Refused { .. }
             | CallFailed::Malformed { .. }
             | CallFailed::TokenFile { .. } => Self::Undecided(why),
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_of_an_exchange_comes_down_to_one_refusal() {
+    fn each_exchange_failure_maps_to_one_refusal() {
         assert!(matches!(
             status(401, "unauthenticated").refused(),
             Refused::SignedOut(_)
@@ -143,7 +144,7 @@ mod tests {
         }
         for code in [502, 503, 504] {
             assert!(
-                matches!(status(code, "unavailable"), Failed::Away { .. }),
+                matches!(status(code, "unavailable"), Failed::Unreachable { .. }),
                 "{code}"
             );
         }

@@ -1,4 +1,4 @@
-//! Tokens that were issued, for when the control plane is away: whoever reloads a page then is not locked out.
+//! Keeps issued tokens, so that a user who reloads a page during a control plane outage is not locked out.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,25 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::ask::Minted;
 
-/// Tokens kept; of more, those that run out first are let go.
+/// The most tokens that are kept. Beyond that, the one that expires first is dropped.
 const KEPT_MAX: usize = 16_384;
 
 type Key = [u8; 32];
 
-/// What was issued for which credential and ask.
+/// Issued tokens, by credential and requested permissions.
 #[derive(Debug, Default)]
 pub(super) struct Reuse(Mutex<BTreeMap<Key, Kept>>);
 
 #[derive(Debug)]
 struct Kept {
     minted: Minted,
-    /// The earliest of everything it rests on.
+    /// The expiry of the token or of its credential, whichever is earlier.
     until: TimeMs,
 }
 
 impl Reuse {
-    /// Remembers the newest token. `credential_until` is when what was presented for it runs out.
+    /// Remembers the newest token. `credential_until` is the expiry of the credential that was exchanged for
+    /// it.
     pub(super) fn remember(
         &self,
         key: Key,
@@ -45,7 +46,7 @@ impl Reuse {
         kept.insert(key, Kept { minted, until });
     }
 
-    /// What was issued before, if all it rests on still stands.
+    /// Returns the remembered token, unless it or its credential has expired.
     pub(super) fn find(&self, key: &Key, now: TimeMs) -> Option<Minted> {
         let kept = self.lock();
         let found = kept.get(key).filter(|one| now < one.until)?;
@@ -54,7 +55,7 @@ impl Reuse {
         Some(minted)
     }
 
-    /// It must not be used again: it was refused, or the person signed out.
+    /// Forgets a token after a refusal or a sign-out.
     pub(super) fn forget(&self, key: &Key) {
         self.lock().remove(key);
     }
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_found_until_the_first_thing_it_rests_on_runs_out() {
+    fn a_token_is_reused_until_it_or_its_credential_expires() {
         let reuse = Reuse::default();
         reuse.remember([1; 32], &minted(100), TimeMs(50), TimeMs(0));
         assert_eq!(
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_are_kept() {
+    fn the_number_of_kept_tokens_is_bounded() {
         let reuse = Reuse::default();
         for number in 0..=KEPT_MAX as u64 {
             let mut key = [0; 32];
@@ -109,7 +110,7 @@ mod tests {
         assert_eq!(reuse.lock().len(), KEPT_MAX);
         assert!(
             reuse.find(&[0; 32], TimeMs(0)).is_none(),
-            "the first to run out is let go"
+            "the token that expires first is dropped"
         );
     }
 }

@@ -1,6 +1,6 @@
-//! Connections that the gateway opens as itself and shares among everybody: a few of them, each opened when it is first
-//! needed, and whoever comes gets the one with the fewest people on it. A connection carries only so many streams, so
-//! there are more of them when there are more people.
+//! Shares the gateway's own broker connections among users. Each connection opens on first use, and a new
+//! user gets the least busy one. A connection carries a limited number of streams, so more are added as users
+//! arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,12 +22,12 @@ pub(crate) struct Slots {
 
 #[derive(Default)]
 struct Slot {
-    /// Held while one caller opens it for all.
+    /// One caller holds the lock while it opens the connection for all.
     client: Mutex<Option<Client>>,
     people: Arc<AtomicUsize>,
 }
 
-/// One person's client, and his place on a shared connection if it is one.
+/// One user's client, and its slot if the connection is shared.
 #[derive(Debug)]
 pub(crate) struct Attached {
     pub(crate) client: Client,
@@ -43,17 +43,17 @@ impl Attached {
         }
     }
 
-    /// The same for names in another namespace.
+    /// Switches the client to another namespace.
     ///
     /// # Errors
-    /// When no namespace can have this name.
+    /// When the namespace's name is invalid.
     pub(crate) fn in_namespace(self, namespace: &str) -> Result<Self, BadConfig> {
         let client = self.client.in_namespace(namespace)?;
         Ok(Self { client, ..self })
     }
 }
 
-/// Counts somebody on a slot while it is held.
+/// Counts one user on a slot until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SlotGuard(Arc<AtomicUsize>);
 
@@ -64,8 +64,8 @@ impl Drop for SlotGuard {
 }
 
 impl Slots {
-    /// So many connections at first, each opened by `open` when it is first needed. A client reconnects by itself, follows shards
-    /// that move, and reads its certificate again for every connection.
+    /// Starts with `connections` slots, each opened by `open` on first use. A client reconnects by itself,
+    /// follows shards that move, and rereads its certificate for every connection.
     pub(crate) fn new<F>(connections: usize, open: F) -> Self
     where
         F: Fn() -> BoxFuture<'static, Result<Client, ConnectFailed>> + Send + Sync + 'static,
@@ -76,7 +76,7 @@ impl Slots {
         }
     }
 
-    /// A client for whoever these tokens speak for.
+    /// Returns a client that uses these tokens on a shared connection.
     ///
     /// # Errors
     /// When no broker can be reached, or it does not accept the gateway or the token.
@@ -95,15 +95,15 @@ impl Slots {
         })
     }
 
-    /// The slot with the fewest people, with one more on it. When all are full there is one more slot: how many people
-    /// there are at once is bounded by who counts sockets.
+    /// Adds a user to the least busy slot, and adds a slot if all are full. The limit on sockets bounds the
+    /// number of slots.
     fn take(&self) -> (Arc<Slot>, SlotGuard) {
         let found = emptiest(&self.slots.read());
         if let Some(slot) = found {
             return slot.taken();
         }
         let mut slots = self.slots.write();
-        // Somebody else may have made room meanwhile.
+        // Another caller may have added a slot meanwhile.
         if let Some(slot) = emptiest(&slots) {
             return slot.taken();
         }
@@ -113,7 +113,7 @@ impl Slots {
     }
 }
 
-/// The slot with the fewest people, if one more may come to it.
+/// The least busy slot, unless it is full.
 fn emptiest(slots: &[Arc<Slot>]) -> Option<Arc<Slot>> {
     let people = |slot: &&Arc<Slot>| slot.people.load(Ordering::Relaxed);
     let slot = slots.iter().min_by_key(people)?;
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_comes_gets_the_connection_with_the_fewest_people() {
+    fn a_new_user_gets_the_least_busy_connection() {
         let closed = || -> BoxFuture<'static, _> { Box::pin(async { Err(ConnectFailed::Closed) }) };
         let slots = Slots::new(3, closed);
         let counts = || {
@@ -152,7 +152,7 @@ mod tests {
         let places: Vec<_> = (0..7).map(|_| slots.take()).collect();
         assert_eq!(counts(), [3, 2, 2]);
         let mut places: Vec<_> = places.into_iter().map(|(_, place)| place).collect();
-        // The fourth came to the first slot, as the first and the last did.
+        // Keep only the first user, who is on the first slot.
         places.truncate(1);
         assert_eq!(counts(), [1, 0, 0]);
         let second = slots.take();
@@ -163,12 +163,16 @@ mod tests {
             .map(|_| slots.take())
             .collect();
         let full = PEOPLE_PER_CONNECTION;
-        assert_eq!(counts(), [full, full, full, 1], "one connection more");
+        assert_eq!(
+            counts(),
+            [full, full, full, 1],
+            "a fourth connection is added"
+        );
         drop(many);
     }
 
     #[tokio::test]
-    async fn nobody_is_counted_on_a_connection_that_could_not_be_opened() {
+    async fn a_failed_connection_does_not_count_its_user() {
         let slots = Slots::new(1, || Box::pin(async { Err(ConnectFailed::Closed) }));
         let refused = slots.attach(TokenSource::fixed("t")).await;
         assert!(matches!(refused, Err(ConnectFailed::Closed)));

@@ -1,4 +1,4 @@
-//! Letting in, renewing and ending, against a provider and a control plane that do what the test says.
+//! Tests admission, renewal and sign-out against a stub provider and a stub control plane.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::sign_in;
 use crate::stub::controlplane::{self, ControlPlane};
 use crate::stub::provider::{self, CLIENT, Provider};
 
-/// What has not happened after this long does not happen.
+/// The longest that a test waits for anything.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Bench {
@@ -22,13 +22,13 @@ struct Bench {
 }
 
 impl Bench {
-    async fn new(manners: controlplane::Manners) -> Self {
-        Self::with(manners, None).await
+    async fn new(behaviour: controlplane::Behaviour) -> Self {
+        Self::with(behaviour, None).await
     }
 
-    async fn with(manners: controlplane::Manners, credential: Option<PathBuf>) -> Self {
-        let provider = Provider::start(provider::Manners::default()).await;
-        let plane = ControlPlane::start(manners).await;
+    async fn with(behaviour: controlplane::Behaviour, credential: Option<PathBuf>) -> Self {
+        let provider = Provider::start(provider::Behaviour::default()).await;
+        let plane = ControlPlane::start(behaviour).await;
         let settings = Settings {
             tenant: "t".parse().unwrap(),
             controlplane_url: plane.served.url(),
@@ -61,7 +61,7 @@ impl Bench {
         self.plane.plane.asked(verb).len()
     }
 
-    /// Waits until no session at the control plane can be continued.
+    /// Waits until every session at the control plane has been ended.
     async fn nothing_is_left(&self) {
         timeout(PATIENCE, async {
             while self.plane.plane.live() > 0 {
@@ -72,7 +72,7 @@ impl Bench {
         .unwrap();
     }
 
-    /// Waits until something was asked so often.
+    /// Waits until the control plane has received `times` calls of `verb`.
     async fn until_asked(&self, verb: &str, times: usize) {
         timeout(PATIENCE, async {
             while self.asked(verb) < times {
@@ -107,7 +107,7 @@ async fn ended(granted: &Granted) -> Ended {
 
 #[tokio::test]
 async fn a_sign_in_becomes_a_token_for_exactly_the_scope() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     assert_eq!(&*granted.principal, "ann");
     let asked = &bench.plane.plane.asked("exchange")[0];
@@ -123,7 +123,7 @@ async fn a_sign_in_becomes_a_token_for_exactly_the_scope() {
         Action::StreamSubscribe,
         "stream:t/ns/board-7-edits"
     )));
-    // Optional, and not held; another room; an action that was not asked for.
+    // An optional permission that the user lacks, another room, and an action that was not requested.
     for other in [
         permission(Action::CacheRead, "cache:t/ns/board-7-presence"),
         permission(Action::StreamSubscribe, "stream:t/ns/board-8-edits"),
@@ -134,8 +134,8 @@ async fn a_sign_in_becomes_a_token_for_exactly_the_scope() {
 }
 
 #[tokio::test]
-async fn what_no_provider_signed_never_reaches_the_control_plane() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn an_invalid_or_foreign_token_never_reaches_the_control_plane() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let good = bench.token("ann");
     let other = bench.token("bob");
     let (signed, _) = good.reveal().rsplit_once('.').unwrap();
@@ -171,12 +171,12 @@ async fn what_no_provider_signed_never_reaches_the_control_plane() {
 }
 
 #[tokio::test]
-async fn whoever_lacks_something_required_is_told_what_and_leaves_no_session() {
-    let manners = controlplane::Manners {
+async fn a_missing_required_permission_is_named_and_leaves_no_session() {
+    let behaviour = controlplane::Behaviour {
         holds: vec!["cache.read:cache:t/ns/board-7-presence"],
         ..Default::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let refused = bench.admit(&bench.token("ann")).await.unwrap_err();
     assert!(
         refused
@@ -188,8 +188,8 @@ async fn whoever_lacks_something_required_is_told_what_and_leaves_no_session() {
 }
 
 #[tokio::test]
-async fn a_token_issued_before_is_used_again_only_while_the_control_plane_is_away() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn an_earlier_token_is_reused_only_while_the_control_plane_is_unreachable() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let token = bench.token("ann");
     let first = bench.admit(&token).await.unwrap();
     let held = first.tokens.token().await.unwrap();
@@ -202,39 +202,38 @@ async fn a_token_issued_before_is_used_again_only_while_the_control_plane_is_awa
         bench
             .plane
             .plane
-            .behave(|manners| manners.exchange = (status, code));
+            .behave(|behaviour| behaviour.exchange = (status, code));
         let again = bench.admit(&token).await.unwrap();
         assert_eq!(again.tokens.token().await.unwrap(), held);
         let other = bench.admit(&bench.token("bob")).await.unwrap_err();
         assert!(matches!(other, Refused::Unavailable(_)), "{other}");
     }
-    // It answers, so what it says counts.
+    // The control plane is reachable, so its answer stands.
     for (status, code) in [(409, "conflict"), (500, "internal")] {
         bench
             .plane
             .plane
-            .behave(|manners| manners.exchange = (status, code));
+            .behave(|behaviour| behaviour.exchange = (status, code));
         let refused = bench.admit(&token).await.unwrap_err();
         assert!(matches!(refused, Refused::Unavailable(_)), "{refused}");
     }
     bench
         .plane
         .plane
-        .behave(|manners| manners.exchange = (403, "forbidden"));
+        .behave(|behaviour| behaviour.exchange = (403, "forbidden"));
     let refused = bench.admit(&token).await.unwrap_err();
     assert_eq!(refused, Refused::Forbidden("words".into()));
     bench
         .plane
         .plane
-        .behave(|manners| manners.exchange = (503, "unavailable"));
+        .behave(|behaviour| behaviour.exchange = (503, "unavailable"));
     assert!(bench.admit(&token).await.is_err());
 }
 
 #[tokio::test]
-async fn whoever_is_refused_again_and_again_reaches_the_control_plane_so_often_and_others_are_let_in()
- {
-    let bench = Bench::new(controlplane::Manners::default()).await;
-    // What only the tenant can judge.
+async fn a_user_who_keeps_failing_is_throttled_and_others_are_still_admitted() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
+    // These tokens pass the gateway's own check, so only the control plane can refuse them.
     let bad = |number: usize| {
         let groups = vec!["g"; felix_auth::oidc::GROUPS_MAX + 1 + number];
         let provider = &bench.provider.provider;
@@ -243,7 +242,7 @@ async fn whoever_is_refused_again_and_again_reaches_the_control_plane_so_often_a
     bench
         .plane
         .plane
-        .behave(|manners| manners.exchange = (403, "forbidden"));
+        .behave(|behaviour| behaviour.exchange = (403, "forbidden"));
     let same = bad(0);
     for _ in 0..10 {
         let refused = bench.admit(&same).await.unwrap_err();
@@ -252,7 +251,7 @@ async fn whoever_is_refused_again_and_again_reaches_the_control_plane_so_often_a
     assert_eq!(
         bench.asked("exchange"),
         1,
-        "the same token is asked about once"
+        "the same token is sent only once"
     );
     let mut refused = Vec::new();
     for number in 1..100 {
@@ -263,13 +262,13 @@ async fn whoever_is_refused_again_and_again_reaches_the_control_plane_so_often_a
     bench
         .plane
         .plane
-        .behave(|manners| manners.exchange = (200, ""));
+        .behave(|behaviour| behaviour.exchange = (200, ""));
     assert!(bench.admit(&bench.token("ann")).await.is_ok());
 }
 
 #[tokio::test]
-async fn whoever_signed_out_is_not_let_in_again_by_what_was_issued_before() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_token_is_not_reused_after_a_sign_out() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let token = bench.token("ann");
     let granted = bench.admit(&token).await.unwrap();
     granted.sign_out();
@@ -277,19 +276,19 @@ async fn whoever_signed_out_is_not_let_in_again_by_what_was_issued_before() {
     bench
         .plane
         .plane
-        .behave(|manners| manners.exchange = (503, "unavailable"));
+        .behave(|behaviour| behaviour.exchange = (503, "unavailable"));
     assert!(bench.admit(&token).await.is_err());
-    // His tokens are taken back.
+    // The sign-out also ends the session at the control plane.
     bench.nothing_is_left().await;
 }
 
 #[tokio::test]
-async fn a_token_is_renewed_once_in_its_life_and_before_it_runs_out() {
-    let manners = controlplane::Manners {
+async fn a_token_is_renewed_once_before_it_expires() {
+    let behaviour = controlplane::Behaviour {
         life_s: 9,
         ..Default::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     let first = granted.expires_at();
     let held = granted.tokens.token().await.unwrap();
@@ -311,21 +310,21 @@ async fn a_token_is_renewed_once_in_its_life_and_before_it_runs_out() {
 
 #[tokio::test]
 async fn twenty_reconnects_with_a_slow_control_plane_leave_one_refresh_for_each_token() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let token = bench.token("ann");
     let mut last = None;
     for _ in 0..20 {
         let granted = bench.admit(&token).await.unwrap();
         let held = granted.tokens.token().await.unwrap();
-        // A refresh begins as the connection is lost, and the page comes again.
-        bench.plane.plane.behave(|manners| manners.slow = true);
+        // A refresh starts just as the connection drops, and the page reconnects.
+        bench.plane.plane.behave(|behaviour| behaviour.slow = true);
         granted.tokens.invalidate(&held);
         let before = bench.asked("refresh");
         let tokens = granted.tokens.clone();
         let fetching = tokio::spawn(async move { tokens.token().await });
         bench.until_asked("refresh", before + 1).await;
         drop(granted);
-        bench.plane.plane.behave(|manners| manners.slow = false);
+        bench.plane.plane.behave(|behaviour| behaviour.slow = false);
         bench.plane.plane.go.notify_one();
         let late = fetching.await.unwrap().unwrap();
         last = Some(late);
@@ -343,30 +342,30 @@ async fn twenty_reconnects_with_a_slow_control_plane_leave_one_refresh_for_each_
 }
 
 #[tokio::test]
-async fn whoever_was_removed_is_out_as_soon_as_a_broker_refuses_his_token() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_removed_users_session_ends_as_soon_as_a_broker_refuses_the_token() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     let held = granted.tokens.token().await.unwrap();
-    bench.plane.plane.behave(|manners| {
-        manners.refresh = (403, "forbidden");
-        manners.exchange = (403, "forbidden");
+    bench.plane.plane.behave(|behaviour| {
+        behaviour.refresh = (403, "forbidden");
+        behaviour.exchange = (403, "forbidden");
     });
-    // What a client does when a broker ended its streams.
+    // A client does this when a broker has ended its streams.
     granted.tokens.invalidate(&held);
     assert!(granted.tokens.token().await.is_err());
     assert_eq!(ended(&granted).await, Ended::Removed);
 }
 
 #[tokio::test]
-async fn a_change_of_roles_that_leaves_enough_ends_nothing() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_session_survives_a_role_change_that_keeps_its_permissions() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     let held = granted.tokens.token().await.unwrap();
-    // The change ended his sessions at the control plane, and he may still come in.
+    // The change ended the user's sessions at the control plane, but the user still has access.
     bench
         .plane
         .plane
-        .behave(|manners| manners.refresh = (403, "forbidden"));
+        .behave(|behaviour| behaviour.refresh = (403, "forbidden"));
     granted.tokens.invalidate(&held);
     assert_ne!(granted.tokens.token().await.unwrap(), held);
     assert_eq!(*granted.ended().borrow(), None);
@@ -374,24 +373,24 @@ async fn a_change_of_roles_that_leaves_enough_ends_nothing() {
 }
 
 #[tokio::test]
-async fn a_session_whose_token_runs_out_with_the_control_plane_away_is_over() {
-    let manners = controlplane::Manners {
+async fn a_session_ends_if_its_token_expires_during_a_control_plane_outage() {
+    let behaviour = controlplane::Behaviour {
         life_s: 3,
         ..Default::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
-    bench.plane.plane.behave(|manners| {
-        manners.refresh = (503, "unavailable");
-        manners.exchange = (503, "unavailable");
+    bench.plane.plane.behave(|behaviour| {
+        behaviour.refresh = (503, "unavailable");
+        behaviour.exchange = (503, "unavailable");
     });
     assert_eq!(ended(&granted).await, Ended::Expired);
     assert!(granted.expires_at() <= now());
 }
 
 #[tokio::test]
-async fn a_page_renews_its_sign_in_in_the_session_as_the_same_person_and_as_nobody_else() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_page_can_renew_its_sign_in_only_as_the_same_user() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     let held = granted.tokens.token().await.unwrap();
     let refused = granted
@@ -402,7 +401,7 @@ async fn a_page_renews_its_sign_in_in_the_session_as_the_same_person_and_as_nobo
     assert_eq!(
         granted.tokens.token().await.unwrap(),
         held,
-        "it goes on as it was"
+        "the session keeps its token"
     );
     let forged = Secret::new("forged");
     assert!(granted.renew_with(&bench.identity, forged).await.is_err());
@@ -416,8 +415,8 @@ async fn a_page_renews_its_sign_in_in_the_session_as_the_same_person_and_as_nobo
 }
 
 #[tokio::test]
-async fn signing_out_ends_a_session_of_that_sign_in_that_went_on_with_a_newer_token() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn signing_out_also_ends_a_session_that_a_page_has_renewed() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let id = sign_in::opened(
         &bench.sessions,
         &bench.provider.served.url(),
@@ -440,14 +439,14 @@ async fn signing_out_ends_a_session_of_that_sign_in_that_went_on_with_a_newer_to
 }
 
 #[tokio::test]
-async fn signing_out_while_a_token_is_renewed_leaves_nothing_of_the_new_one() {
+async fn signing_out_during_a_renewal_discards_the_new_token() {
     for by_page in [false, true] {
-        let bench = Bench::new(controlplane::Manners::default()).await;
+        let bench = Bench::new(controlplane::Behaviour::default()).await;
         let token = bench.token("ann");
         let granted = Arc::new(bench.admit(&token).await.unwrap());
         let held = granted.tokens.token().await.unwrap();
         let plane = &bench.plane.plane;
-        plane.behave(|manners| manners.slow = true);
+        plane.behave(|behaviour| behaviour.slow = true);
         let renewing = async {
             match by_page {
                 true => granted
@@ -468,21 +467,21 @@ async fn signing_out_while_a_token_is_renewed_leaves_nothing_of_the_new_one() {
                 false => bench.until_asked("refresh", 1).await,
             }
             granted.sign_out();
-            plane.behave(|manners| manners.slow = false);
+            plane.behave(|behaviour| behaviour.slow = false);
             plane.go.notify_one();
         };
         let (renewed, ()) = tokio::join!(renewing, signing_out);
         assert!(renewed.is_err());
         bench.nothing_is_left().await;
-        plane.behave(|manners| manners.exchange = (503, "unavailable"));
-        assert!(bench.admit(&token).await.is_err(), "nothing is used again");
+        plane.behave(|behaviour| behaviour.exchange = (503, "unavailable"));
+        assert!(bench.admit(&token).await.is_err(), "no token is reused");
     }
 }
 
-/// Somebody with a sign-in whose ID tokens are always about to run out.
+/// Admits a user whose ID tokens are always about to expire.
 async fn signed_in_for_a_moment(bench: &Bench) -> Granted {
     let provider = &bench.provider.provider;
-    provider.behave(|manners| manners.life_s = Some(30));
+    provider.behave(|behaviour| behaviour.life_s = Some(30));
     let id = sign_in::opened(
         &bench.sessions,
         &bench.provider.served.url(),
@@ -495,12 +494,12 @@ async fn signed_in_for_a_moment(bench: &Bench) -> Granted {
 }
 
 #[tokio::test]
-async fn whoever_was_disabled_at_the_provider_is_out_when_his_token_is_renewed() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_user_disabled_at_the_provider_is_signed_out_at_the_next_renewal() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = signed_in_for_a_moment(&bench).await;
     let held = granted.tokens.token().await.unwrap();
     let provider = &bench.provider.provider;
-    provider.behave(|manners| manners.refuses_refresh = Some("invalid_grant"));
+    provider.behave(|behaviour| behaviour.refuses_refresh = Some("invalid_grant"));
     granted.tokens.invalidate(&held);
     assert!(granted.tokens.token().await.is_err());
     assert_eq!(ended(&granted).await, Ended::SignedOut);
@@ -509,12 +508,12 @@ async fn whoever_was_disabled_at_the_provider_is_out_when_his_token_is_renewed()
 }
 
 #[tokio::test]
-async fn a_provider_that_is_away_ends_nobody() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_provider_outage_ends_no_session() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = signed_in_for_a_moment(&bench).await;
     let held = granted.tokens.token().await.unwrap();
     let provider = &bench.provider.provider;
-    provider.behave(|manners| manners.away = Some(axum::http::StatusCode::SERVICE_UNAVAILABLE));
+    provider.behave(|behaviour| behaviour.away = Some(axum::http::StatusCode::SERVICE_UNAVAILABLE));
     granted.tokens.invalidate(&held);
     assert_ne!(granted.tokens.token().await.unwrap(), held);
     assert_eq!(*granted.ended().borrow(), None);
@@ -522,8 +521,8 @@ async fn a_provider_that_is_away_ends_nobody() {
 }
 
 #[tokio::test]
-async fn a_sign_in_that_nothing_can_renew_is_over_with_its_id_token() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn a_sign_in_without_a_refresh_token_ends_with_its_id_token() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let open = |refresh| {
         let token = bench.provider.provider.id_token("ann", &json!({"exp": 1}));
         let issuer = bench.provider.served.url();
@@ -535,15 +534,19 @@ async fn a_sign_in_that_nothing_can_renew_is_over_with_its_id_token() {
 }
 
 #[tokio::test]
-async fn an_expired_token_is_refused_once_and_a_new_one_is_let_in() {
-    let bench = Bench::new(controlplane::Manners::default()).await;
+async fn an_expired_token_is_refused_and_a_new_one_is_admitted() {
+    let bench = Bench::new(controlplane::Behaviour::default()).await;
     let expired = bench
         .provider
         .provider
         .id_token("ann", &json!({"exp": 1, "iat": 0}));
     let refused = bench.admit(&expired).await.unwrap_err();
     assert!(matches!(refused, Refused::SignedOut(_)), "{refused}");
-    assert_eq!(bench.asked("exchange"), 0, "nothing is tried again");
+    assert_eq!(
+        bench.asked("exchange"),
+        0,
+        "the expired token is not exchanged"
+    );
     assert!(bench.admit(&bench.token("ann")).await.is_ok());
 }
 
@@ -554,7 +557,7 @@ fn acting(directory: &tempfile::TempDir) -> PathBuf {
 }
 
 #[tokio::test]
-async fn over_shared_connections_everybody_acts_through_a_token_made_for_the_gateway() {
+async fn shared_connections_use_delegated_tokens() {
     let directory = tempfile::tempdir().unwrap();
     let bench = Bench::with(Default::default(), Some(acting(&directory))).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
@@ -567,7 +570,7 @@ async fn over_shared_connections_everybody_acts_through_a_token_made_for_the_gat
     let own = exchanges[1].body["actor_token"].as_str().unwrap();
     let delegated = &bench.plane.plane.asked("delegate")[0];
     assert_eq!(delegated.bearer, own);
-    // The next person needs no new token of the gateway.
+    // The gateway reuses its own token for the next user.
     bench.admit(&bench.token("bob")).await.unwrap();
     assert_eq!(bench.asked("exchange"), 3);
     let connecting = bench.identity.connection_tokens().unwrap();
@@ -580,19 +583,19 @@ async fn over_shared_connections_everybody_acts_through_a_token_made_for_the_gat
 }
 
 #[tokio::test]
-async fn a_gateway_that_is_not_taken_for_an_actor_tries_once_more_with_a_fresh_token() {
+async fn a_refused_actor_token_is_retried_once_with_a_fresh_one() {
     let directory = tempfile::tempdir().unwrap();
     let bench = Bench::with(Default::default(), Some(acting(&directory))).await;
     bench
         .plane
         .plane
-        .behave(|manners| manners.delegate = (403, "forbidden"));
+        .behave(|behaviour| behaviour.delegate = (403, "forbidden"));
     let refused = bench.admit(&bench.token("ann")).await.unwrap_err();
     assert!(matches!(refused, Refused::Unavailable(_)), "{refused}");
     assert!(refused.to_string().contains("gateway"), "{refused}");
     bench
         .plane
         .plane
-        .behave(|manners| manners.delegate = (200, ""));
+        .behave(|behaviour| behaviour.delegate = (200, ""));
     assert!(bench.admit(&bench.token("ann")).await.is_ok());
 }

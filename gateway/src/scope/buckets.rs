@@ -1,4 +1,4 @@
-//! Token buckets: how many writes and bytes a browser and a person may send. Time is an argument.
+//! Limits the writes and bytes of each session and user with token buckets. The caller passes the time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Limits;
 use crate::metrics::Limited;
 
-/// So many a second, and so many at once.
+/// A rate per second and a burst size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     /// At least 1.
@@ -18,7 +18,7 @@ pub(crate) struct Rate {
     pub(crate) burst: u64,
 }
 
-/// Limits on writes and on their bytes; `None`: none.
+/// Limits on the number of writes and on their bytes. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rates {
     pub(crate) writes: Option<Rate>,
@@ -29,12 +29,12 @@ pub(crate) struct Rates {
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     rate: Rate,
-    /// Thousandths of what may be taken, at `filled`.
+    /// The tokens available at `filled`, in thousandths.
     held: u64,
     filled: Duration,
 }
 
-/// The buckets of one rate's two sides.
+/// A bucket for writes and one for bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Buckets {
     writes: Option<Bucket>,
@@ -45,7 +45,7 @@ pub(crate) struct Buckets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Over {
     pub(crate) why: Limited,
-    /// When all that it lacks will be there.
+    /// The time until every bucket has enough tokens.
     pub(crate) wait: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Bucket {
     fn fill(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.filled);
         let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
-        // Thousandths per microsecond: a rate of one a second needs a thousand of them for one.
+        // `held` is in thousandths, so a rate of one per second adds one for every 1,000 microseconds.
         let gained = micros.saturating_mul(self.rate.per_second) / 1_000;
         if gained == 0 {
             return;
@@ -71,7 +71,7 @@ impl Bucket {
         self.held = self.held.saturating_add(gained).min(most);
     }
 
-    /// How long until this much is there.
+    /// The time until the bucket holds `amount`.
     fn wait(&self, amount: u64) -> Duration {
         let lacking = amount.saturating_mul(1_000).saturating_sub(self.held);
         Duration::from_micros(lacking.saturating_mul(1_000).div_ceil(self.rate.per_second))
@@ -108,7 +108,7 @@ impl Buckets {
         }
     }
 
-    /// Takes one, or says how long until there is one.
+    /// Takes one write, or returns the time until one is available.
     pub(crate) fn take_one(&mut self, now: Duration) -> Result<(), Duration> {
         let wait = self.wait(now, 0);
         if !wait.is_zero() {
@@ -129,8 +129,8 @@ impl Buckets {
     }
 }
 
-/// What people have left, over all their sessions. It outlives their last session until it is full again, so that coming
-/// back is no way around a limit.
+/// Each user's write budget, shared by all of the user's sessions. An entry is kept until it has refilled, so
+/// reconnecting does not reset the limit.
 #[derive(Debug)]
 pub(crate) struct People {
     rates: Rates,
@@ -145,7 +145,7 @@ impl People {
         }
     }
 
-    /// Takes a write of these many bytes from a session, an alias and a person together, or from none of them.
+    /// Charges a write of `bytes` to the session, the alias and the user, or to none of them.
     ///
     /// # Errors
     /// [`Over`], with the longest wait.
@@ -175,13 +175,13 @@ impl People {
         Ok(())
     }
 
-    /// Takes one write from a person who has no session here.
+    /// Charges one write to a user outside any session.
     pub(crate) fn charge_alone(&self, who: &Arc<str>, now: Duration) -> Result<(), Over> {
         let (mut none, mut nor) = (Buckets::default(), Buckets::default());
         self.charge(who, now, 0, [&mut none, &mut nor])
     }
 
-    /// Forgets those who have all they can have.
+    /// Forgets users whose buckets are full.
     pub(crate) fn sweep(&self, now: Duration) {
         self.lock().retain(|_, buckets| !buckets.is_full(now));
     }
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_takes_nothing_from_anybody() {
+    fn a_refused_write_takes_nothing_from_any_bucket() {
         let people = people(rates(1, 1, 1_000));
         let who: Arc<str> = "ann".into();
         let mut session = Buckets::new(rates(1, 5, 1_000), ms(0));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn two_sessions_of_a_person_share_what_he_has_and_coming_back_does_not_help() {
+    fn a_users_budget_is_kept_until_it_has_refilled() {
         let people = people(rates(1, 2, 1_000));
         let who: Arc<str> = "ann".into();
         assert_eq!(people.charge_alone(&who, ms(0)), Ok(()));

@@ -1,4 +1,4 @@
-//! The scope file as it is written, and the rules it has to keep.
+//! Parses and validates the scope file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,15 +12,15 @@ use super::{Cache, Counter, Limits, Resource, Scope, Stream, is_plain};
 /// Why a scope file is refused. The gateway does not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeRefused {
-    /// It is no TOML, or has a key that is not known, or a value of the wrong kind.
+    /// The file is not valid TOML, or has an unknown key or a value of the wrong type.
     #[error("{0}")]
     Toml(String),
-    /// A key's value cannot be.
+    /// A key has an invalid value.
     #[error("{key}: {why}")]
     Value {
-        /// Where it stands, for example `scope.streams[0].name`.
+        /// The key's path, for example `scope.streams[0].name`.
         key: String,
-        /// What is wrong with it.
+        /// The problem with the value.
         why: String,
     },
 }
@@ -49,7 +49,7 @@ struct ScopePart {
     counters: Vec<ResourcePart>,
 }
 
-/// All keys that any kind of resource has. Which kind takes which is checked by name.
+/// The keys of all kinds of resource. Later checks refuse the keys that a kind does not take.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ResourcePart {
@@ -105,7 +105,7 @@ impl Default for LimitsPart {
     }
 }
 
-/// What holds for a session unless the file says otherwise.
+/// The default limits of a session.
 const SESSION: RatesPart = RatesPart {
     writes_per_s: Some(50),
     write_burst: Some(100),
@@ -113,7 +113,7 @@ const SESSION: RatesPart = RatesPart {
     byte_burst: Some(1024 * 1024),
 };
 
-/// What holds for a person's sessions together unless the file says otherwise.
+/// The default limits of all of one user's sessions together.
 const PRINCIPAL: RatesPart = RatesPart {
     writes_per_s: Some(100),
     write_burst: Some(200),
@@ -121,7 +121,7 @@ const PRINCIPAL: RatesPart = RatesPart {
     byte_burst: Some(2 * 1024 * 1024),
 };
 
-/// Names that a field cannot have: `join` has them already.
+/// Names that `join` already uses, and that the scope's field therefore cannot have.
 const TAKEN: [&str; 5] = ["type", "token", "protocol", "features", "namespace"];
 
 /// Largest payload that can be allowed: it must fit a frame of the native protocol.
@@ -137,7 +137,8 @@ pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
         "scope.field",
         || {
             format!(
-                "{field:?} must be 1 to 64 of A-Z a-z 0-9 _ - and none of {}",
+                "{field:?} must be 1 to 64 characters from A-Z a-z 0-9 _ - and must not be one \
+                 of {}",
                 TAKEN.join(", ")
             )
         },
@@ -219,7 +220,10 @@ fn each<T>(
 
 fn resource(at: &str, part: &ResourcePart) -> Result<Resource, ScopeRefused> {
     require(is_plain(&part.alias), format!("{at}.alias"), || {
-        format!("{:?} must be 1 to 64 of A-Z a-z 0-9 _ -", part.alias)
+        format!(
+            "{:?} must be 1 to 64 characters from A-Z a-z 0-9 _ -",
+            part.alias
+        )
     })?;
     let name = &part.name;
     require(
@@ -230,7 +234,7 @@ fn resource(at: &str, part: &ResourcePart) -> Result<Resource, ScopeRefused> {
             false => format!("{name:?} must contain {{scope}}"),
         },
     )?;
-    // As long as a name gets, with a value of one character of the narrowest kind.
+    // Check the name with the shortest possible scope value.
     let sample = name.replace("{scope}", "a");
     require(
         felix_model::StreamName::new(&sample).is_ok(),
@@ -260,7 +264,7 @@ fn resource(at: &str, part: &ResourcePart) -> Result<Resource, ScopeRefused> {
     })
 }
 
-/// Which of the known actions are listed.
+/// Returns, for each known action, whether it is listed.
 fn actions<const N: usize>(
     at: &str,
     part: &ResourcePart,
@@ -276,18 +280,18 @@ fn actions<const N: usize>(
             return Err(ScopeRefused::Value { key, why });
         };
         require(!std::mem::replace(slot, true), key.as_str(), || {
-            format!("{action:?} stands twice")
+            format!("{action:?} is listed twice")
         })?;
     }
     require(!part.actions.is_empty(), key, || {
-        "must list at least one".to_owned()
+        "must list at least one action".to_owned()
     })?;
     Ok(listed)
 }
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "what is there is refused, and gone"
+    reason = "callers pass small values that are only checked for presence"
 )]
 fn absent<T>(at: &str, key: &str, value: Option<T>, kind: &str) -> Result<(), ScopeRefused> {
     require(value.is_none(), format!("{at}.{key}"), || {

@@ -36,7 +36,7 @@ fn durations_and_sizes_may_have_units() {
 }
 
 #[test]
-fn a_whole_file_is_taken_with_its_defaults() {
+fn a_valid_file_is_parsed_with_its_defaults() {
     let scope = Scope::parse(BOARD).unwrap();
     assert_eq!(scope.streams[0].resource.name_in("b7"), "board-b7-edits");
     assert_eq!(scope.caches[0].ttl, Some(Duration::from_secs(15)));
@@ -59,7 +59,7 @@ fn a_whole_file_is_taken_with_its_defaults() {
 }
 
 #[test]
-fn every_rule_that_is_broken_is_told_with_its_key() {
+fn every_invalid_value_is_reported_with_its_key() {
     for (from, to, key) in [
         ("field = \"board\"", "field = \"token\"", "scope.field"),
         ("field = \"board\"", "field = \"a b\"", "scope.field"),
@@ -127,7 +127,7 @@ fn every_rule_that_is_broken_is_told_with_its_key() {
 }
 
 #[test]
-fn an_alias_is_told_apart_within_its_kind_only() {
+fn an_alias_must_be_unique_only_within_its_kind() {
     let same_kind = BOARD.replacen(
         "[[scope.caches]]",
         "[[scope.streams]]\nalias='edits'\nname='x-{scope}'\nactions=['publish']\n[[scope.caches]]",

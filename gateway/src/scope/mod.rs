@@ -1,5 +1,5 @@
-//! What a scope is: the streams, caches and counters that a browser sees under one value of the scope's field, what it may
-//! do with them, and how much.
+//! Defines a scope: the streams, caches and counters that a browser gets for one value of the scope's field,
+//! with their actions and limits.
 
 pub(crate) mod buckets;
 mod file;
@@ -17,11 +17,11 @@ const SHARED_STREAMS_MAX: usize = 32;
 
 /// Streams that every page may use under their own names, as far as the user's roles allow.
 pub trait SharedStreams: std::fmt::Debug + Send + Sync {
-    /// Called whenever a browser connects. The first 32 count.
+    /// Called whenever a browser connects. Only the first 32 names are used.
     fn names(&self) -> Vec<StreamName>;
 }
 
-/// The scope file, checked.
+/// The validated scope file.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Scope {
     /// The key under which `join` carries the scope's value.
@@ -29,22 +29,22 @@ pub(crate) struct Scope {
     pub(crate) streams: Vec<Stream>,
     pub(crate) caches: Vec<Cache>,
     pub(crate) counters: Vec<Counter>,
-    /// Namespaces that a join may name; empty: only the configured one.
+    /// Namespaces that a join may name. If empty, only the configured namespace is allowed.
     pub(crate) namespaces: Vec<String>,
-    /// Whether `throttle` is answered.
+    /// Whether browsers may send `throttle`.
     pub(crate) allow_throttle: bool,
     pub(crate) limits: Limits,
 }
 
-/// What every resource of a scope has.
+/// The settings that streams, caches and counters have in common.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Resource {
-    /// What browsers call it.
+    /// The name that browsers use.
     pub(crate) alias: String,
     name: String,
-    /// Whether a person without the right to it may join all the same.
+    /// Whether a user without permission for it may still join.
     pub(crate) optional: bool,
-    /// Writes of one session to it.
+    /// The limit on one session's writes to it.
     pub(crate) rate: Rates,
 }
 
@@ -54,9 +54,9 @@ pub(crate) struct Stream {
     pub(crate) resource: Resource,
     pub(crate) publish: bool,
     pub(crate) subscribe: bool,
-    /// Whether payloads get their publisher in front.
+    /// Whether each payload is prefixed with its publisher.
     pub(crate) stamp_sender: bool,
-    /// Bytes, decoded.
+    /// The largest payload, in decoded bytes.
     pub(crate) payload_bytes_max: usize,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Cache {
     pub(crate) write: bool,
     pub(crate) watch: bool,
     pub(crate) ttl: Option<Duration>,
-    /// Bytes, decoded.
+    /// The largest payload, in decoded bytes.
     pub(crate) payload_bytes_max: usize,
 }
 
@@ -78,16 +78,16 @@ pub(crate) struct Counter {
     pub(crate) resource: Resource,
 }
 
-/// How much a browser and a person may do.
+/// The limits on sessions and users.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Limits {
-    /// Largest payload of any resource, bytes, decoded.
+    /// The largest payload of any resource, in decoded bytes.
     pub(crate) payload_bytes_max: usize,
     /// 0: no limit.
     pub(crate) sessions_per_principal: usize,
     /// 0: no limit.
     pub(crate) sessions_per_ip: usize,
-    /// How many entries of `X-Forwarded-For`, from the right, were written by proxies of one's own.
+    /// How many entries of `X-Forwarded-For`, from the right, come from trusted proxies.
     pub(crate) trusted_proxies: usize,
     pub(crate) session: Rates,
     pub(crate) principal: Rates,
@@ -130,7 +130,8 @@ impl Scope {
         }
     }
 
-    /// Largest message of a browser that is read: the largest payload in base64, and what stands around it.
+    /// The largest message that a browser may send: the largest payload in base64, plus room for the other
+    /// fields.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.limits.payload_bytes_max.div_ceil(3) * 4 + 16 * 1024
     }
@@ -152,7 +153,7 @@ fn position<'a>(mut all: impl Iterator<Item = &'a Resource>, alias: &str) -> Opt
     all.position(|one| one.alias == alias)
 }
 
-/// Whether this may be a scope's value, an alias, or a key of a cache or counter.
+/// Whether `text` is valid as a scope's value, an alias, or a key of a cache or counter.
 pub(crate) fn is_plain(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
     (1..=64).contains(&text.len()) && text.bytes().all(plain)

@@ -1,4 +1,4 @@
-//! The messages a browser is sent, but for events.
+//! Defines the messages that the gateway sends to a browser, except events and errors.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
-/// Bytes as they stand in JSON.
+/// Bytes that serialise as base64.
 #[derive(Clone, Debug)]
 pub(crate) struct Base64(pub(crate) Bytes);
 
@@ -18,7 +18,7 @@ impl Serialize for Base64 {
     }
 }
 
-/// An answer that is always the same kind of object.
+/// A message with a fixed set of fields.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Answer {
@@ -101,7 +101,7 @@ pub(crate) enum Answer {
     },
 }
 
-/// One entry of a cache as a watch begins.
+/// One of the cache entries that a watch starts with.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct CacheEntry {
     pub(crate) key: String,
@@ -116,7 +116,7 @@ pub(crate) struct RecordRead {
     pub(crate) payload: Base64,
 }
 
-/// What `hello` says.
+/// The `hello` message.
 #[derive(Clone, Debug)]
 pub(crate) struct Hello<'a> {
     pub(crate) features: &'a [&'static str],
@@ -127,7 +127,7 @@ pub(crate) struct Hello<'a> {
     pub(crate) missing: Vec<&'a str>,
     /// With `principal`.
     pub(crate) principal: Option<&'a str>,
-    /// With `binary`: aliases by the number that publishes name them by.
+    /// With `binary`: the aliases, indexed by the stream number in a binary publish.
     pub(crate) streams: Option<Vec<&'a str>>,
     /// With `refresh`.
     pub(crate) expires_in_ms: Option<u64>,
@@ -169,10 +169,10 @@ impl Hello<'_> {
     }
 }
 
-/// No message of ours can fail to be written; if one could, its browser would see that something is missing.
+/// Serialising these messages cannot fail. If it did, the browser would get an empty object.
 pub(super) fn to_text(message: &impl Serialize) -> String {
     serde_json::to_string(message).unwrap_or_else(|error| {
-        tracing::error!(%error, "a message could not be written");
+        tracing::error!(%error, "could not serialise a message");
         String::from("{}")
     })
 }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_stand_as_the_specification_has_them() {
+    fn messages_match_the_specification() {
         let subscribed = Answer::Subscribed {
             stream: "edits".into(),
             slot: None,
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_names_the_scope_under_its_own_field_and_what_is_missing_only_when_something_is() {
+    fn hello_uses_the_scopes_field_name_and_omits_an_empty_missing_list() {
         let hello = Hello {
             features: &["binary"],
             namespace: "default",

@@ -1,4 +1,4 @@
-//! What a message comes to: something to do, or a refusal.
+//! Defines the effects of a browser's message: work to do, or a refusal.
 
 use felix_client::LogId;
 
@@ -7,38 +7,39 @@ use super::message::{Begin, Hidden};
 use crate::metrics::Limited;
 use crate::scope::is_plain;
 
-/// What the shell has to do.
+/// Work for the socket's task.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Effect {
-    /// Send this.
+    /// Send this error.
     Tell(Fault),
-    /// Send this; a limit refused something.
+    /// Send this error, and count a refusal by the limit.
     Limited(Limited, Fault),
     Subscribe(Subscribe),
     Ask(Ask),
-    /// Watch this cache; in place of an earlier watch.
+    /// Watch this cache, replacing any earlier watch of it.
     Watch(usize),
-    /// Hold back events to this many bits a second; `None`: not any more.
+    /// Limit events to this many bits per second. `None` removes the limit.
     Throttle(Option<f64>),
     Refresh(Hidden),
     SignOut,
 }
 
-/// A subscription to begin, in place of an earlier one with the same `sub`.
+/// A subscription to start. It replaces an earlier one with the same `sub`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subscribe {
     pub(crate) stream: usize,
     pub(crate) slot: Option<String>,
-    /// As it was named; 0 otherwise.
+    /// The shard that the browser named. `None` means shard 0.
     pub(crate) shard: Option<u32>,
     pub(crate) from: Begin,
     /// The log that `from` belongs to.
     pub(crate) log: Option<LogId>,
-    /// Its number in binary events. That of the stream when no slot is named, so that all browsers share it.
+    /// Its number in binary events. Without a slot it is the stream's number, so that all browsers can share
+    /// one encoding.
     pub(crate) sub: u32,
 }
 
-/// A question that changes nothing; answered whenever its answer is there.
+/// A read-only request. Answers may arrive in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
     CacheGet {
@@ -69,7 +70,7 @@ pub(crate) enum Ask {
     },
 }
 
-/// How events reach this browser.
+/// The encoding of this browser's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     Text,
@@ -77,7 +78,7 @@ pub(crate) enum Shape {
     BinaryEvents,
 }
 
-/// What a person may do, by the resource's place in the scope file.
+/// A user's permissions, indexed by each resource's position in the scope file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rights {
     pub(crate) publish: Vec<bool>,
@@ -89,7 +90,7 @@ pub(crate) struct Rights {
 }
 
 impl Effect {
-    /// The same refusal with more said about it.
+    /// Applies `mark` to the fault, if this effect is a refusal.
     pub(super) fn with(self, mark: impl FnOnce(Fault) -> Fault) -> Self {
         match self {
             Self::Tell(fault) => Self::Tell(mark(fault)),
@@ -123,7 +124,7 @@ pub(super) fn allowed(
     let alias = quoted(alias);
     let Some(place) = place else {
         return Err(Fault::bad_request(format!(
-            "no {kind} is called {alias:?} here"
+            "this scope has no {kind} called {alias:?}"
         )));
     };
     if rights.get(place) != Some(&true) {
@@ -139,7 +140,7 @@ pub(super) fn plain_key(key: &str) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::bad_request(
-        "`key` must be 1 to 64 of A-Z a-z 0-9 _ -",
+        "`key` must be 1 to 64 characters from A-Z a-z 0-9 _ -",
     ))
 }
 
@@ -147,7 +148,7 @@ pub(super) fn fits(bytes: usize, most: usize) -> Result<(), Effect> {
     if bytes <= most {
         return Ok(());
     }
-    let message = format!("a payload of {bytes} bytes is more than {most}");
+    let message = format!("the payload has {bytes} bytes; the limit is {most}");
     Err(Effect::Limited(
         Limited::MessageSize,
         Fault::bad_request(message),

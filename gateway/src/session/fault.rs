@@ -1,4 +1,4 @@
-//! The `error` message, and what it is made of.
+//! Defines the `error` message.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::limits::{FAULT_CHARS_MAX, QUOTED_CHARS_MAX};
 
-/// What a browser is told when something is not done. A code never changes its meaning.
+/// The code of an `error` message. A code never changes its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Code {
@@ -104,14 +104,14 @@ impl Fault {
         self
     }
 
-    /// Which subscription to the stream it is about.
+    /// Names the subscription that failed.
     pub(crate) fn subscription(mut self, slot: Option<&str>, shard: Option<u32>) -> Self {
         self.slot = slot.map(|slot| quoted(slot).to_owned());
         self.shard = shard;
         self
     }
 
-    /// Rounded up, so that who waits this long does not come too early.
+    /// Rounds up, so that a browser that waits this long does not retry too early.
     pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
         let ms = wait.as_micros().div_ceil(1_000);
         self.retry_after_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
@@ -123,7 +123,7 @@ impl Fault {
     }
 }
 
-/// As much of somebody else's text as a fault repeats: names that may be are whole.
+/// Shortens a browser's text for quoting in a fault. A valid name is never cut.
 pub(crate) fn quoted(text: &str) -> &str {
     cut(text, QUOTED_CHARS_MAX)
 }
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_repeats_no_more_of_foreign_text_than_a_name_is_long() {
+    fn a_fault_truncates_the_text_that_it_quotes() {
         let long = "é".repeat(100_000);
         let fault = Fault::new(Code::SubscribeFailed, &*long);
         assert_eq!(fault.message.chars().count(), FAULT_CHARS_MAX);

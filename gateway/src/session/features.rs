@@ -1,4 +1,4 @@
-//! What a browser and this gateway can do beyond version 1, agreed on at `join`.
+//! Negotiates, at `join`, the features that go beyond protocol version 1.
 
 /// One feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub(crate) enum Feature {
     Binary = 1 << 1,
     /// Several subscriptions in one message; ours.
     Resume = 1 << 2,
-    /// A message before the gateway closes for good; ours.
+    /// A message before the gateway stops; ours.
     Drain = 1 << 3,
     /// A newer sign-in within the session; ours.
     Refresh = 1 << 4,
@@ -24,11 +24,11 @@ pub(crate) enum Feature {
     Read = 1 << 8,
     /// Shards other than the first.
     Shards = 1 << 9,
-    /// A code of its own for an offset that does not exist yet.
+    /// A separate error code for an offset that does not exist yet.
     PastEnd = 1 << 10,
-    /// Versions of cache entries, and writes under a condition.
+    /// Versions of cache entries, and conditional writes.
     CacheVersions = 1 << 11,
-    /// Who one is.
+    /// The user's principal in `hello`.
     Principal = 1 << 12,
     /// Offsets by time.
     Time = 1 << 13,
@@ -66,8 +66,8 @@ pub(crate) const NAMES: [(&str, Feature); 17] = [
 pub(crate) struct Features(u32);
 
 impl Features {
-    /// Those that are known, and their names in the order asked, each once. Two layouts of binary events exclude each
-    /// other: `binary` goes first. Publishes can be repeated only by a page that has a name (`is_named`).
+    /// Returns the known features among `asked`, and their names in that order without repeats. `binary`
+    /// excludes `binary_events`. `idempotent_publish` requires a page that has a name (`is_named`).
     pub(crate) fn agree(asked: &[String], is_named: bool) -> (Self, Vec<&'static str>) {
         let (mut features, mut names) = (Self::default(), Vec::new());
         let wants_binary = asked.iter().any(|name| name == "binary");
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_known_ones_are_agreed_on_in_the_order_asked() {
+    fn known_features_are_agreed_in_the_requested_order() {
         let asked = ["read", "telepathy", "rate_limited", "read"].map(String::from);
         let (features, names) = Features::agree(&asked, true);
         assert_eq!(names, ["read", "rate_limited"]);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_layout_of_binary_events() {
+    fn binary_excludes_binary_events() {
         let both = ["binary_events", "binary"].map(String::from);
         assert_eq!(Features::agree(&both, true).1, ["binary"]);
         let one = ["binary_events"].map(String::from);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_a_name_cannot_repeat_what_it_publishes() {
+    fn idempotent_publish_needs_a_page_name() {
         let asked = ["idempotent_publish", "read"].map(String::from);
         assert_eq!(Features::agree(&asked, false).1, ["read"]);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The fields of each message as they stand in JSON.
+//! Declares the JSON fields of each message.
 
 use serde::Deserialize;
 

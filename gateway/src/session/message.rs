@@ -1,4 +1,4 @@
-//! What browsers send, taken apart. Nothing here knows a scope; names are looked up in `state.rs`.
+//! Parses browsers' messages. Names are resolved against the scope later, in `state.rs`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use super::fields::{
 /// A browser's first message.
 pub(crate) struct Join {
     pub(crate) features: Vec<String>,
-    /// Absent: the session of a sign-in at the gateway counts.
+    /// If absent, the cookie of a gateway sign-in authenticates the user.
     pub(crate) token: Option<String>,
     pub(crate) scope: String,
     pub(crate) namespace: Option<String>,
@@ -104,7 +104,7 @@ pub(crate) enum Message {
     SignOut,
 }
 
-/// A subscription that is asked for.
+/// A requested subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Wanted {
     pub(crate) stream: String,
@@ -118,7 +118,7 @@ pub(crate) struct Wanted {
     pub(crate) shard: Option<u32>,
 }
 
-/// Where it begins.
+/// The start of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Begin {
@@ -127,21 +127,21 @@ pub(crate) enum Begin {
     Word(Live),
 }
 
-/// With whatever comes next.
+/// Starts with the next record that is published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Live {
     Live,
 }
 
-/// A publish, however it came.
+/// A publish, from a text or a binary message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Publish {
     pub(crate) stream: Named,
     pub(crate) payload: Bytes,
     pub(crate) ack: bool,
     pub(crate) id: u64,
-    /// Its number among those of its page, if it may be repeated.
+    /// The page's sequence number for this publish, if it may be retried.
     pub(crate) seq: Option<u64>,
 }
 
@@ -149,11 +149,11 @@ pub(crate) struct Publish {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Named {
     Alias(String),
-    /// The place in `hello.streams`.
+    /// The index in `hello.streams`.
     Number(u32),
 }
 
-/// What must hold for a conditional put.
+/// The condition of a conditional put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
@@ -171,10 +171,10 @@ impl std::fmt::Debug for Join {
     }
 }
 
-/// Features asked for in one join; more are none of ours.
+/// The most features that a join may request, far more than exist.
 const FEATURES_MAX: usize = 64;
 
-/// Subscriptions in one message.
+/// The most subscriptions in one message.
 pub(crate) const RESUMED_MAX: usize = 64;
 
 /// Bytes of the header of a binary publish.
@@ -186,14 +186,14 @@ const BINARY_PUBLISH: u8 = 2;
 /// Flag of a binary publish: an ack is wanted.
 const WANTS_ACK: u16 = 1;
 
-/// Flag of a binary publish: it has a number.
+/// Flag of a binary publish: it has a sequence number.
 const HAS_SEQ: u16 = 2;
 
 impl Join {
     /// Reads a first message; `field` is the key of the scope's value.
     ///
     /// # Errors
-    /// The fault to close with.
+    /// The fault to send before closing the socket.
     pub(crate) fn read(text: &str, field: &str) -> Result<Self, Fault> {
         let message: Map<String, Value> = serde_json::from_str(text).map_err(|error| {
             Fault::bad_request(format!("the first message is not a JSON object: {error}"))
@@ -230,7 +230,9 @@ impl Join {
         };
         let scope = word(field)?.filter(|scope| crate::scope::is_plain(scope));
         let scope = scope.ok_or_else(|| {
-            Fault::bad_request(format!("`{field}` must be 1 to 64 of A-Z a-z 0-9 _ -"))
+            Fault::bad_request(format!(
+                "`{field}` must be 1 to 64 characters from A-Z a-z 0-9 _ -"
+            ))
         })?;
         Ok(Self {
             features,
@@ -242,17 +244,17 @@ impl Join {
     }
 }
 
-/// The name that a page gives itself. Where that key is the scope's own, pages have no name.
+/// The name that a page gives itself. If the scope's field is also called `session`, pages have no name.
 fn page_name(name: Option<String>, field: &str) -> Result<Option<String>, Fault> {
     match name.filter(|_| field != "session") {
         Some(name) if !crate::scope::is_plain(&name) => Err(Fault::bad_request(
-            "`session` must be 1 to 64 of A-Z a-z 0-9 _ -",
+            "`session` must be 1 to 64 characters from A-Z a-z 0-9 _ -",
         )),
         name => Ok(name),
     }
 }
 
-/// What every message has: enough to answer one that cannot be read.
+/// The fields that all messages share, which are enough to answer an invalid one.
 #[derive(Deserialize)]
 struct Head<'a> {
     #[serde(rename = "type", borrow)]
@@ -265,10 +267,11 @@ impl Message {
     /// Reads a text message.
     ///
     /// # Errors
-    /// `bad_request` for what cannot be read, `unsupported` for a type nobody knows; with the id if there is one.
+    /// `bad_request` for an invalid message, and `unsupported` for an unknown type. The fault has the
+    /// message's id, if any.
     pub(crate) fn read(text: &str) -> Result<Self, Fault> {
         let head: Head<'_> = serde_json::from_str(text)
-            .map_err(|error| Fault::bad_request(format!("not a message: {error}")))?;
+            .map_err(|error| Fault::bad_request(format!("invalid message: {error}")))?;
         let id = head.id.as_ref().and_then(Value::as_u64);
         Self::of_kind(&head.kind, text).map_err(|fault| fault.id(id))
     }
@@ -440,7 +443,7 @@ impl Message {
         let id = head.get_u64_le();
         let seq = head.get_u64_le();
         if flags & !(WANTS_ACK | HAS_SEQ) != 0 {
-            let message = format!("a publish has no flags {flags:#06x}");
+            let message = format!("a binary publish has unknown flags: {flags:#06x}");
             return Err(Fault::bad_request(message).id(Some(id)));
         }
         Ok(Self::Publish(Publish {

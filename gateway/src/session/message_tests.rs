@@ -23,14 +23,14 @@ fn binary(flags: u16, payload: &[u8]) -> BytesMut {
 fn a_publish_is_read_in_both_forms() {
     let text = r#"{"type":"publish","stream":"edits","payload":"aGk=","ack":true,"id":77}"#;
     let Message::Publish(publish) = Message::read(text).unwrap() else {
-        panic!("a publish");
+        panic!("expected a publish");
     };
     assert_eq!(
         (publish.payload.as_ref(), publish.ack, publish.id),
         (&b"hi"[..], true, 77)
     );
     let Message::Publish(same) = Message::read_binary(binary(1, b"hi").freeze()).unwrap() else {
-        panic!("a publish");
+        panic!("expected a publish");
     };
     assert_eq!(same.stream, Named::Number(1));
     assert_eq!(
@@ -40,10 +40,10 @@ fn a_publish_is_read_in_both_forms() {
 }
 
 #[test]
-fn a_publish_has_a_number_in_both_forms_only_when_it_says_so() {
+fn a_publish_has_a_sequence_number_only_if_it_declares_one() {
     let seq = |read: Result<Message, Fault>| {
         let Message::Publish(publish) = read.unwrap() else {
-            panic!("a publish");
+            panic!("expected a publish");
         };
         publish.seq
     };
@@ -57,7 +57,7 @@ fn a_publish_has_a_number_in_both_forms_only_when_it_says_so() {
 }
 
 #[test]
-fn what_cannot_be_read_is_a_bad_request_with_its_id() {
+fn an_invalid_message_is_refused_with_its_id() {
     assert_eq!(code("{"), (Code::BadRequest, None));
     assert_eq!(code("[]"), (Code::BadRequest, None));
     assert_eq!(
@@ -89,7 +89,7 @@ fn a_subscription_begins_live_or_at_an_offset() {
 }
 
 #[test]
-fn a_conditional_put_says_what_must_hold() {
+fn a_conditional_put_needs_a_valid_condition() {
     let put = |text: &str| {
         let text = format!(
             r#"{{"type":"cache_put_if","cache":"c","key":"k","payload":"","if":{text},"id":1}}"#
@@ -136,14 +136,14 @@ fn a_join_says_which_protocol_scope_and_features() {
 
 proptest! {
     #[test]
-    fn no_text_and_no_frame_upsets_the_reader(text in ".{0,200}", frame in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn random_input_never_causes_a_panic(text in ".{0,200}", frame in prop::collection::vec(any::<u8>(), 0..64)) {
         let _ = Message::read(&text);
         let _ = Join::read(&text, "board");
         let _ = Message::read_binary(frame.into());
     }
 
     #[test]
-    fn no_damage_to_a_message_upsets_the_reader(at in 0usize..80, byte in 32u8..127) {
+    fn the_parser_never_panics_on_a_damaged_message(at in 0usize..80, byte in 32u8..127) {
         let mut text = br#"{"type":"publish","stream":"edits","payload":"aGk=","ack":true,"id":77}"#.to_vec();
         let at = at % text.len();
         text[at] = byte;
@@ -167,7 +167,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_message_says_wrong_is_repeated_in_part_only() {
+fn an_error_quotes_only_part_of_a_long_input() {
     let long = "é".repeat(50_000);
     let join = format!(r#"{{"type":"join","board":"b","protocol":"{long}"}}"#);
     let mut faults = vec![Join::read(&join, "board").unwrap_err()];

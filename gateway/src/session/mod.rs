@@ -1,4 +1,5 @@
-//! A browser's session without its socket: messages in, effects out. Time is an argument; nothing here waits for anything.
+//! Runs a browser's session without I/O: messages in, effects out. The caller passes the time, and nothing
+//! here waits.
 
 pub(crate) mod answer;
 mod effect;
@@ -13,5 +14,5 @@ pub(crate) mod writes;
 pub(crate) use self::effect::{Ask, Effect, Rights, Shape, Subscribe};
 pub(crate) use self::state::Session;
 
-/// The version of the protocol that is spoken.
+/// The protocol version.
 pub(crate) const PROTOCOL: u64 = 1;

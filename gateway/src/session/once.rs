@@ -1,19 +1,19 @@
-//! Publishing that a page may repeat (`idempotent_publish`): what a publish is known by, whichever gateway and whichever
-//! connection it comes over. Nothing is kept here: the broker remembers the key beside the record.
+//! Derives the idempotency key of a publish that a page may retry (`idempotent_publish`). The key is the same
+//! on every gateway and connection. The broker stores it with the record, so the gateway keeps no state.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-/// A page's name for itself, which it keeps when it connects again; another person's page of that name is another.
+/// Identifies a page by its user and its own name, which it keeps across reconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Page([u8; 32]);
 
-/// What one publish is known by.
+/// The entity and idempotency key of one publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Once {
-    /// The page: all its publishes are of one entity.
+    /// Identifies the page. All of a page's publishes have the same entity.
     pub(crate) entity: Bytes,
-    /// The publish.
+    /// Identifies the publish.
     pub(crate) key: Bytes,
 }
 
@@ -26,7 +26,7 @@ impl Page {
         Self(digest.finalize().into())
     }
 
-    /// The publish with this number.
+    /// Derives the key of the publish with sequence number `seq`.
     pub(crate) fn once(&self, seq: u64) -> Once {
         let mut digest = Sha256::new();
         digest.update(self.0);
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publish_is_known_by_its_person_page_and_number() {
+    fn the_key_depends_on_user_page_and_sequence_number() {
         let page = Page::new("ann", "tab-1");
         assert_eq!(page.once(7), Page::new("ann", "tab-1").once(7));
         assert_eq!(page.once(7).entity, page.once(8).entity);

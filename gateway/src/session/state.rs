@@ -1,4 +1,4 @@
-//! What a message means in this scope for this person: whether it may be, what it costs, and what has to be done.
+//! Checks each message against the scope, the user's permissions and the limits, and turns it into effects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,24 +24,24 @@ pub(crate) struct Session {
     pub(crate) principal: Arc<str>,
     pub(crate) rights: Rights,
     pub(crate) writes: Writes,
-    /// Set when the page may repeat what it publishes.
+    /// Set if the page may retry its publishes.
     page: Option<Page>,
     buckets: Buckets,
-    /// Made when an alias with a limit of its own is first written to.
+    /// Created on the first write to an alias that has its own limit.
     alias_buckets: BTreeMap<(Kind, usize), Buckets>,
-    /// Subscriptions in slots, by the number they were given.
+    /// The subscription number of each stream and slot.
     slots: BTreeMap<(usize, String), u32>,
-    /// What is left of the subscriptions, watches and renewals that may be begun.
+    /// The remaining budget for starting subscriptions, watches and renewals.
     begins: Buckets,
     asks: usize,
     reads: usize,
-    /// A newer sign-in is being judged.
+    /// Whether a newer sign-in is being checked.
     refreshing: bool,
 }
 
-type Heard = Result<Option<Effect>, Effect>;
+type Outcome = Result<Option<Effect>, Effect>;
 
-/// How often something may be begun at the brokers or the control plane that is not a write.
+/// The rate limit on starting subscriptions, watches and renewals.
 const BEGINS: Rates = Rates {
     writes: Some(Rate {
         per_second: BEGINS_PER_SECOND,
@@ -91,7 +91,7 @@ impl Session {
         self.writes.is_full() || self.asks >= ASKS_WAITING_MAX
     }
 
-    /// A question was answered.
+    /// Records that a query was answered.
     pub(crate) fn answered(&mut self, was_read: bool) {
         self.asks = self.asks.saturating_sub(1);
         if was_read {
@@ -99,13 +99,13 @@ impl Session {
         }
     }
 
-    /// A newer sign-in was judged.
+    /// Records that the check of a newer sign-in has finished.
     pub(crate) fn refreshed(&mut self) {
         self.refreshing = false;
     }
 
-    /// Takes in a message. Writes go into the queue; all else is told.
-    pub(crate) fn hear(
+    /// Handles a message. Writes are queued, and everything else is returned as effects.
+    pub(crate) fn handle_message(
         &mut self,
         message: Result<Message, Fault>,
         now: Duration,
@@ -118,13 +118,13 @@ impl Session {
         if let Message::SubscribeMany { wanted } = message {
             return self.subscribe_many(wanted, now);
         }
-        match self.judge(message, now, people) {
+        match self.dispatch(message, now, people) {
             Ok(effect) => effect.into_iter().collect(),
             Err(refusal) => vec![refusal],
         }
     }
 
-    fn judge(&mut self, message: Message, now: Duration, people: &People) -> Heard {
+    fn dispatch(&mut self, message: Message, now: Duration, people: &People) -> Outcome {
         match message {
             Message::Subscribe { wanted } => self.subscribe(wanted, now).map(Some),
             Message::SubscribeMany { .. } => Ok(None),
@@ -245,7 +245,7 @@ impl Session {
                     return Err(tell(fault.id(Some(id))));
                 }
                 if shard.is_some() && !entity.is_empty() {
-                    let fault = Fault::bad_request("`entity` and `shard` exclude each other");
+                    let fault = Fault::bad_request("set either `entity` or `shard`, not both");
                     return Err(tell(fault.id(Some(id))));
                 }
                 self.ask(Ask::StateGet {
@@ -316,7 +316,7 @@ impl Session {
         }
     }
 
-    fn publish(&mut self, publish: Publish, now: Duration, people: &People) -> Heard {
+    fn publish(&mut self, publish: Publish, now: Duration, people: &People) -> Outcome {
         let Publish {
             stream,
             payload,
@@ -358,7 +358,7 @@ impl Session {
         self.stream(&stream.resource.alias, "publish", |rights| &rights.publish)
     }
 
-    fn throttle(&self, bits_per_second: Option<f64>) -> Heard {
+    fn throttle(&self, bits_per_second: Option<f64>) -> Outcome {
         if !self.scope.allow_throttle {
             return Err(tell(unsupported("`throttle`")));
         }
@@ -370,14 +370,16 @@ impl Session {
         }
     }
 
-    fn ask(&mut self, ask: Ask) -> Heard {
+    fn ask(&mut self, ask: Ask) -> Outcome {
         self.asks += 1;
         Ok(Some(Effect::Ask(ask)))
     }
 
-    fn read(&mut self, ask: Ask, id: u64) -> Heard {
+    fn read(&mut self, ask: Ask, id: u64) -> Outcome {
         if self.reads >= READS_WAITING_MAX {
-            let message = format!("{READS_WAITING_MAX} reads are already waiting");
+            let message = format!(
+                "{READS_WAITING_MAX} reads are already waiting; try again when one is answered"
+            );
             return Err(tell(Fault::new(Code::ReadFailed, message).id(Some(id))));
         }
         self.reads += 1;
@@ -446,7 +448,7 @@ impl Session {
         )
     }
 
-    /// Takes a write from every limit it counts against. `fault` is what it fails with, without words.
+    /// Charges a write to every limit that applies. On refusal, returns `fault` with its message filled in.
     fn charge(
         &mut self,
         (kind, place): (Kind, usize),

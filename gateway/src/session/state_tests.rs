@@ -57,11 +57,12 @@ impl Talk {
 
     fn say(&mut self, text: &str) -> Vec<Effect> {
         self.session
-            .hear(Message::read(text), Duration::ZERO, &self.people)
+            .handle_message(Message::read(text), Duration::ZERO, &self.people)
     }
 
     fn say_at(&mut self, text: &str, now: Duration) -> Vec<Effect> {
-        self.session.hear(Message::read(text), now, &self.people)
+        self.session
+            .handle_message(Message::read(text), now, &self.people)
     }
 
     fn fault(&mut self, text: &str) -> Fault {
@@ -77,7 +78,7 @@ fn publish(id: u64) -> String {
 }
 
 #[test]
-fn what_is_begun_over_and_over_is_refused_and_may_be_begun_again_later() {
+fn starting_subscriptions_and_watches_is_rate_limited() {
     for (features, text, code) in [
         (
             &[][..],
@@ -113,14 +114,14 @@ fn what_is_begun_over_and_over_is_refused_and_may_be_begun_again_later() {
 }
 
 #[test]
-fn a_publish_that_may_be_repeated_goes_alone_and_one_without_the_feature_has_no_number() {
+fn an_idempotent_publish_needs_the_feature_and_is_not_pipelined() {
     let text = r#"{"type":"publish","stream":"edits","payload":"","ack":true,"id":1,"seq":4}"#;
     for (features, repeats) in [(&["idempotent_publish"][..], true), (&[], false)] {
         let mut talk = Talk::with(features);
         assert!(talk.say(text).is_empty() && talk.say(text).is_empty());
         let (_, queue) = talk.session.writes.queues().next().unwrap();
         let Some(Write::Publish { once, .. }) = queue.next() else {
-            panic!("a publish");
+            panic!("expected a publish");
         };
         assert_eq!(once.is_some(), repeats);
         assert_eq!(once, repeats.then(|| Page::new("ann", "tab").once(4)));
@@ -129,7 +130,7 @@ fn a_publish_that_may_be_repeated_goes_alone_and_one_without_the_feature_has_no_
 }
 
 #[test]
-fn one_newer_sign_in_is_judged_at_a_time() {
+fn only_one_refresh_runs_at_a_time() {
     let mut talk = Talk::with(&["refresh"]);
     let text = r#"{"type":"refresh","token":"t"}"#;
     assert!(matches!(talk.say(text)[..], [Effect::Refresh(_)]));
@@ -179,7 +180,7 @@ fn a_payload_over_its_streams_limit_is_a_bad_request_and_counted() {
 }
 
 #[test]
-fn a_write_over_the_rate_fails_with_its_own_code_or_with_the_features() {
+fn a_write_over_the_rate_gets_the_rate_limited_code_only_with_the_feature() {
     for (features, code) in [
         (&[][..], Code::PublishFailed),
         (&["rate_limited"], Code::RateLimited),
@@ -197,7 +198,7 @@ fn a_write_over_the_rate_fails_with_its_own_code_or_with_the_features() {
 }
 
 #[test]
-fn what_was_not_agreed_on_is_unsupported() {
+fn a_feature_that_was_not_negotiated_is_unsupported() {
     let mut talk = Talk::with(&[]);
     for text in [
         r#"{"type":"read","stream":"edits","from":0,"id":5}"#,
@@ -214,7 +215,7 @@ fn what_was_not_agreed_on_is_unsupported() {
     }
     let mut frame = vec![2, 32];
     frame.resize(32, 0);
-    let heard = talk.session.hear(
+    let heard = talk.session.handle_message(
         Message::read_binary(frame.into()),
         Duration::ZERO,
         &talk.people,
@@ -223,7 +224,7 @@ fn what_was_not_agreed_on_is_unsupported() {
 }
 
 #[test]
-fn several_subscriptions_are_answered_each_in_order() {
+fn several_subscriptions_are_answered_in_order() {
     let mut talk = Talk::with(&["resume"]);
     let effects = talk.say(
         r#"{"type":"subscribe","streams":[{"stream":"news","from":7},{"stream":"x","from":0},{"stream":"edits","from":"live"}]}"#,
@@ -242,7 +243,7 @@ fn several_subscriptions_are_answered_each_in_order() {
 }
 
 #[test]
-fn slots_have_numbers_of_their_own_and_keep_them() {
+fn each_slot_keeps_its_own_subscription_number() {
     let mut talk = Talk::with(&["slots"]);
     let mut sub = |slot: &str| {
         let text = format!(r#"{{"type":"subscribe","stream":"edits","from":0,"slot":"{slot}"}}"#);

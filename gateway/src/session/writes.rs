@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 /// The resource that a queue writes to, or `None` for the queue that all resources share.
 pub(crate) type QueueId = Option<(Kind, usize)>;
 
-/// Something to be written, by the resource's place in the scope file.
+/// A write. It names its resource by position in the scope file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
     Publish {
@@ -29,7 +29,7 @@ pub(crate) enum Write {
         payload: Bytes,
         ack: bool,
         id: u64,
-        /// Set when it may come again and is to land once.
+        /// Set if the page may retry the publish, which must then be stored only once.
         once: Option<Once>,
     },
     Add {
@@ -86,9 +86,9 @@ pub(crate) struct Writes {
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: VecDeque<Write>,
-    /// How many were begun and are not answered.
+    /// The number of started, unanswered writes.
     begun: usize,
-    /// The stream that all of those go to; `None` when what was begun is alone.
+    /// The stream that the started writes go to, or `None` if the started write must run alone.
     lane: Option<usize>,
 }
 
@@ -141,7 +141,7 @@ impl Queue {
             Write::Publish {
                 stream, once: None, ..
             } => Some(*stream),
-            // What is repeated until it is answered could overtake, so it goes alone.
+            // A write that is retried could be reordered, so it runs alone.
             Write::Publish { once: Some(_), .. }
             | Write::Add { .. }
             | Write::Put { .. }
@@ -158,7 +158,7 @@ impl Queue {
         self.waiting.pop_front()
     }
 
-    /// The oldest write under way was answered.
+    /// Records that the oldest started write was answered.
     pub(crate) fn answered(&mut self) {
         self.begun = self.begun.saturating_sub(1);
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_to_one_stream_follow_each_other_and_all_else_waits_its_turn() {
+    fn only_publishes_to_the_same_stream_are_pipelined() {
         let mut all = Writes::new(false);
         for write in [
             publish(0, 1),
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_a_bounded_number() {
+    fn the_number_of_unanswered_writes_is_bounded() {
         let mut writes = Writes::new(false);
         while !writes.is_full() {
             writes.push(publish(0, 0));
         }
         assert_eq!(writes.len(), WRITES_WAITING_MAX);
         writes.queues().next().unwrap().1.next();
-        assert!(writes.is_full(), "what is under way counts");
+        assert!(writes.is_full(), "a started write still counts");
         writes.queues().next().unwrap().1.answered();
         assert!(!writes.is_full());
     }

@@ -1,4 +1,4 @@
-//! Takes a browser back from the provider.
+//! Handles a browser's return from the provider.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use super::store::LIFE;
 use super::{SignIn, answer, cookie, field, go, session_of};
 use crate::identity::Secret;
 
-/// Bytes of a code or a state that are looked at.
+/// The longest accepted code or state, in bytes.
 const ANSWER_BYTES_MAX: usize = 4_096;
 
 pub(super) async fn callback(State(sign_in): State<Arc<SignIn>>, request: Parts) -> Response {
@@ -60,7 +60,7 @@ impl SignIn {
         let no_id_token = || failed(ProviderFailed::Invalid("it holds no ID token".into()));
         let user = tokens.user.ok_or_else(no_id_token)?;
         tracing::info!("a user signed in");
-        // Always under a new name: whatever this browser held before is worth nothing now.
+        // Always issue a new session id and end the old one, which prevents session fixation.
         if let Some(before) = session_of(&request.headers) {
             self.sessions.end(&before);
         }

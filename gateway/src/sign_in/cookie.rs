@@ -1,7 +1,7 @@
-//! The cookies: one for a login under way, one for a sign-in, one for a sign-out that goes on at the provider.
+//! Reads and writes the cookies for a login in progress, a sign-in, and a sign-out at the provider.
 //!
-//! All carry the `__Host-` prefix, so no other host and no path can set or receive them, and `Secure`: browsers treat
-//! `http` on loopback as secure for this, and a gateway that is reached by plain http from elsewhere signs nobody in.
+//! All have the `__Host-` prefix, so no other host or path can set or receive them. All are `Secure`.
+//! Browsers accept that over `http` only on loopback, so sign-in from another machine needs https.
 
 use axum::http::HeaderMap;
 use axum::http::header::COOKIE;
@@ -17,20 +17,20 @@ pub(super) const LOGIN: &str = "__Host-felix_login";
 /// Binds a sign-out under way to a browser.
 pub(super) const LOGOUT: &str = "__Host-felix_logout";
 
-/// Characters of 256 bits in base64url.
+/// The length of 256 bits in base64url.
 const TEXT_LENGTH: usize = 43;
-/// Bytes of cookies that are looked at.
+/// The most bytes of cookies that are read.
 const COOKIES_BYTES_MAX: usize = 16 * 1024;
 
-/// 256 random bits as a cookie carries them.
+/// Returns 256 random bits in base64url.
 pub(super) fn random() -> Result<Secret, getrandom::Error> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)?;
     Ok(Secret::new(URL_SAFE_NO_PAD.encode(bytes)))
 }
 
-/// A cookie of ours, if the request has it and it is of the form we give out. A name that comes twice was not set by us
-/// both times, so it counts for nothing.
+/// Reads one of the gateway's cookies, if it is well formed. A cookie that appears twice is ignored, because
+/// the gateway cannot have set both.
 pub(super) fn read(headers: &HeaderMap, name: &str) -> Option<Secret> {
     let mut left = COOKIES_BYTES_MAX;
     let mut found = None;
@@ -48,7 +48,7 @@ pub(super) fn read(headers: &HeaderMap, name: &str) -> Option<Secret> {
     found.filter(|value| is_well_formed(value)).map(Secret::new)
 }
 
-/// The `Set-Cookie` that stores a value for so many seconds.
+/// The `Set-Cookie` value that stores a cookie for `max_age_s` seconds.
 pub(super) fn set(name: &str, value: &Secret, max_age_s: u64) -> String {
     let value = value.reveal();
     format!("{name}={value}; Path=/; Max-Age={max_age_s}; Secure; HttpOnly; SameSite=Lax")
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_given_out_here_is_no_cookie_of_ours() {
+    fn a_malformed_or_repeated_cookie_is_ignored() {
         let good = "A".repeat(TEXT_LENGTH);
         let cookie = |value: &str| format!("{SESSION}={value}");
         for bad in [
@@ -109,7 +109,7 @@ mod tests {
             cookie(&good[1..]),
             cookie(&format!("{}%", &good[1..])),
             format!("felix_session={good}"),
-            // Set twice: one of them by somebody else.
+            // The gateway cannot have set both.
             format!("{}; {}", cookie(&good), cookie(&good)),
         ] {
             assert!(read(&headers(&[&bad]), SESSION).is_none(), "{bad}");

@@ -1,5 +1,5 @@
-//! Sign-outs that go on at the provider: what a browser that has signed out here is sent there with, and what it is to
-//! come back with. Pure: time is an argument.
+//! Tracks sign-outs that continue at the provider: the ID token to send there, and the state that the browser
+//! must return with. The caller passes the time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use crate::identity::Secret;
 
 /// How long a person may take at the provider.
 pub(super) const LOGOUT_TIME: Duration = Duration::from_secs(300);
-/// Sign-outs under way. Only who was signed in can begin one; one more ends the oldest.
+/// The most sign-outs in progress. Only a signed-in user can start one. At the limit, the oldest is dropped.
 const LOGOUTS_MAX: usize = 10_000;
 
 /// One sign-out under way.
@@ -20,18 +20,18 @@ struct Leave {
 
 #[derive(Debug)]
 enum Stage {
-    /// The sign-in is over here, and the provider has not been told.
+    /// The gateway sign-in has ended, and the provider has not been told yet.
     Here { hint: Secret },
     /// The browser was sent to the provider.
     There { state: [u8; 32], return_to: String },
 }
 
-/// All of them, by the hash of the cookie of their browser.
+/// The sign-outs in progress, by the hash of each browser's cookie.
 #[derive(Debug, Default)]
 pub(super) struct Leaving(BTreeMap<[u8; 32], Leave>);
 
 impl Leaving {
-    /// Keeps the ID token of a sign-in that was ended, by which the provider knows whom to sign out.
+    /// Keeps the ID token of an ended sign-in. The provider needs it to know which user to sign out.
     pub(super) fn begin(&mut self, browser: &Secret, hint: Secret, now: Instant) {
         if self.0.len() >= LOGOUTS_MAX {
             let stands = |one: &Leave| now.saturating_duration_since(one.began_at) < LOGOUT_TIME;
@@ -49,7 +49,7 @@ impl Leaving {
         self.0.insert(browser.digest(), leave);
     }
 
-    /// The ID token for the provider, once; the browser is to come back with `state`.
+    /// Returns the ID token for the provider, only once. The browser must return with `state`.
     pub(super) fn send(
         &mut self,
         browser: &Secret,
@@ -73,7 +73,7 @@ impl Leaving {
         Some(hint)
     }
 
-    /// Where a browser goes that comes back from the provider, once.
+    /// Returns, only once, the path for a browser that comes back from the provider.
     pub(super) fn finish(
         &mut self,
         browser: &Secret,
@@ -84,7 +84,7 @@ impl Leaving {
         let leave = self.0.get(&key)?;
         let in_time = now.saturating_duration_since(leave.began_at) < LOGOUT_TIME;
         match &leave.stage {
-            // Hashes are compared, so the time this takes says nothing of the secrets.
+            // Comparing hashes keeps the timing from revealing the secrets.
             Stage::There { state: sent, .. } if in_time && *sent == state.digest() => {}
             Stage::Here { .. } | Stage::There { .. } => return None,
         }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_out_that_took_too_long_is_gone_and_there_are_only_so_many() {
+    fn pending_sign_outs_expire_and_are_bounded() {
         let (mut leaving, at) = (Leaving::default(), Instant::now());
         let (browser, state) = (Secret::new("browser"), Secret::new("state"));
         leaving.begin(&browser, Secret::new("hint"), at);

@@ -45,8 +45,8 @@ impl SignIn {
         Ok(go(&asked.url, &[cookie]))
     }
 
-    /// An address that the provider may send browsers back to. What a request says of itself is enough only on the
-    /// machine itself, where nobody else can have said it.
+    /// Builds a redirect address for the provider. The request's `Host` header is trusted only if it names
+    /// loopback; any other host could be forged.
     pub(super) fn own_url(&self, seen: &Seen, path: &str) -> Result<String, Response> {
         let unusable = |message: &str| Err(answer(StatusCode::SERVICE_UNAVAILABLE, message));
         if !self.origins.is_configured() && !seen.is_loopback() {
@@ -64,7 +64,7 @@ impl SignIn {
     }
 }
 
-/// Whether the provider shall ask who it is even if it knows already.
+/// Parses `prompt`, which makes the provider ask for the user even if one is signed in.
 fn prompt(text: Option<&str>) -> Result<Option<&'static str>, Response> {
     match text {
         None => Ok(None),
@@ -95,5 +95,8 @@ pub(super) fn refusal(failed: &ProviderFailed) -> Response {
 
 pub(super) fn no_randomness(error: &getrandom::Error) -> Response {
     tracing::error!(%error, "sign-in is unavailable: no random bytes");
-    answer(StatusCode::INTERNAL_SERVER_ERROR, "no randomness\n")
+    answer(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "sign-in is unavailable: the gateway has no source of random bytes\n",
+    )
 }

@@ -1,7 +1,8 @@
-//! Ends a sign-in, and with it every socket that came in by it; and at the provider too, where the browser is sent for
-//! that (OpenID Connect RP-Initiated Logout).
+//! Ends a sign-in and every socket that it opened. Then sends the browser to sign out at the provider, if the
+//! provider supports OpenID Connect RP-Initiated Logout.
 //!
-//! The page is not given what the provider wants to see: it opens an address of this gateway, which sends the browser on.
+//! The page never sees the ID token that the provider needs. It opens an address of this gateway, which
+//! redirects the browser.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,14 +20,14 @@ use super::login::no_randomness;
 use super::{SignIn, answer, cookie, go, guard, return_to, session_of, store};
 use crate::identity::Secret;
 
-/// A header that no page of another site can send without being asked about it first. Any value will do.
+/// A header that another site's page cannot send without a CORS preflight. Any value will do.
 const HEADER: &str = "x-felix-sign-out";
-/// Where a browser goes on to the provider.
+/// The path that redirects a browser to the provider.
 pub(super) const CONTINUE: &str = "/auth/logout/continue";
-/// Where the provider sends it back to; it has to be told this address beforehand.
+/// The path that the provider redirects back to. It must be registered at the provider.
 pub(super) const DONE: &str = "/auth/logout/done";
 
-/// What a page is told whose provider can be signed out of as well.
+/// The response to a sign-out that can continue at the provider.
 #[derive(Debug, Serialize)]
 struct Answer {
     continue_at: &'static str,
@@ -70,7 +71,7 @@ pub(super) async fn proceed(State(sign_in): State<Arc<SignIn>>, request: Parts) 
     sign_in.proceed(&request).unwrap_or_else(|refused| refused)
 }
 
-/// Takes a browser back that has signed out at the provider.
+/// Handles a browser's return after it has signed out at the provider.
 pub(super) async fn done(State(sign_in): State<Arc<SignIn>>, request: Parts) -> Response {
     sign_in.returned(&request).unwrap_or_else(|refused| refused)
 }

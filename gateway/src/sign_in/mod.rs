@@ -1,5 +1,5 @@
-//! Signing in at the gateway itself, for pages that should hold no token: the code flow with PKCE, state and nonce, and a
-//! cookie at the end of it. The provider's tokens never leave this process.
+//! Signs users in at the gateway, for pages that should hold no token. It uses the authorization code flow
+//! with PKCE, state and nonce, and then sets a cookie. The provider's tokens never leave this process.
 //!
 //! `GET /auth/login?return_to=PATH` · `GET /auth/callback` · `POST /auth/logout` · `GET /auth/logout/continue` ·
 //! `GET /auth/logout/done` · `GET /auth/session`
@@ -43,15 +43,15 @@ pub(crate) use store::{Session, SessionId, Sessions};
 /// The time limit for one call to the provider.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// What signing in needs to know.
+/// The settings of [`SignIn`].
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) issuer: String,
     pub(crate) client_id: String,
     pub(crate) client_secret: Option<Secret>,
-    /// With spaces between.
+    /// The scopes, separated by spaces.
     pub(crate) scopes: String,
-    /// Trusted for the provider beside the machine's own.
+    /// Roots that are trusted for the provider, in addition to the system's.
     pub(crate) provider_roots: Vec<CertificateDer<'static>>,
     pub(crate) origins: Origins,
     pub(crate) trusted_proxies: usize,
@@ -69,7 +69,7 @@ pub(crate) struct SignIn {
 }
 
 impl SignIn {
-    /// Prepares; nothing is asked yet.
+    /// Creates the service without making any request.
     ///
     /// # Errors
     /// When no HTTP client can be made.
@@ -97,7 +97,7 @@ impl SignIn {
         })
     }
 
-    /// The sign-ins, for whoever lets people in by them.
+    /// The store of sign-ins, which admission uses to look up a cookie.
     pub(crate) fn sessions(&self) -> Arc<Sessions> {
         Arc::clone(&self.sessions)
     }
@@ -147,13 +147,13 @@ where
         .route("/auth/session", get(session::session))
 }
 
-/// The sign-in that a request names with its cookie. Whether it may act is for the caller to see: a request that does
-/// must come from an allowed origin.
+/// The session id in a request's cookie. Before acting on it, the caller must check that the request comes
+/// from an allowed origin.
 pub(crate) fn session_of(headers: &HeaderMap) -> Option<SessionId> {
     cookie::read(headers, cookie::SESSION).map(SessionId::new)
 }
 
-/// A sign-in of somebody, as one at the provider ends with.
+/// Opens a sign-in for a test, as a finished login would.
 #[cfg(test)]
 pub(crate) fn opened(
     sessions: &Sessions,
@@ -196,7 +196,10 @@ fn answer(status: StatusCode, text: &str) -> Response {
 /// Sends the browser elsewhere, with cookies.
 fn go(to: &str, cookies: &[String]) -> Response {
     let Ok(to) = HeaderValue::from_str(to) else {
-        return answer(StatusCode::INTERNAL_SERVER_ERROR, "no such address\n");
+        return answer(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the redirect address is invalid\n",
+        );
     };
     let mut response = StatusCode::SEE_OTHER.into_response();
     response.headers_mut().insert(LOCATION, to);

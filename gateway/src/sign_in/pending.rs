@@ -1,4 +1,4 @@
-//! Logins under way: what a browser that was sent to the provider is to come back with. Pure: time is an argument.
+//! Tracks logins in progress, and the state that each browser must return with. The caller passes the time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use crate::identity::Secret;
 
 /// How long a person may take at the provider.
 pub(super) const LOGIN_TIME: Duration = Duration::from_secs(600);
-/// Logins under way from everywhere, and from one address; one more ends the oldest of that address, or of all.
+/// The most logins in progress, in total and per address. At a limit, the oldest login within it is dropped.
 const LOGINS_MAX: usize = 10_000;
 const LOGINS_PER_ADDRESS_MAX: usize = 200;
 
@@ -20,16 +20,16 @@ pub(super) struct Login {
     /// Hash of the cookie of the browser that began it.
     pub(super) browser: [u8; 32],
     pub(super) proof: Proof,
-    /// Where the browser goes afterwards, on this origin.
+    /// The path on this origin to open after signing in.
     pub(super) return_to: String,
     pub(super) from: IpAddr,
     pub(super) began_at: Instant,
 }
 
-/// Why an answer is not taken. None of these ends a login, save the last.
+/// Why a callback is refused. Only `TooLate` ends the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NotTaken {
-    /// No such login, or no longer: it was finished, given up, or never begun here.
+    /// The login is unknown: it has finished, was dropped, or never started here.
     #[error("this answer matches no login in progress")]
     Unknown,
     /// Another browser began it.
@@ -40,7 +40,7 @@ pub(super) enum NotTaken {
     TooLate,
 }
 
-/// All of them, by the hash of their state.
+/// The logins in progress, by the hash of their state.
 #[derive(Debug, Default)]
 pub(super) struct Pending(BTreeMap<[u8; 32], Login>);
 
@@ -72,7 +72,7 @@ impl Pending {
         self.0.insert(state.digest(), login);
     }
 
-    /// Takes the login that a browser's answer belongs to. It can be taken once.
+    /// Removes and returns the login that a callback belongs to, so that it is used only once.
     pub(super) fn take(
         &mut self,
         state: &Secret,
@@ -81,7 +81,7 @@ impl Pending {
     ) -> Result<Login, NotTaken> {
         let key = state.digest();
         let login = self.0.get(&key).ok_or(NotTaken::Unknown)?;
-        // Hashes are compared, so the time this takes says nothing of the secrets.
+        // Comparing hashes keeps the timing from revealing the secrets.
         if browser.map(Secret::digest) != Some(login.browser) {
             return Err(NotTaken::AnotherBrowser);
         }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_that_begins_many_logins_loses_its_own_oldest() {
+    fn an_address_with_too_many_logins_loses_only_its_own_oldest() {
         let (mut pending, at) = (Pending::default(), Instant::now());
         let browser = Secret::new("browser");
         pending.begin(&Secret::new("mine"), login(&browser, 1, at));

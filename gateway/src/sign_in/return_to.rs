@@ -1,4 +1,4 @@
-//! Where a browser may be sent after signing in: a path of this origin, and nothing that some browser reads as more.
+//! Validates `return_to`. It must be a path on this origin that no browser could read as another host.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -6,13 +6,13 @@ use axum::response::Response;
 
 use super::{answer, field};
 
-/// Bytes of a path that are taken.
+/// The longest accepted path, in bytes.
 const PATH_BYTES_MAX: usize = 2_048;
 
-/// Where a request asks to be sent afterwards; the first page when it does not say.
+/// Reads a request's `return_to`, which defaults to `/`.
 ///
 /// # Errors
-/// The refusal of what is no path of this site.
+/// When it is not a path on this site.
 pub(super) fn of(request: &Parts) -> Result<String, Response> {
     let back = field(request, "return_to")?.unwrap_or_else(|| "/".into());
     path(&back).map(str::to_owned).ok_or_else(|| {
@@ -21,12 +21,12 @@ pub(super) fn of(request: &Parts) -> Result<String, Response> {
     })
 }
 
-/// The path, if it is one.
+/// Returns `text` if it is a safe path.
 fn path(text: &str) -> Option<&str> {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'\\';
     // `//host` is another host, and `/\host` is one to some browsers.
     let is_own = text.starts_with('/') && !text.starts_with("//");
-    // It would begin all over again.
+    // Returning to `/auth/` would start the sign-in again.
     let is_here = text.starts_with("/auth/");
     (is_own && !is_here && text.len() <= PATH_BYTES_MAX && text.bytes().all(is_plain))
         .then_some(text)
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_path_of_this_origin_is_returned_to() {
+    fn return_to_must_be_a_path_on_this_origin() {
         for good in [
             "/",
             "/board/7?at=3#x",

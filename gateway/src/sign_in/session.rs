@@ -1,4 +1,4 @@
-//! Who a browser is signed in as.
+//! Tells a page which user is signed in.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::{SignIn, guard, session_of};
 use crate::identity::now;
 
-/// What a page may know of its sign-in. No token is in it.
+/// The details of a sign-in that a page may see. They include no token.
 #[derive(Debug, Serialize)]
 struct Answer<'a> {
     signed_in: bool,

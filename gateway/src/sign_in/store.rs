@@ -1,5 +1,5 @@
-//! Sign-ins: who is behind a cookie. Kept in memory, found by the hash of what the cookie says, so that nobody who sees
-//! this memory can make a cookie of it.
+//! Stores sign-ins in memory, by the hash of their cookie, so that a memory dump does not reveal valid
+//! cookies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use tokio::sync::watch;
 use super::cookie;
 use crate::identity::{Refused, Secret, now};
 
-/// A sign-in that nothing was done with for this long is over.
+/// A sign-in ends after being unused for this long.
 pub(super) const IDLE: Duration = Duration::from_secs(12 * 3600);
-/// And each is over after this long.
+/// The longest life of a sign-in.
 pub(super) const LIFE: Duration = Duration::from_secs(72 * 3600);
-/// Sign-ins of all people. One more ends the one that was used least recently.
+/// The most sign-ins in total. At the limit, the least recently used one is ended.
 const SESSIONS_MAX: usize = 50_000;
-/// Sign-ins of one person. One more ends his that was used least recently.
+/// The most sign-ins per user. At the limit, that user's least recently used one is ended.
 const SESSIONS_PER_PERSON_MAX: usize = 16;
-/// An ID token that runs out sooner than this is renewed where it can be.
+/// An ID token that expires within this time is renewed, if possible.
 const SPARE_MS: u64 = 60_000;
 
-/// What a browser's cookie says.
+/// The value of a browser's session cookie.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionId(Secret);
 
@@ -34,7 +34,7 @@ impl SessionId {
     }
 }
 
-/// One sign-in. The provider's tokens stay in it.
+/// One sign-in, with the provider's tokens.
 #[derive(Debug)]
 pub(crate) struct Session {
     digest: [u8; 32],
@@ -43,7 +43,7 @@ pub(crate) struct Session {
     ends_at: TimeMs,
     provider: Arc<Provider>,
     state: Mutex<State>,
-    /// Held while one caller renews for all.
+    /// One caller holds this lock while it renews the token for all.
     turn: tokio::sync::Mutex<()>,
     over: watch::Sender<bool>,
 }
@@ -57,7 +57,7 @@ struct State {
 }
 
 impl Session {
-    /// A token of the provider that still stands, renewed when it soon will not.
+    /// Returns a valid ID token, and renews it first if it expires soon.
     ///
     /// # Errors
     /// [`Refused`] when the person has to sign in again.
@@ -78,9 +78,9 @@ impl Session {
             )
         };
         let over = || Refused::SignedOut("the sign-in has expired".into());
-        let stands = now() < until;
+        let is_valid = now() < until;
         let Some(refresh) = refresh else {
-            return stands.then_some(held).ok_or_else(over);
+            return is_valid.then_some(held).ok_or_else(over);
         };
         match self.provider.refresh(&refresh, &self.subject).await {
             Ok(renewed) => {
@@ -105,15 +105,15 @@ impl Session {
                 tracing::warn!(%failed, "could not renew a sign-in");
                 let message = "the sign-in cannot be renewed at the moment";
                 let away = || Refused::Unavailable(message.into());
-                stands.then_some(held).ok_or_else(away)
+                is_valid.then_some(held).ok_or_else(away)
             }
         }
     }
 
-    /// Renews the ID token if that is due, so that whoever was disabled at the provider is noticed.
+    /// Renews the ID token if that is due, which detects a user who was disabled at the provider.
     ///
     /// # Errors
-    /// [`Refused::SignedOut`] when the sign-in is over. One that is only not renewed now stands.
+    /// [`Refused::SignedOut`] when the sign-in has ended. A temporary failure to renew is not an error.
     pub(crate) async fn confirm(&self) -> Result<(), Refused> {
         match self.id_token().await {
             Err(refused) if *self.over.borrow() => Err(refused),
@@ -121,17 +121,17 @@ impl Session {
         }
     }
 
-    /// What tells this sign-in from every other; nothing can be made of it.
+    /// Identifies this sign-in without revealing its cookie.
     pub(crate) const fn digest(&self) -> [u8; 32] {
         self.digest
     }
 
-    /// When the ID token held now runs out.
+    /// The expiry of the current ID token.
     pub(crate) fn until(&self) -> TimeMs {
         self.state().until
     }
 
-    /// Waits until it is over: signed out, ended for another, or at the end of its life.
+    /// Waits until the sign-in is signed out, evicted or expired.
     pub(crate) async fn over(&self) {
         let mut over = self.over.subscribe();
         let left = Duration::from_millis(self.ends_at.0.saturating_sub(now().0));
@@ -157,7 +157,7 @@ impl Session {
         self.over.send_replace(true);
     }
 
-    /// The token held, if it is good for a while; `None` when it should be renewed.
+    /// Returns the current token, or `None` if it is due for renewal.
     fn good_token(&self) -> Result<Option<Secret>, Refused> {
         if *self.over.borrow() {
             return Err(Refused::SignedOut("signed out".into()));
@@ -169,9 +169,9 @@ impl Session {
         Ok(good.then(|| state.id_token.clone()))
     }
 
-    /// Whether it is neither over nor forgotten, and lets somebody in: an ID token that has run out and that nothing
-    /// renews does not. A sign-in by which a socket is open is in use.
-    fn stands(self: &Arc<Self>, at: TimeMs) -> bool {
+    /// Whether the sign-in is still valid. It is not if it has ended, has been idle too long, or has an
+    /// expired ID token and no refresh token. An open socket counts as use.
+    fn is_valid(self: &Arc<Self>, at: TimeMs) -> bool {
         let idle_ms = u64::try_from(IDLE.as_millis()).unwrap_or(u64::MAX);
         let mut state = self.state();
         if Arc::strong_count(self) > 1 {
@@ -195,10 +195,10 @@ impl Session {
 pub(crate) struct Sessions(Mutex<BTreeMap<[u8; 32], Arc<Session>>>);
 
 impl Sessions {
-    /// Opens a sign-in under a new name.
+    /// Opens a sign-in and returns its new cookie value.
     ///
     /// # Errors
-    /// When the machine has no randomness to give.
+    /// When the system has no random bytes.
     pub(super) fn open(
         &self,
         user: User,
@@ -228,12 +228,12 @@ impl Sessions {
         Ok(text)
     }
 
-    /// The sign-in behind a cookie, if it still stands.
+    /// The sign-in that a cookie names, if it is still valid.
     pub(crate) fn find(&self, id: &SessionId) -> Option<Arc<Session>> {
         let digest = id.0.digest();
         let mut sessions = self.lock();
         let found = sessions.get(&digest)?;
-        if found.stands(now()) {
+        if found.is_valid(now()) {
             return Some(Arc::clone(found));
         }
         if let Some(over) = sessions.remove(&digest) {
@@ -242,8 +242,8 @@ impl Sessions {
         None
     }
 
-    /// Ends a sign-in, and with it every socket that came in by it. What comes back is the ID token by which the provider
-    /// knows it.
+    /// Ends a sign-in and every socket that it opened. Returns the ID token, which the provider needs for its
+    /// own sign-out.
     pub(crate) fn end(&self, id: &SessionId) -> Option<Secret> {
         let session = self.lock().remove(&id.0.digest())?;
         session.end();
@@ -259,11 +259,11 @@ impl Sessions {
             .count();
         if own >= SESSIONS_PER_PERSON_MAX || sessions.len() >= SESSIONS_MAX {
             sessions.retain(|_, one| {
-                let stands = one.stands(at);
-                if !stands {
+                let is_valid = one.is_valid(at);
+                if !is_valid {
                     one.end();
                 }
-                stands
+                is_valid
             });
         }
         let of_person = |one: &&Arc<Session>| one.subject == session.subject;

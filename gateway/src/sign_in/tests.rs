@@ -1,5 +1,4 @@
-//! Signing in at the gateway as a browser does it, against a provider that does what the test says: every attack of
-//! design that meets these routes, by name.
+//! Tests gateway sign-in against a stub provider, including the known attacks on these routes.
 
 mod bench;
 mod sign_out;
@@ -17,11 +16,11 @@ use tokio::time::timeout;
 use self::bench::{Bench, Browser, PATIENCE, location, refused};
 use super::cookie;
 use crate::identity::now;
-use crate::stub::provider::{CLIENT, Manners};
+use crate::stub::provider::{Behaviour, CLIENT};
 
 #[tokio::test]
-async fn a_person_signs_in_and_his_page_holds_no_token() {
-    let bench = Bench::new(Manners::default()).await;
+async fn a_user_signs_in_and_the_page_holds_no_token() {
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     assert_eq!(browser.session(&bench).await, json!({"signed_in": false}));
     let answer = bench.signs_in(&mut browser).await;
@@ -59,7 +58,7 @@ async fn a_person_signs_in_and_his_page_holds_no_token() {
 
 #[tokio::test]
 async fn a_missing_mismatched_or_reused_state_is_refused() {
-    let bench = Bench::new(Manners::default()).await;
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     let asked = bench.begin(&mut browser, "").await;
     let code = bench.provider.provider.agree(&asked);
@@ -82,7 +81,7 @@ async fn a_missing_mismatched_or_reused_state_is_refused() {
         )
         .await;
     }
-    // None of these ended the login, and the right answer does, for good.
+    // None of these ended the login. The right callback finishes it, and works only once.
     let back = format!("/auth/callback?code={code}&state={}", asked["state"]);
     assert_eq!(
         browser.get(&bench, &back).await.status(),
@@ -98,11 +97,12 @@ async fn a_missing_mismatched_or_reused_state_is_refused() {
 
 #[tokio::test]
 async fn a_state_from_another_browser_is_refused_and_ends_nothing() {
-    let bench = Bench::new(Manners::default()).await;
+    let bench = Bench::new(Behaviour::default()).await;
     let (mut victim, mut attacker) = (Browser::default(), Browser::default());
     let asked = bench.begin(&mut attacker, "").await;
     let back = bench.back(&asked);
-    // Login CSRF: the victim is made to finish the attacker's login, with no login of his own and with one.
+    // Login CSRF: the victim opens the attacker's callback, first without a login in progress and then with
+    // one.
     let bad = StatusCode::BAD_REQUEST;
     refused(victim.get(&bench, &back).await, bad, "another browser").await;
     bench.begin(&mut victim, "").await;
@@ -118,9 +118,9 @@ async fn a_state_from_another_browser_is_refused_and_ends_nothing() {
 async fn a_missing_nonce_or_a_replayed_id_token_is_refused() {
     for nonce in [Value::Null, json!("of-another-login")] {
         let claims = json!({"nonce": nonce});
-        let bench = Bench::new(Manners {
+        let bench = Bench::new(Behaviour {
             claims,
-            ..Manners::default()
+            ..Behaviour::default()
         })
         .await;
         let answer = bench.signs_in(&mut Browser::default()).await;
@@ -140,18 +140,18 @@ async fn an_id_token_of_another_issuer_client_or_time_is_refused() {
         json!({"sub": null}),
     ] {
         let says = claims.to_string();
-        let bench = Bench::new(Manners {
+        let bench = Bench::new(Behaviour {
             claims,
-            ..Manners::default()
+            ..Behaviour::default()
         })
         .await;
         let answer = bench.signs_in(&mut Browser::default()).await;
         assert_eq!(answer.status(), StatusCode::BAD_GATEWAY, "{says}");
     }
     let claims = json!({"aud": [CLIENT, "project"], "azp": CLIENT});
-    let bench = Bench::new(Manners {
+    let bench = Bench::new(Behaviour {
         claims,
-        ..Manners::default()
+        ..Behaviour::default()
     })
     .await;
     let answer = bench.signs_in(&mut Browser::default()).await;
@@ -159,8 +159,8 @@ async fn an_id_token_of_another_issuer_client_or_time_is_refused() {
 }
 
 #[tokio::test]
-async fn every_login_is_bound_with_pkce_s256_and_words_of_its_own() {
-    let bench = Bench::new(Manners::default()).await;
+async fn every_login_has_its_own_state_nonce_and_s256_challenge() {
+    let bench = Bench::new(Behaviour::default()).await;
     let (mut browser, mut seen) = (Browser::default(), Vec::new());
     for _ in 0..3 {
         let asked = bench.begin(&mut browser, "").await;
@@ -175,7 +175,7 @@ async fn every_login_is_bound_with_pkce_s256_and_words_of_its_own() {
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), all);
-    // The provider holds the verifier against another challenge.
+    // The provider checks the verifier against a different challenge.
     let mut asked = bench.begin(&mut browser, "").await;
     asked.insert("code_challenge".into(), "of-another".into());
     let answer = browser.get(&bench, &bench.back(&asked)).await;
@@ -184,11 +184,11 @@ async fn every_login_is_bound_with_pkce_s256_and_words_of_its_own() {
 
 #[tokio::test]
 async fn an_answer_of_another_provider_is_not_redeemed_at_this_one() {
-    let manners = Manners {
+    let behaviour = Behaviour {
         names_itself: true,
-        ..Manners::default()
+        ..Behaviour::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let mut browser = Browser::default();
     for iss in ["&iss=https%3A%2F%2Fevil.example", ""] {
         let asked = bench.begin(&mut browser, "").await;
@@ -210,8 +210,8 @@ async fn an_answer_of_another_provider_is_not_redeemed_at_this_one() {
 }
 
 #[tokio::test]
-async fn nobody_is_sent_elsewhere_after_signing_in_and_the_redirect_address_is_exact() {
-    let bench = Bench::new(Manners::default()).await;
+async fn sign_in_never_redirects_to_another_site() {
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     for bad in [
         "https://evil.example",
@@ -227,7 +227,7 @@ async fn nobody_is_sent_elsewhere_after_signing_in_and_the_redirect_address_is_e
     let asked = bench.begin(&mut browser, "").await;
     let own = format!("{}/auth/callback", bench.served.url());
     assert_eq!(asked["redirect_uri"], own);
-    // A request that says it was sent elsewhere gets no address made of what it says.
+    // A forged `Host` header is never used to build the redirect address.
     let elsewhere = [("host", "evil.example")];
     let answer = browser
         .send(&bench, Method::GET, "/auth/login", &elsewhere)
@@ -259,9 +259,9 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
     // Every task of this test runs on this thread.
     let _logging = tracing::subscriber::set_default(subscriber);
     let secrets = {
-        let bench = Bench::new(Manners {
+        let bench = Bench::new(Behaviour {
             refreshes: true,
-            ..Manners::default()
+            ..Behaviour::default()
         })
         .await;
         let mut browser = Browser::default();
@@ -291,7 +291,7 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
 
 #[tokio::test]
 async fn no_other_site_may_read_an_answer() {
-    let bench = Bench::new(Manners::default()).await;
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     bench.signs_in(&mut browser).await;
     let foreign = [
@@ -310,16 +310,16 @@ async fn no_other_site_may_read_an_answer() {
                 .keys()
                 .any(|name| name.as_str().starts_with("access-control"))
         );
-        // Nothing secret is compressed beside what somebody else wrote.
+        // Compressing a secret together with an attacker's text could leak the secret.
         assert!(headers.get("content-encoding").is_none());
     }
 }
 
 #[tokio::test]
-async fn signing_in_gives_a_new_session_and_the_one_before_is_worth_nothing() {
-    let bench = Bench::new(Manners::default()).await;
+async fn signing_in_issues_a_new_session_and_ends_the_old_one() {
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
-    // Fixation: a cookie that somebody planted is not taken over.
+    // Session fixation: a planted cookie is not adopted.
     let planted = "A".repeat(43);
     browser
         .cookies
@@ -336,20 +336,20 @@ async fn signing_in_gives_a_new_session_and_the_one_before_is_worth_nothing() {
 }
 
 #[tokio::test]
-async fn a_provider_that_is_away_stops_logins_at_once_and_nobody_who_is_in() {
-    let manners = Manners {
+async fn a_provider_outage_fails_new_logins_and_keeps_existing_ones() {
+    let behaviour = Behaviour {
         refreshes: true,
         life_s: Some(30),
-        ..Manners::default()
+        ..Behaviour::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let mut browser = Browser::default();
     bench.signs_in(&mut browser).await;
     bench
         .provider
         .provider
-        .behave(|manners| manners.away = Some(StatusCode::BAD_GATEWAY));
-    // His token soon runs out, and what is held is still good.
+        .behave(|behaviour| behaviour.away = Some(StatusCode::BAD_GATEWAY));
+    // The token is due for renewal but still valid.
     let session = bench.found(&browser).unwrap();
     assert!(session.id_token().await.is_ok());
     let asked = bench.begin(&mut browser, "").await;
@@ -360,10 +360,10 @@ async fn a_provider_that_is_away_stops_logins_at_once_and_nobody_who_is_in() {
         "Signing in did not work",
     )
     .await;
-    // And where nothing is known of the provider, it is said at once.
-    let away = Manners {
+    // If the provider's discovery document was never fetched, the login fails at once.
+    let away = Behaviour {
         away: Some(StatusCode::BAD_GATEWAY),
-        ..Manners::default()
+        ..Behaviour::default()
     };
     let bench = Bench::new(away).await;
     for _ in 0..3 {
@@ -373,19 +373,19 @@ async fn a_provider_that_is_away_stops_logins_at_once_and_nobody_who_is_in() {
 }
 
 #[tokio::test]
-async fn a_sign_in_is_renewed_at_the_provider_once_for_all_who_ask_and_ends_when_it_refuses() {
-    let manners = Manners {
+async fn concurrent_callers_share_one_renewal_and_a_refused_renewal_ends_the_sign_in() {
+    let behaviour = Behaviour {
         refreshes: true,
         life_s: Some(30),
-        ..Manners::default()
+        ..Behaviour::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let mut browser = Browser::default();
     bench.signs_in(&mut browser).await;
     bench
         .provider
         .provider
-        .behave(|manners| manners.life_s = Some(600));
+        .behave(|behaviour| behaviour.life_s = Some(600));
     let session = bench.found(&browser).unwrap();
     let ask = || {
         let session = Arc::clone(&session);
@@ -403,12 +403,12 @@ async fn a_sign_in_is_renewed_at_the_provider_once_for_all_who_ask_and_ends_when
     bench
         .provider
         .provider
-        .behave(|manners| manners.life_s = Some(30));
+        .behave(|behaviour| behaviour.life_s = Some(30));
     for error in ["invalid_grant", "interaction_required"] {
         let mut other = Browser::default();
         bench.signs_in(&mut other).await;
         let provider = &bench.provider.provider;
-        provider.behave(|manners| manners.refuses_refresh = Some(error));
+        provider.behave(|behaviour| behaviour.refuses_refresh = Some(error));
         let session = bench.found(&other).unwrap();
         assert!(session.id_token().await.is_err());
         timeout(PATIENCE, session.over()).await.unwrap();
@@ -418,11 +418,11 @@ async fn a_sign_in_is_renewed_at_the_provider_once_for_all_who_ask_and_ends_when
 
 #[tokio::test]
 async fn google_is_asked_for_a_refresh_token_in_its_own_way() {
-    let manners = Manners {
+    let behaviour = Behaviour {
         lacks_offline_scope: true,
-        ..Manners::default()
+        ..Behaviour::default()
     };
-    let bench = Bench::new(manners).await;
+    let bench = Bench::new(behaviour).await;
     let asked = bench.begin(&mut Browser::default(), "").await;
     assert_eq!(asked["scope"], "openid profile");
     assert_eq!(asked["access_type"], "offline");
@@ -430,8 +430,8 @@ async fn google_is_asked_for_a_refresh_token_in_its_own_way() {
 }
 
 #[tokio::test]
-async fn a_person_signs_in_in_only_so_many_browsers_at_once() {
-    let bench = Bench::new(Manners::default()).await;
+async fn a_user_has_at_most_sixteen_sign_ins() {
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browsers = Vec::new();
     for _ in 0..17 {
         let mut browser = Browser::default();
@@ -445,8 +445,8 @@ async fn a_person_signs_in_in_only_so_many_browsers_at_once() {
 }
 
 #[tokio::test]
-async fn somebody_else_can_sign_in_where_the_provider_knows_the_browser() {
-    let bench = Bench::new(Manners::default()).await;
+async fn a_page_can_make_the_provider_ask_for_the_user_again() {
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     let asked = bench.begin(&mut browser, "?prompt=login").await;
     assert_eq!(asked["prompt"], "login");

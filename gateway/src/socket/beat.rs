@@ -1,26 +1,26 @@
-//! When a browser is pinged and when it is given up. Pure: time is an argument.
+//! Decides when to ping a browser and when to disconnect it. The caller passes the time.
 
 use std::time::Duration;
 
 /// The heartbeat of one socket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Beat {
-    /// Zero: no pings, and no end.
+    /// Zero turns off both pings and the timeout.
     interval: Duration,
-    /// Zero: no end.
+    /// Zero turns off the timeout.
     timeout: Duration,
-    /// When there was a sign of life last.
+    /// The time of the last sign of life.
     heard: Duration,
-    /// When the last ping went out, and which it was.
+    /// The time of the last ping; `count` is its number.
     pinged: Duration,
     count: u64,
 }
 
-/// What is due.
+/// The action that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Nothing,
-    /// With this number as its payload.
+    /// Send a ping with this number as its payload.
     Ping(u64),
     Dead,
 }
@@ -36,19 +36,20 @@ impl Beat {
         }
     }
 
-    /// Something was heard, or was taken that had to wait until there was room; or nothing could be heard, because this
-    /// side did not listen. What is taken at once is no sign: the system takes it for a browser that is gone as well.
+    /// Records a sign of life: the browser sent something, or a blocked send made progress. It is also called
+    /// while the gateway is not reading the socket. A send that completes at once does not count, because the
+    /// kernel also buffers data for a browser that has gone.
     pub(super) const fn heard(&mut self, now: Duration) {
         self.heard = now;
     }
 
-    /// How long a ping took that is answered now; `None` for an answer to an earlier one.
+    /// The round-trip time of the last ping, or `None` if the pong answers an earlier one.
     pub(super) fn answered(&self, payload: &[u8], now: Duration) -> Option<Duration> {
         let is_last = payload == self.count.to_le_bytes();
         is_last.then(|| now.saturating_sub(self.pinged))
     }
 
-    /// How long a browser may take nothing of what waits for it.
+    /// How long a blocked send may make no progress.
     pub(super) fn patience(&self) -> Option<Duration> {
         (!self.interval.is_zero() && !self.timeout.is_zero()).then_some(self.timeout)
     }
@@ -69,20 +70,20 @@ impl Beat {
     }
 }
 
-/// What waits until a browser has taken what was sent before, and how it gets on. A message may be of any size, so that
-/// what counts is that some of it goes, and not how long all of it takes.
+/// Tracks the progress of a blocked send. A message may have any size, so the timeout applies to a lack of
+/// progress and not to the whole send.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Taking {
-    /// `None`: without end.
+pub(super) struct SendProgress {
+    /// `None` means no timeout.
     patience: Option<Duration>,
-    /// Bytes that the system had taken when it was looked last, and when they became more.
+    /// The bytes written at the last check; `moved` is when that number last grew.
     written: u64,
     moved: Duration,
     has_moved: bool,
 }
 
-impl Taking {
-    /// Begins once the system has no more room: from then on it takes only what the browser makes room for.
+impl SendProgress {
+    /// Starts once the kernel's buffer is full. From then on, any progress means that the browser is reading.
     pub(super) const fn new(patience: Option<Duration>, written: u64, now: Duration) -> Self {
         Self {
             patience,
@@ -92,7 +93,7 @@ impl Taking {
         }
     }
 
-    /// Whether the browser has taken anything.
+    /// Whether the send has made any progress.
     pub(super) const fn has_moved(&mut self, written: u64, now: Duration) -> bool {
         if written != self.written {
             self.written = written;
@@ -102,7 +103,7 @@ impl Taking {
         self.has_moved
     }
 
-    /// Whether it has taken nothing for too long.
+    /// Whether the send has made no progress for too long.
     pub(super) fn is_stuck(&mut self, written: u64, now: Duration) -> bool {
         self.has_moved(written, now);
         let waited = now.saturating_sub(self.moved);
@@ -140,41 +141,41 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_takes_a_little_at_a_time_is_no_dead_one() {
+    fn a_browser_that_reads_slowly_is_not_disconnected() {
         let mut beat = Beat::new(5, 14, s(0));
-        let mut taking = Taking::new(beat.patience(), 100, s(4));
+        let mut progress = SendProgress::new(beat.patience(), 100, s(4));
         for second in 1..10 {
-            assert!(!taking.is_stuck(100 + second, s(4 + 13 * second)));
+            assert!(!progress.is_stuck(100 + second, s(4 + 13 * second)));
         }
-        assert!(taking.has_moved(110, s(130)));
+        assert!(progress.has_moved(110, s(130)));
         beat.heard(s(130));
         assert_eq!(beat.due(s(131)), Due::Ping(1));
         assert_eq!(beat.due(s(144)), Due::Dead);
     }
 
     #[test]
-    fn a_browser_that_takes_nothing_is_given_up_from_the_last_byte_on() {
-        let mut taking = Taking::new(Some(s(14)), 100, s(4));
-        assert!(!taking.is_stuck(100, s(17)));
-        assert!(taking.is_stuck(100, s(18)));
-        let mut taking = Taking::new(Some(s(14)), 100, s(4));
-        assert!(!taking.is_stuck(101, s(17)));
-        assert!(!taking.is_stuck(101, s(30)));
-        assert!(taking.is_stuck(101, s(31)));
+    fn a_blocked_send_times_out_from_its_last_progress() {
+        let mut progress = SendProgress::new(Some(s(14)), 100, s(4));
+        assert!(!progress.is_stuck(100, s(17)));
+        assert!(progress.is_stuck(100, s(18)));
+        let mut progress = SendProgress::new(Some(s(14)), 100, s(4));
+        assert!(!progress.is_stuck(101, s(17)));
+        assert!(!progress.is_stuck(101, s(30)));
+        assert!(progress.is_stuck(101, s(31)));
     }
 
     #[test]
-    fn what_is_taken_only_into_the_systems_buffer_is_no_sign_of_life() {
-        let mut taking = Taking::new(Some(s(14)), 100, s(0));
-        assert!(!taking.has_moved(100, s(1)));
+    fn bytes_in_the_kernels_buffer_are_not_a_sign_of_life() {
+        let mut progress = SendProgress::new(Some(s(14)), 100, s(0));
+        assert!(!progress.has_moved(100, s(1)));
     }
 
     #[test]
-    fn without_an_interval_silence_is_no_end() {
+    fn a_zero_interval_or_timeout_never_disconnects() {
         assert_eq!(Beat::new(0, 14, s(0)).due(s(900)), Due::Nothing);
         let mut endless = Beat::new(5, 0, s(0));
         assert_eq!(endless.due(s(900)), Due::Ping(1));
         assert_eq!(endless.patience(), None);
-        assert!(!Taking::new(None, 0, s(0)).is_stuck(0, s(900)));
+        assert!(!SendProgress::new(None, 0, s(0)).is_stuck(0, s(900)));
     }
 }

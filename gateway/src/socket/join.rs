@@ -1,4 +1,4 @@
-//! The first message: who it is, what he may do here, and whether there is room for him.
+//! Handles `join`: authenticates the user, gets the scope's permissions, and applies the session limits.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::session::once::Page;
 use crate::session::{Rights, Session};
 use crate::sign_in::SessionId;
 
-/// What is known of a browser before it says anything.
+/// The facts about a browser that its upgrade request provides.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) ip: IpAddr,
@@ -33,7 +33,7 @@ pub(super) struct Caller {
     pub(super) session: Option<SessionId>,
 }
 
-/// A browser that was let in.
+/// An admitted browser.
 pub(super) struct Joined {
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
@@ -41,21 +41,22 @@ pub(super) struct Joined {
     pub(super) namespace: String,
     /// The scope's value.
     pub(super) value: String,
-    /// Its places among those of its address, of its person and of a shared connection.
+    /// Its slots in the limits per address, per user and per shared connection.
     pub(super) places: Permits,
 }
 
-/// Held for as long as a browser is there.
+/// The slots that a browser holds while it is connected.
 pub(super) type Permits = (
     Option<Slot<IpAddr>>,
     Option<Slot<Arc<str>>>,
     Option<SlotGuard>,
 );
 
-/// Waits for the first message and answers it. `waiting` is where the socket is counted until it has joined.
+/// Waits for the first message and answers it. `waiting` counts the socket against its address until it has
+/// joined.
 ///
 /// # Errors
-/// What to close with; the browser has been told why.
+/// The reason to close with. A refused browser has already been sent the error.
 pub(super) async fn join(
     app: &App,
     caller: Caller,
@@ -63,7 +64,7 @@ pub(super) async fn join(
     socket: &mut WebSocket,
 ) -> Result<Joined, Goodbye> {
     let first = tokio::select! {
-        // Whoever says nothing must not hold up a gateway that stops.
+        // A silent browser must not delay a drain.
         () = app.draining.cancelled() => return Err(Goodbye::GoingAway),
         first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, first(socket)) => first,
     };
@@ -97,7 +98,7 @@ pub(super) async fn join(
     }
 }
 
-/// The first message's text; `None` when it is none.
+/// The first message's text, or `None` if the message is binary.
 async fn first(socket: &mut WebSocket) -> Result<Option<String>, Goodbye> {
     loop {
         match socket.recv().await {
@@ -118,7 +119,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let asks = ScopePermissions::of(scope, (&app.config.tenant, &namespace), &join.scope)?;
     let ip_max = scope.limits.sessions_per_ip;
     let at_ip = place(ip_max, |most| app.at_ip.take(caller.ip, usize::MAX, most))
-        .ok_or_else(|| crowded(app, Limited::IpSessions, features))?;
+        .ok_or_else(|| too_many_sessions(app, Limited::IpSessions, features))?;
     let presented = presented(caller, join.token)?;
     let admitted = app.auth.identity.admit(presented.clone(), asks.ask()).await;
     let granted = admitted.map_err(refused)?;
@@ -128,7 +129,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let of_person = place(person_max, |most| {
         app.of_person.take(Arc::clone(&principal), usize::MAX, most)
     })
-    .ok_or_else(|| crowded(app, Limited::PrincipalSessions, features))?;
+    .ok_or_else(|| too_many_sessions(app, Limited::PrincipalSessions, features))?;
     let reached = app.reach.connect(&namespace, granted.tokens.clone()).await;
     let Attached { client, place } = reached.map_err(|failed| {
         tracing::warn!(%failed, "no broker can be reached for a browser");
@@ -167,7 +168,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     Ok((joined, hello))
 }
 
-/// A place within a limit; `Some(None)` where there is no limit.
+/// Takes a slot within a limit. Returns `Some(None)` if there is no limit.
 pub(super) fn place<K: Eq + std::hash::Hash>(
     most: usize,
     take: impl FnOnce(usize) -> Option<Slot<K>>,
@@ -178,7 +179,7 @@ pub(super) fn place<K: Eq + std::hash::Hash>(
     }
 }
 
-fn crowded(app: &App, why: Limited, features: Features) -> Fault {
+fn too_many_sessions(app: &App, why: Limited, features: Features) -> Fault {
     app.metrics.limited(why);
     let message = "there are too many sessions already";
     match features.has(Feature::RateLimited) {
@@ -187,7 +188,7 @@ fn crowded(app: &App, why: Limited, features: Features) -> Fault {
     }
 }
 
-/// The namespace that a browser names, or the gateway's own; only what is listed.
+/// The requested namespace, or else the gateway's own. It must be one that the scope file allows.
 pub(super) fn namespace(app: &App, asked: Option<String>) -> Result<String, Fault> {
     let own = &app.config.namespace;
     let asked = asked.unwrap_or_else(|| own.clone());
@@ -205,7 +206,7 @@ pub(super) fn namespace(app: &App, asked: Option<String>) -> Result<String, Faul
     }
 }
 
-/// What a browser presents: its token, or else the sign-in of its cookie, if its page may use that.
+/// The browser's credential: its token, or else its cookie if the origin is allowed.
 pub(super) fn presented(caller: Caller, token: Option<String>) -> Result<Presented, Fault> {
     if let Some(token) = token {
         return Ok(Presented::IdToken(Secret::new(token)));
@@ -214,11 +215,11 @@ pub(super) fn presented(caller: Caller, token: Option<String>) -> Result<Present
         (Some(session), origin::Page::Allowed) => Ok(Presented::Session(session)),
         (Some(_), origin::Page::Unsaid) => Err(Fault::new(
             Code::Forbidden,
-            "a sign-in by cookie must say which page it comes from",
+            "signing in with a cookie requires an Origin header",
         )),
         (None, _) => Err(Fault::new(
             Code::SignedOut,
-            "there is neither a token nor a sign-in",
+            "not signed in; send a token or sign in at the gateway",
         )),
     }
 }
@@ -236,7 +237,7 @@ pub(super) fn refused(refused: Refused) -> Fault {
     Fault::new(code, refused.to_string())
 }
 
-/// The permissions that a scope comes to, by resource and action.
+/// The permissions that a scope needs, by resource and action.
 pub(super) struct ScopePermissions {
     publish: Vec<Option<Permission>>,
     subscribe: Vec<Option<Permission>>,
@@ -369,7 +370,7 @@ fn hello(
     .to_text()
 }
 
-/// Aliases of optional resources of which some listed action is not granted.
+/// Aliases of optional resources for which the user lacks a listed action.
 fn missing<'a>(scope: &'a Scope, rights: &Rights) -> Vec<&'a str> {
     let lacks = |wanted: bool, has: &[bool], place: usize| wanted && has.get(place) != Some(&true);
     let streams = scope.streams.iter().enumerate().filter_map(|(place, one)| {

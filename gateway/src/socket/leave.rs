@@ -1,4 +1,5 @@
-//! `POST /members/leave`: the beacon of a closing tab, which deletes a key so that others see at once that it is gone.
+//! Serves `POST /members/leave`, the beacon of a closing tab. It deletes a cache key, so that other users see
+//! at once that the tab has gone.
 
 use std::net::SocketAddr;
 
@@ -17,7 +18,7 @@ use crate::metrics::Limited;
 use crate::scope::is_plain;
 use crate::session::fault::{Code, Fault};
 
-/// Answers a beacon: 204, 400, 403, 429, or 502 when the brokers cannot do it.
+/// Answers a beacon with 204, 400, 403 or 429, or with 502 if the delete fails upstream.
 pub(super) async fn leave(
     State(app): State<App>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -47,7 +48,9 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
     let plain = |key: &str| {
         let word = word(key).filter(|word| is_plain(word));
         word.ok_or_else(|| {
-            Fault::bad_request(format!("`{key}` must be 1 to 64 of A-Z a-z 0-9 _ -"))
+            Fault::bad_request(format!(
+                "`{key}` must be 1 to 64 characters from A-Z a-z 0-9 _ -"
+            ))
         })
     };
     let asked = match told.get("namespace") {
@@ -63,7 +66,8 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
         .and_then(|place| app.scope.caches.get(place))
         .filter(|cache| cache.write);
     let cache = cache.ok_or_else(|| {
-        Fault::bad_request(format!("no cache {alias:?} can be written to")).cache(alias)
+        Fault::bad_request(format!("this scope has no writable cache called {alias:?}"))
+            .cache(alias)
     })?;
     let name = cache.resource.name_in(value);
     let tenant = &app.config.tenant;

@@ -1,5 +1,5 @@
-//! What moves in a session: writes under way, questions, subscriptions, watches. `serve.rs` lets it move and talks to the
-//! browser.
+//! Holds a session's work in progress: writes, queries, subscriptions and watches. `serve.rs` polls it and
+//! talks to the browser.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -26,7 +26,7 @@ use crate::upstream::reading::{Reading, Step};
 use crate::upstream::stream_feed::StreamKey;
 use crate::upstream::watch::{Watching, watch};
 
-/// Whether an answered question counts against a limit, and as what.
+/// The limit that a pending request counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counted {
     Refresh,
@@ -43,20 +43,20 @@ struct InFlight {
     running: FuturesOrdered<Answering>,
 }
 
-/// A session and all that is under way for it.
+/// A session and its work in progress.
 pub(super) struct Live {
     pub(super) app: App,
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
     asks: ScopePermissions,
-    /// What the session's rights were read from.
-    judged: Arc<Permissions>,
+    /// The permissions from which the session's rights were last computed.
+    rights_checked: Arc<Permissions>,
     calls: Calls,
     namespace: String,
     readings: Vec<Reading>,
-    /// Those of them that were not answered yet, by number.
+    /// The numbers of the subscriptions that have not been answered yet.
     unanswered: BTreeSet<u32>,
-    /// The one whose turn it is, so that a busy stream does not hold up the others.
+    /// The subscription to poll first. It rotates, so that a busy stream cannot starve the others.
     turn: usize,
     watches: Vec<(usize, Watching)>,
     in_flight: BTreeMap<QueueId, InFlight>,
@@ -82,7 +82,7 @@ impl Live {
         let principal = Arc::clone(&session.principal);
         Self {
             calls: Calls::new(app.clone(), client, value, principal, agreed),
-            judged: granted.rights(),
+            rights_checked: granted.rights(),
             app,
             session,
             granted,
@@ -99,12 +99,12 @@ impl Live {
         }
     }
 
-    /// Takes in a message; what comes back is to be sent.
-    pub(super) fn hear(&mut self, message: Result<Message, Fault>) -> Vec<String> {
+    /// Handles a message, and returns the replies to send.
+    pub(super) fn handle_message(&mut self, message: Result<Message, Fault>) -> Vec<String> {
         let metrics = &self.app.metrics;
         metrics.messages.increment(1);
         let now = self.app.uptime();
-        let effects = self.session.hear(message, now, &self.app.people);
+        let effects = self.session.handle_message(message, now, &self.app.people);
         effects
             .into_iter()
             .filter_map(|effect| self.apply(effect))
@@ -146,7 +146,8 @@ impl Live {
         None
     }
 
-    /// Begins a subscription. One that it replaces is answered first, if it was not yet: each is answered once.
+    /// Starts a subscription. If it replaces an unanswered one, returns that one's error, so that each gets
+    /// exactly one answer.
     fn subscribe(&mut self, subscribe: Subscribe) -> Option<String> {
         let sub = subscribe.sub;
         let replaced = self
@@ -156,7 +157,7 @@ impl Live {
         let answer = match self.unanswered.insert(sub) {
             true => None,
             false => replaced.map(|reading| {
-                let message = "a newer subscription took its place";
+                let message = "a newer subscription replaced this one";
                 let fault = Fault::new(Code::SubscribeFailed, message);
                 self.about(fault, &reading.subscribe).to_text()
             }),
@@ -175,7 +176,7 @@ impl Live {
         answer
     }
 
-    /// A fault of a subscription.
+    /// Adds a subscription's stream, slot and shard to a fault.
     pub(super) fn about(&self, fault: Fault, subscribe: &Subscribe) -> Fault {
         fault
             .stream(self.stream_alias(subscribe.stream))
@@ -214,7 +215,7 @@ impl Live {
                     let expires_in_ms = until.0.saturating_sub(now().0);
                     Answer::Refreshed { expires_in_ms }.to_text()
                 }
-                // Whoever cannot be judged now is not signed out, and may try again.
+                // A temporary failure does not sign the user out, and the page may retry.
                 Err(refused) => {
                     let code = match refused {
                         Refused::Unavailable(_) => Code::Unavailable,
@@ -227,7 +228,7 @@ impl Live {
         }));
     }
 
-    /// The next write that is answered; `None` inside when it is answered with nothing.
+    /// Polls for the next finished write. Yields `None` if that write needs no reply.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Option<String>> {
         for (id, queue) in self.session.writes.queues() {
             let InFlight { starting, running } = self.in_flight.entry(*id).or_default();
@@ -253,7 +254,7 @@ impl Live {
         Poll::Pending
     }
 
-    /// The next question that is answered.
+    /// Polls for the next answer to a query.
     pub(super) fn poll_asked(&mut self, cx: &mut Context<'_>) -> Poll<String> {
         if self.asked.is_empty() {
             return Poll::Pending;
@@ -272,7 +273,7 @@ impl Live {
         }
     }
 
-    /// What comes of the next subscription that has something.
+    /// Polls the subscriptions in turn for the next step.
     pub(super) fn poll_reading(&mut self, cx: &mut Context<'_>) -> Poll<(Subscribe, Step)> {
         let count = self.readings.len();
         for offset in 0..count {
@@ -306,13 +307,13 @@ impl Live {
         Poll::Pending
     }
 
-    /// Looks whether the person's rights have changed, and ends what they do not cover any more.
-    pub(super) fn judge(&mut self) -> Vec<String> {
+    /// If the user's permissions have changed, ends the subscriptions and watches that they no longer cover.
+    pub(super) fn recheck_rights(&mut self) -> Vec<String> {
         let rights = self.granted.rights();
-        if Arc::ptr_eq(&rights, &self.judged) {
+        if Arc::ptr_eq(&rights, &self.rights_checked) {
             return Vec::new();
         }
-        self.judged = rights;
+        self.rights_checked = rights;
         self.session.rights = self.asks.rights(&self.granted);
         let allowed = &self.session.rights;
         let mut texts = Vec::new();
@@ -353,7 +354,7 @@ impl Live {
         cache.map_or_else(String::new, |one| one.resource.alias.clone())
     }
 
-    /// Lets go of everything but the writes, and waits for those.
+    /// Drops everything except the writes, and waits for those.
     pub(super) async fn finish(mut self, most: Duration) {
         self.readings.clear();
         self.watches.clear();

@@ -1,4 +1,4 @@
-//! The WebSocket of a browser: the upgrade, the first message, and then a session until one side leaves.
+//! Serves a browser's WebSocket: the upgrade, the join, and then the session until one side closes.
 
 mod beat;
 mod join;
@@ -28,8 +28,8 @@ use crate::limits::{
 use crate::metrics::Limited;
 use crate::origin::OriginRefused;
 
-/// Sockets that have not joined, by address. A session is counted by what its first message says; until then this holds an
-/// address to as many as it may have sessions, also where all connections are a proxy's.
+/// Counts, by address, the sockets that have not joined yet. An address may have as many of them as it may
+/// have sessions. The limit also works behind a proxy.
 type Unjoined = Arc<Slots<IpAddr>>;
 
 pub(crate) fn routes() -> Router<App> {
@@ -48,17 +48,17 @@ pub(super) enum Goodbye {
     /// The first message did not come, or was refused.
     Policy(&'static str),
     TooLarge,
-    /// Signed out, or no longer allowed.
+    /// The user signed out or lost permission.
     SignedOut(String),
     DeadPeer,
-    /// The browser left, or what it sent is no WebSocket.
+    /// The browser left, or broke the WebSocket protocol.
     Gone,
 }
 
 impl Goodbye {
     fn frame(&self) -> Option<CloseFrame> {
         let (code, reason) = match self {
-            Self::GoingAway => (1001, "the gateway stops"),
+            Self::GoingAway => (1001, "the gateway is stopping"),
             Self::Policy(reason) => (1008, *reason),
             Self::TooLarge => (1009, "the message is over the size limit"),
             Self::SignedOut(reason) => (4001, reason.as_str()),
@@ -86,7 +86,7 @@ impl IntoResponse for UpgradeRefused {
             }
             Self::TooMany => {
                 let later = [(header::RETRY_AFTER, SESSIONS_WAIT.as_secs().to_string())];
-                let why = "too many sockets of this address have not joined yet\n";
+                let why = "too many sockets from this address have not joined yet\n";
                 (StatusCode::TOO_MANY_REQUESTS, later, why).into_response()
             }
         }
@@ -153,17 +153,17 @@ async fn upgrade(
         })
 }
 
-/// Where a socket is counted: for as long as it stands, and until it has joined.
+/// The guards that count a socket: one while it is open, and one until it has joined.
 type Admission = (Arc<Connection>, Option<Slot<IpAddr>>);
 
-/// A browser's whole visit.
+/// Serves one socket from the join to the close.
 async fn talk(
     app: App,
     (connection, waiting): Admission,
     caller: join::Caller,
     mut socket: WebSocket,
 ) {
-    // Each stage in a place of its own: an idle browser takes no memory for what letting it in needed.
+    // Each stage is boxed, so that an idle session does not keep the memory that the join needed.
     let goodbye = match Box::pin(join::join(&app, caller, waiting, &mut socket)).await {
         Ok(joined) => Box::pin(serve::serve(&app, joined, &connection, &mut socket)).await,
         Err(goodbye) => goodbye,
@@ -174,7 +174,7 @@ async fn talk(
     if let Some(frame) = goodbye.frame() {
         let closing = async {
             socket.send(Message::Close(Some(frame))).await.ok()?;
-            // Until the browser has said goodbye as well, so that it sees the code.
+            // Wait for the browser's close frame, so that the browser sees the code.
             while let Some(Ok(_)) = socket.recv().await {}
             Some(())
         };
@@ -184,7 +184,7 @@ async fn talk(
     drop(connection);
 }
 
-/// Answers a first message. Whoever does not take the answer is not waited for.
+/// Sends the answer to a join, and gives up if the browser does not read it in time.
 async fn say<S>(socket: &mut S, most: Duration, text: String) -> Result<(), Goodbye>
 where
     S: Sink<Message> + Unpin,
@@ -196,7 +196,7 @@ where
     }
 }
 
-/// What reading from a socket failed with.
+/// Maps a read error to a reason for closing.
 fn failed(error: axum::Error) -> Goodbye {
     use tokio_tungstenite::tungstenite;
     match error.into_inner().downcast_ref::<tungstenite::Error>() {

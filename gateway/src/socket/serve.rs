@@ -1,4 +1,4 @@
-//! A session's loop: hears the browser, lets what is under way move, sends what comes of it.
+//! Runs a session's loop: reads the browser's messages, polls the work in progress, and sends the results.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::unconstrained;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::beat::{Beat, Due, Taking};
+use super::beat::{Beat, Due, SendProgress};
 use super::join::{Joined, ScopePermissions};
 use super::live::Live;
 use super::{Goodbye, failed};
@@ -30,7 +30,7 @@ use crate::session::features::Feature;
 use crate::session::message::Message;
 use crate::session::{Shape, Subscribe};
 use crate::upstream::calls::read_fault;
-use crate::upstream::item::Dress;
+use crate::upstream::item::Encoding;
 use crate::upstream::reading::Step;
 
 /// Serves a browser that has joined until one side leaves.
@@ -41,12 +41,12 @@ pub(super) async fn serve(
     socket: &mut WebSocket,
 ) -> Goodbye {
     let at = (app.config.tenant.as_str(), joined.namespace.as_str());
-    // They could be built when it joined.
+    // This cannot fail, because the join built the same permissions.
     let Ok(asks) = ScopePermissions::of(&app.scope, at, &joined.value) else {
         return Goodbye::Gone;
     };
     app.metrics.sessions.increment(1.0);
-    let mut talk = Talk::new(Live::new(app.clone(), joined, asks), Arc::clone(connection));
+    let mut talk = SessionLoop::new(Live::new(app.clone(), joined, asks), Arc::clone(connection));
     let goodbye = talk.run(socket).await.err().unwrap_or(Goodbye::Gone);
     app.metrics.sessions.decrement(1.0);
     talk.live.places = (None, None, None);
@@ -57,42 +57,42 @@ pub(super) async fn serve(
 }
 
 /// A session and its socket's state.
-struct Talk {
+struct SessionLoop {
     live: Live,
     beat: Beat,
     connection: Arc<Connection>,
-    /// Bytes that had come when it was looked last.
+    /// The number of bytes that had been read at the last tick.
     read: u64,
-    /// Tells why the session must end.
-    ended: Why,
-    /// Events on their way out, all of one stream. Nothing is read for the browser while there are some.
+    /// Reports why the session must end.
+    ended: EndReceiver,
+    /// Events to send, all from one stream. Subscriptions are not polled until it is empty.
     outbox: VecDeque<Frame>,
-    /// Their stream.
+    /// The stream of the events in `outbox`.
     outbox_of: usize,
-    /// The stream and arrival of the oldest of them.
+    /// The stream and arrival time of the oldest event in `outbox`.
     oldest: Option<(usize, Instant)>,
     /// When a throttled link is free again.
     free_at: Duration,
-    judged: Duration,
+    rights_checked: Duration,
 }
 
-type Going = Result<(), Goodbye>;
+type Flow = Result<(), Goodbye>;
 
-type Why = watch::Receiver<Option<Ended>>;
+type EndReceiver = watch::Receiver<Option<Ended>>;
 
-/// How a send went.
+/// Whether a send had to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sent {
     AtOnce,
-    /// The browser had to take something first.
+    /// The send waited for the browser to read.
     Late,
 }
 
-/// What happened.
-enum Happened {
+/// The event that woke the loop.
+enum Wakeup {
     Draining,
     Ended(String),
-    Heard(Option<Result<Frame, axum::Error>>),
+    Received(Option<Result<Frame, axum::Error>>),
     Text(Option<String>),
     Watched(Utf8Bytes),
     Step(Subscribe, Step),
@@ -100,7 +100,7 @@ enum Happened {
     Tick,
 }
 
-impl Talk {
+impl SessionLoop {
     fn new(live: Live, connection: Arc<Connection>) -> Self {
         let now = live.app.uptime();
         let config = &live.app.config;
@@ -113,12 +113,12 @@ impl Talk {
             outbox_of: 0,
             oldest: None,
             free_at: now,
-            judged: now,
+            rights_checked: now,
             live,
         }
     }
 
-    async fn run(&mut self, socket: &mut WebSocket) -> Going {
+    async fn run(&mut self, socket: &mut WebSocket) -> Flow {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let draining = self.live.app.draining.clone();
@@ -126,37 +126,37 @@ impl Talk {
             let wait = self.free_at.saturating_sub(self.live.app.uptime());
             let (listens, sends) = (!self.live.session.is_full(), !self.outbox.is_empty());
             let (live, ended) = (&mut self.live, &mut self.ended);
-            let happened = tokio::select! {
-                () = draining.cancelled() => Happened::Draining,
-                why = over(ended) => Happened::Ended(why),
-                frame = socket.recv(), if listens => Happened::Heard(frame),
-                happened = poll_fn(|cx| poll_live(live, cx, !sends)) => happened,
-                () = sleep(wait), if sends => Happened::LinkFree,
-                _ = ticks.tick() => Happened::Tick,
+            let wakeup = tokio::select! {
+                () = draining.cancelled() => Wakeup::Draining,
+                why = over(ended) => Wakeup::Ended(why),
+                frame = socket.recv(), if listens => Wakeup::Received(frame),
+                wakeup = poll_fn(|cx| poll_live(live, cx, !sends)) => wakeup,
+                () = sleep(wait), if sends => Wakeup::LinkFree,
+                _ = ticks.tick() => Wakeup::Tick,
             };
-            self.handle(happened, socket).await?;
+            self.handle(wakeup, socket).await?;
         }
     }
 
-    async fn handle(&mut self, happened: Happened, socket: &mut WebSocket) -> Going {
-        match happened {
-            Happened::Draining => self.drain(socket).await,
-            Happened::Ended(why) => Err(Goodbye::SignedOut(why)),
-            Happened::Heard(frame) => self.hear(frame, socket).await,
-            Happened::Text(Some(text)) => self.send(socket, Frame::Text(text.into())).await,
-            Happened::Text(None) => Ok(()),
-            Happened::Watched(text) => self.send(socket, Frame::Text(text)).await,
-            Happened::Step(subscribe, step) => self.step(subscribe, step, socket).await,
-            Happened::LinkFree => self.send_events(socket).await,
-            Happened::Tick => self.tick(socket).await,
+    async fn handle(&mut self, wakeup: Wakeup, socket: &mut WebSocket) -> Flow {
+        match wakeup {
+            Wakeup::Draining => self.drain(socket).await,
+            Wakeup::Ended(why) => Err(Goodbye::SignedOut(why)),
+            Wakeup::Received(frame) => self.handle_message(frame, socket).await,
+            Wakeup::Text(Some(text)) => self.send(socket, Frame::Text(text.into())).await,
+            Wakeup::Text(None) => Ok(()),
+            Wakeup::Watched(text) => self.send(socket, Frame::Text(text)).await,
+            Wakeup::Step(subscribe, step) => self.step(subscribe, step, socket).await,
+            Wakeup::LinkFree => self.send_events(socket).await,
+            Wakeup::Tick => self.tick(socket).await,
         }
     }
 
-    async fn hear(
+    async fn handle_message(
         &mut self,
         frame: Option<Result<Frame, axum::Error>>,
         socket: &mut WebSocket,
-    ) -> Going {
+    ) -> Flow {
         let now = self.live.app.uptime();
         self.beat.heard(now);
         let message = match frame {
@@ -172,18 +172,18 @@ impl Talk {
             Some(Ok(Frame::Close(_))) | None => return Err(Goodbye::Gone),
             Some(Err(error)) => return Err(failed(error)),
         };
-        for text in self.live.hear(message) {
+        for text in self.live.handle_message(message) {
             self.send(socket, Frame::Text(text.into())).await?;
         }
         Ok(())
     }
 
-    async fn step(&mut self, subscribe: Subscribe, step: Step, socket: &mut WebSocket) -> Going {
+    async fn step(&mut self, subscribe: Subscribe, step: Step, socket: &mut WebSocket) -> Flow {
         let positions = self.live.session.features.has(Feature::Positions);
         let fault = match step {
             Step::Events(events) => {
                 let alias = self.live.stream_alias(subscribe.stream).to_owned();
-                let dress = Dress {
+                let encoding = Encoding {
                     shape: self.live.session.shape(),
                     alias: &alias,
                     slot: subscribe.slot.as_deref(),
@@ -194,14 +194,14 @@ impl Talk {
                     .first()
                     .map(|event| (subscribe.stream, event.arrived));
                 self.outbox
-                    .extend(events.iter().map(|event| event.message(dress)));
-                // A throttled link is waited for in the loop.
+                    .extend(events.iter().map(|event| event.message(encoding)));
+                // With a throttle, the main loop sends the events when the link is free.
                 return match self.live.throttle {
                     Some(_) => Ok(()),
                     None => self.send_events(socket).await,
                 };
             }
-            Step::Stands { start, live, log } => {
+            Step::Subscribed { start, live, log } => {
                 let binary = self.live.session.shape() != Shape::Text;
                 let subscribed = Answer::Subscribed {
                     stream: self.live.stream_alias(subscribe.stream).to_owned(),
@@ -241,9 +241,9 @@ impl Talk {
         self.send(socket, Frame::Text(text.into())).await
     }
 
-    /// Sends events: all that wait, what a throttled link has room for, or up to one that had to wait. Then whatever else
-    /// is under way has its turn, so that a slow browser is heard between its events.
-    async fn send_events(&mut self, socket: &mut WebSocket) -> Going {
+    /// Sends queued events. Stops after one event if the link is throttled, and after any send that had to
+    /// wait. Other work then runs, so a slow browser's messages are still read.
+    async fn send_events(&mut self, socket: &mut WebSocket) -> Flow {
         let app = self.live.app.clone();
         let (mut count, mut bytes) = (0u64, 0u64);
         while let Some(frame) = self.outbox.pop_front() {
@@ -271,33 +271,33 @@ impl Talk {
         Ok(())
     }
 
-    async fn send(&mut self, socket: &mut WebSocket, frame: Frame) -> Going {
+    async fn send(&mut self, socket: &mut WebSocket, frame: Frame) -> Flow {
         self.push(socket.send(frame)).await.map(drop)
     }
 
-    /// Lets a send go on for as long as the browser takes some of it.
+    /// Runs a send for as long as the browser keeps reading.
     async fn push(
         &mut self,
         sending: impl Future<Output = Result<(), axum::Error>> + Send,
     ) -> Result<Sent, Goodbye> {
-        // A turn that is given up to other tasks is no wait for the browser.
+        // Tokio's cooperative yield must not be mistaken for a slow browser.
         let mut sending = pin!(unconstrained(sending));
         let polled = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await;
         if let Poll::Ready(sent) = polled {
             return sent.map(|()| Sent::AtOnce).map_err(|_| Goodbye::Gone);
         }
-        // In a place of its own: few browsers ever need it.
+        // Boxed, because few browsers ever make a send wait.
         Box::pin(self.wait(sending)).await.map(|()| Sent::Late)
     }
 
-    /// Waits for a send that found no room. Neither a gateway that stops nor the end of a sign-in waits for it.
+    /// Waits for a blocked send. Gives up when the gateway stops or the sign-in ends.
     async fn wait(
         &mut self,
         mut sending: Pin<&mut (impl Future<Output = Result<(), axum::Error>> + Send)>,
-    ) -> Going {
+    ) -> Flow {
         let app = self.live.app.clone();
         let patience = self.beat.patience();
-        let mut taking = Taking::new(patience, self.connection.written(), app.uptime());
+        let mut progress = SendProgress::new(patience, self.connection.written(), app.uptime());
         let mut ticks = interval(TICK_INTERVAL);
         let mut stopped = pin!(async {
             app.draining.cancelled().await;
@@ -313,28 +313,28 @@ impl Talk {
             let (written, now) = (self.connection.written(), app.uptime());
             match sent {
                 Some(sent) => {
-                    if taking.has_moved(written, now) {
+                    if progress.has_moved(written, now) {
                         self.beat.heard(now);
                     }
                     return sent.map_err(|_| Goodbye::Gone);
                 }
-                None if taking.is_stuck(written, now) => return Err(Goodbye::DeadPeer),
+                None if progress.is_stuck(written, now) => return Err(Goodbye::DeadPeer),
                 None => {}
             }
         }
     }
 
-    async fn tick(&mut self, socket: &mut WebSocket) -> Going {
+    async fn tick(&mut self, socket: &mut WebSocket) -> Flow {
         let now = self.live.app.uptime();
         let read = self.connection.read();
         let is_talking = std::mem::replace(&mut self.read, read) != read;
         if is_talking || self.live.session.is_full() {
-            // A large message may be on its way, or it is this side that does not listen.
+            // A large message may be arriving, or the gateway itself has stopped reading.
             self.beat.heard(now);
         }
-        if now.saturating_sub(self.judged) >= RIGHTS_INTERVAL {
-            self.judged = now;
-            let ended = self.live.judge();
+        if now.saturating_sub(self.rights_checked) >= RIGHTS_INTERVAL {
+            self.rights_checked = now;
+            let ended = self.live.recheck_rights();
             if self.live.session.rights.subscribe.get(self.outbox_of) != Some(&true) {
                 self.outbox.clear();
             }
@@ -352,11 +352,11 @@ impl Talk {
         }
     }
 
-    /// Says that the gateway stops, lets what was written be answered, and ends.
-    async fn drain(&mut self, socket: &mut WebSocket) -> Going {
+    /// Tells the browser that the gateway is stopping, answers its pending writes, and ends the session.
+    async fn drain(&mut self, socket: &mut WebSocket) -> Flow {
         if self.live.session.features.has(Feature::Drain) {
             let spread = u64::try_from(RECONNECT_SPREAD.as_millis()).unwrap_or(u64::MAX);
-            // Without randomness they all come at once, which is only less kind.
+            // Without randomness all browsers reconnect at once, which still works.
             let spread = getrandom::u64().unwrap_or(0) % spread.max(1);
             let least = u64::try_from(RECONNECT_AFTER.as_millis()).unwrap_or(u64::MAX);
             let reconnect_after_ms = least.saturating_add(spread);
@@ -378,24 +378,24 @@ impl Talk {
     }
 }
 
-fn poll_live(live: &mut Live, cx: &mut Context<'_>, reads: bool) -> Poll<Happened> {
+fn poll_live(live: &mut Live, cx: &mut Context<'_>, reads: bool) -> Poll<Wakeup> {
     if let Poll::Ready(text) = live.poll_write(cx) {
-        return Poll::Ready(Happened::Text(text));
+        return Poll::Ready(Wakeup::Text(text));
     }
     if let Poll::Ready(text) = live.poll_asked(cx) {
-        return Poll::Ready(Happened::Text(Some(text)));
+        return Poll::Ready(Wakeup::Text(Some(text)));
     }
     if let Poll::Ready(text) = live.poll_watch(cx) {
-        return Poll::Ready(Happened::Watched(text));
+        return Poll::Ready(Wakeup::Watched(text));
     }
     if reads && let Poll::Ready((subscribe, step)) = live.poll_reading(cx) {
-        return Poll::Ready(Happened::Step(subscribe, step));
+        return Poll::Ready(Wakeup::Step(subscribe, step));
     }
     Poll::Pending
 }
 
 /// Waits until a session must end, and says why.
-async fn over(ended: &mut Why) -> String {
+async fn over(ended: &mut EndReceiver) -> String {
     match ended.wait_for(Option::is_some).await {
         Ok(why) => why.as_ref().map(ToString::to_string).unwrap_or_default(),
         Err(_) => "the session is over".to_owned(),

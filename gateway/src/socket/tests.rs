@@ -1,4 +1,4 @@
-//! Sockets that have not joined: where they are counted, and how long they are waited for. And beacons, which never join.
+//! Tests the limits and timeouts of sockets that have not joined, and beacons.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,7 +13,7 @@ use super::*;
 use crate::limits::CONNECTIONS_PER_SESSION;
 use crate::{Config, Embedding, Running};
 
-/// One session of an address.
+/// A scope that allows one session per address.
 const SCOPE: &str = r#"
     [scope]
     field = "board"
@@ -27,12 +27,12 @@ const SCOPE: &str = r#"
 
 type Browser = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
-/// A gateway with nothing behind it.
+/// A gateway without brokers or a control plane.
 async fn gateway() -> Running {
     serving("").await
 }
 
-/// The same with this above its scope.
+/// Like `gateway`, with `top` added at the start of the scope file.
 async fn serving(top: &str) -> Running {
     let config = Config {
         listen: "127.0.0.1:0".parse().unwrap(),
@@ -52,20 +52,20 @@ async fn open(gateway: &Running) -> Result<Browser, tungstenite::Error> {
     connect_async(url).await.map(|(browser, _)| browser)
 }
 
-/// What a plain request is answered with; nothing when the connection is refused.
+/// The response to a plain request, or an empty string if the connection is refused.
 async fn ask(gateway: &Running) -> String {
     let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
     let request = b"GET /live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let mut answer = String::new();
     if stream.write_all(request).await.is_ok() {
-        // A connection that is refused is reset once something was written to it.
+        // A refused connection is reset after a write, so the read may fail.
         let _ = stream.read_to_string(&mut answer).await;
     }
     answer
 }
 
 #[tokio::test]
-async fn a_socket_has_its_place_among_the_connections_for_as_long_as_it_stands() {
+async fn an_open_socket_counts_against_the_connection_limit() {
     let gateway = gateway().await;
     let socket = open(&gateway).await.unwrap();
     assert!(ask(&gateway).await.contains("200 OK"));
@@ -95,11 +95,11 @@ async fn a_socket_that_has_not_joined_counts_for_its_address() {
     assert!(closed.is_close(), "{closed}");
     assert!(
         open(&gateway).await.is_ok(),
-        "the first one is not there any more"
+        "the first socket has freed its slot"
     );
 }
 
-/// What a beacon about this namespace is answered with.
+/// The response to a beacon for this namespace.
 async fn beacon(gateway: &Running, namespace: &str) -> String {
     let body = format!(r#"{{"board":"b","cache":"presence","key":"k"{namespace}}}"#);
     let length = body.len();
@@ -125,7 +125,7 @@ async fn a_beacon_acts_only_in_a_namespace_that_is_listed() {
     assert!(listed.contains("signed_out"), "{listed}");
 }
 
-/// A browser whose window is shut.
+/// A browser whose receive window is closed.
 struct Shut;
 
 impl Sink<Message> for Shut {
@@ -149,7 +149,7 @@ impl Sink<Message> for Shut {
 }
 
 #[tokio::test]
-async fn whoever_does_not_take_the_answer_to_his_join_is_not_waited_for() {
+async fn a_browser_that_does_not_read_the_join_answer_is_dropped() {
     let said = say(&mut Shut, Duration::ZERO, "{}".to_owned()).await;
     assert_eq!(said, Err(Goodbye::DeadPeer));
 }

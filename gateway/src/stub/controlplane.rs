@@ -1,4 +1,4 @@
-//! A control plane that exchanges whatever it is shown, and counts.
+//! A stub control plane that exchanges any token and records its calls.
 
 use std::sync::Arc;
 
@@ -16,22 +16,22 @@ use tokio::sync::Notify;
 use super::Served;
 use crate::identity::now;
 
-/// What it answers.
+/// Configures the stub's answers.
 #[derive(Clone, Debug)]
-pub(crate) struct Manners {
-    /// Status and code of every exchange and refresh; OK for tokens.
+pub(crate) struct Behaviour {
+    /// The status and error code of every exchange. Status 200 returns a token.
     pub(crate) exchange: (u16, &'static str),
     pub(crate) refresh: (u16, &'static str),
     pub(crate) delegate: (u16, &'static str),
-    /// What everybody holds, however little he asks for.
+    /// The permissions that every user has.
     pub(crate) holds: Vec<&'static str>,
     /// Seconds a token is good for.
     pub(crate) life_s: u64,
-    /// Refreshes and exchanges wait until they are let go.
+    /// Whether calls other than a revocation wait for `go`.
     pub(crate) slow: bool,
 }
 
-impl Default for Manners {
+impl Default for Behaviour {
     fn default() -> Self {
         Self {
             exchange: (200, ""),
@@ -47,7 +47,7 @@ impl Default for Manners {
     }
 }
 
-/// What it was asked: the verb, the credential, the body.
+/// One call that the stub received.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedCall {
     pub(crate) verb: String,
@@ -57,7 +57,7 @@ pub(crate) struct RecordedCall {
 
 #[derive(Default)]
 struct Book {
-    manners: Option<Manners>,
+    behaviour: Option<Behaviour>,
     asked: Vec<RecordedCall>,
     minted: u64,
     /// The next refresh token of each session, by its number.
@@ -71,16 +71,16 @@ pub(crate) struct ControlPlane {
     pub(crate) came: Arc<Notify>,
 }
 
-/// A control plane that runs.
+/// A running stub.
 pub(crate) struct Running {
     pub(crate) plane: ControlPlane,
     pub(crate) served: Served,
 }
 
 impl ControlPlane {
-    pub(crate) async fn start(manners: Manners) -> Running {
+    pub(crate) async fn start(behaviour: Behaviour) -> Running {
         let plane = Self::default();
-        plane.book().manners = Some(manners);
+        plane.book().behaviour = Some(behaviour);
         let router = Router::new()
             .route("/v1/tenants/t/token/{verb}", post(answer))
             .with_state(plane.clone());
@@ -94,11 +94,11 @@ impl ControlPlane {
         self.book.lock()
     }
 
-    pub(crate) fn behave(&self, change: impl FnOnce(&mut Manners)) {
-        change(self.book().manners.as_mut().unwrap());
+    pub(crate) fn behave(&self, change: impl FnOnce(&mut Behaviour)) {
+        change(self.book().behaviour.as_mut().unwrap());
     }
 
-    /// What was asked with this verb, in order.
+    /// The calls with this verb, in order.
     pub(crate) fn asked(&self, verb: &str) -> Vec<RecordedCall> {
         let book = self.book();
         book.asked
@@ -127,7 +127,7 @@ impl ControlPlane {
     }
 }
 
-/// The subject of a token, unverified; a text without one is its own.
+/// The token's unverified subject, or the text itself if it has none.
 fn subject(token: &str) -> String {
     let claims: Value = felix_auth::unverified_claims(token).unwrap_or_default();
     claims["sub"].as_str().unwrap_or(token).to_owned()
@@ -146,23 +146,23 @@ async fn answer(
         .unwrap_or_default()
         .trim_start_matches("Bearer ")
         .to_owned();
-    let manners = {
+    let behaviour = {
         let mut book = plane.book();
         book.asked.push(RecordedCall {
             verb: verb.clone(),
             bearer: bearer.clone(),
             body: body.clone(),
         });
-        book.manners.clone().unwrap()
+        book.behaviour.clone().unwrap()
     };
     plane.came.notify_one();
-    if manners.slow && verb != "revoke" {
+    if behaviour.slow && verb != "revoke" {
         plane.go.notified().await;
     }
     let (status, code) = match verb.as_str() {
-        "exchange" => manners.exchange,
-        "refresh" => manners.refresh,
-        "delegate" => manners.delegate,
+        "exchange" => behaviour.exchange,
+        "refresh" => behaviour.refresh,
+        "delegate" => behaviour.delegate,
         _ => (204, ""),
     };
     if !(200..300).contains(&status) {
@@ -172,19 +172,23 @@ async fn answer(
     let perms: Vec<String> = match body["permissions"].as_array() {
         Some(pairs) => pairs
             .iter()
-            .filter_map(|pair| granted(&manners, pair.as_str()?))
+            .filter_map(|pair| granted(&behaviour, pair.as_str()?))
             .collect(),
-        None => manners.holds.iter().map(|one| (*one).to_owned()).collect(),
+        None => behaviour
+            .holds
+            .iter()
+            .map(|one| (*one).to_owned())
+            .collect(),
     };
     match verb.as_str() {
         "exchange" => {
-            let token = plane.mint(&subject(&bearer), &perms, manners.life_s);
+            let token = plane.mint(&subject(&bearer), &perms, behaviour.life_s);
             let number = plane.book().minted;
             let chain = format!("{number}|0|{}|{}", subject(&bearer), perms.join(" "));
             plane.book().live.push(chain.clone());
             (
                 StatusCode::OK,
-                Json(session(&token, &chain, manners.life_s)),
+                Json(session(&token, &chain, behaviour.life_s)),
             )
         }
         "refresh" => {
@@ -198,15 +202,18 @@ async fn answer(
             let mut parts = next.split('|').skip(2);
             let (who, perms) = (parts.next().unwrap(), parts.next().unwrap());
             let perms: Vec<String> = perms.split(' ').map(str::to_owned).collect();
-            let token = plane.mint(who, &perms, manners.life_s);
-            (StatusCode::OK, Json(session(&token, &next, manners.life_s)))
+            let token = plane.mint(who, &perms, behaviour.life_s);
+            (
+                StatusCode::OK,
+                Json(session(&token, &next, behaviour.life_s)),
+            )
         }
         "delegate" => {
             let who = format!(
                 "{} through a gateway",
                 subject(body["subject_token"].as_str().unwrap())
             );
-            let token = plane.mint(&who, &perms, manners.life_s);
+            let token = plane.mint(&who, &perms, behaviour.life_s);
             let answer = json!({
                 "access_token": token, "issued_token_type": "jwt", "token_type": "Bearer", "expires_in": 1,
             });
@@ -221,16 +228,16 @@ async fn answer(
     }
 }
 
-/// What is left of a pair, as the control plane narrows: the pair itself when a grant covers it.
-fn granted(manners: &Manners, pair: &str) -> Option<String> {
+/// Returns the requested permission if a grant covers it, as the real control plane does.
+fn granted(behaviour: &Behaviour, pair: &str) -> Option<String> {
     let covers = |held: &&&str| match held.strip_suffix('*') {
         Some(prefix) => pair.starts_with(prefix),
         None => pair == **held,
     };
-    manners.holds.iter().find(covers).map(|_| pair.to_owned())
+    behaviour.holds.iter().find(covers).map(|_| pair.to_owned())
 }
 
-/// A refresh token is good once.
+/// Trades a refresh token for the next one. Each works only once.
 fn spend(plane: &ControlPlane, spent: &str) -> Option<String> {
     let mut book = plane.book();
     let place = book.live.iter().position(|one| one == spent)?;

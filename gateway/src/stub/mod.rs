@@ -1,4 +1,4 @@
-//! A provider and a control plane made of a page each, which do what a test says. For tests of this crate only.
+//! Small stubs of a provider and a control plane, for this crate's tests.
 
 pub(crate) mod controlplane;
 pub(crate) mod provider;
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use axum::Router;
 use tokio::net::TcpListener;
 
-/// Something that answers on this machine until it is dropped.
+/// A server on loopback that runs until it is dropped.
 pub(crate) struct Served {
     pub(crate) address: SocketAddr,
     task: tokio::task::JoinHandle<()>,

@@ -19,12 +19,12 @@ use crate::identity::{Secret, now};
 
 pub(crate) const CLIENT: &str = "page";
 
-/// What the provider does otherwise than it should.
+/// Configures the stub's features and faults.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Manners {
+pub(crate) struct Behaviour {
     /// Claims that replace those of the ID token; null removes one.
     pub(crate) claims: Value,
-    /// It answers nothing but this status.
+    /// If set, every request gets this status.
     pub(crate) away: Option<StatusCode>,
     /// It hands out refresh tokens.
     pub(crate) refreshes: bool,
@@ -32,11 +32,11 @@ pub(crate) struct Manners {
     pub(crate) refuses_refresh: Option<&'static str>,
     /// Like Google, it lists its scopes and `offline_access` is not among them.
     pub(crate) lacks_offline_scope: bool,
-    /// It says `iss` beside codes (RFC 9207).
+    /// It declares that its callbacks include `iss` (RFC 9207).
     pub(crate) names_itself: bool,
-    /// It can be signed out of.
+    /// It has an end-session endpoint.
     pub(crate) signs_out: bool,
-    /// Where it says that is, instead of where it should be.
+    /// Overrides the address of the end-session endpoint.
     pub(crate) ends_at: Option<String>,
     /// Seconds an ID token is good for.
     pub(crate) life_s: Option<i64>,
@@ -44,7 +44,7 @@ pub(crate) struct Manners {
 
 #[derive(Default)]
 struct Book {
-    manners: Manners,
+    behaviour: Behaviour,
     /// Codes that were given out, with the challenge, nonce and redirect address they belong to.
     codes: BTreeMap<String, BTreeMap<String, String>>,
     redeemed: u64,
@@ -59,19 +59,19 @@ pub(crate) struct Provider {
     book: Arc<Mutex<Book>>,
 }
 
-/// A provider that runs.
+/// A running stub.
 pub(crate) struct Running {
     pub(crate) provider: Provider,
     pub(crate) served: Served,
 }
 
 impl Provider {
-    pub(crate) async fn start(manners: Manners) -> Running {
+    pub(crate) async fn start(behaviour: Behaviour) -> Running {
         let provider = Self {
             key: Arc::new(SigningKey::from_bytes(&[7; 32])),
             book: Arc::default(),
         };
-        provider.book().manners = manners;
+        provider.book().behaviour = behaviour;
         let router = Router::new()
             .route("/.well-known/openid-configuration", get(discovery))
             .route("/jwks", get(jwks))
@@ -86,8 +86,8 @@ impl Provider {
         self.book.lock()
     }
 
-    pub(crate) fn behave(&self, change: impl FnOnce(&mut Manners)) {
-        change(&mut self.book().manners);
+    pub(crate) fn behave(&self, change: impl FnOnce(&mut Behaviour)) {
+        change(&mut self.book().behaviour);
     }
 
     pub(crate) fn redeemed(&self) -> u64 {
@@ -98,12 +98,12 @@ impl Provider {
         self.book().refreshed
     }
 
-    /// Everything secret that it gave away or was shown.
+    /// Every secret that the stub has issued or received.
     pub(crate) fn secrets(&self) -> Vec<String> {
         self.book().seen.clone()
     }
 
-    /// A person agrees to what the query of an authorization request asks for: the code that the browser carries back.
+    /// Approves an authorization request, and returns the code for the callback.
     pub(crate) fn agree(&self, asked: &BTreeMap<String, String>) -> String {
         let mut book = self.book();
         let code = format!("code-{}-of-the-provider", book.codes.len());
@@ -112,10 +112,10 @@ impl Provider {
         code
     }
 
-    /// A signed token of a person.
+    /// Signs an ID token for `subject`.
     pub(crate) fn id_token(&self, subject: &str, claims: &Value) -> Secret {
         let issuer = self.book().issuer.clone();
-        let life = self.book().manners.life_s.unwrap_or(600);
+        let life = self.book().behaviour.life_s.unwrap_or(600);
         Secret::new(self.sign(&issuer, subject, claims, life))
     }
 
@@ -151,23 +151,23 @@ async fn discovery(State(provider): State<Provider>) -> (StatusCode, Json<Value>
         "response_types_supported": ["code"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["EdDSA"],
-        "authorization_response_iss_parameter_supported": book.manners.names_itself,
+        "authorization_response_iss_parameter_supported": book.behaviour.names_itself,
     });
-    if book.manners.lacks_offline_scope {
+    if book.behaviour.lacks_offline_scope {
         body["scopes_supported"] = json!(["openid", "profile"]);
     }
-    if book.manners.signs_out {
+    if book.behaviour.signs_out {
         let own = || format!("{issuer}/end");
-        body["end_session_endpoint"] = json!(book.manners.ends_at.clone().unwrap_or_else(own));
+        body["end_session_endpoint"] = json!(book.behaviour.ends_at.clone().unwrap_or_else(own));
     }
-    (book.manners.away.unwrap_or(StatusCode::OK), Json(body))
+    (book.behaviour.away.unwrap_or(StatusCode::OK), Json(body))
 }
 
 async fn jwks(State(provider): State<Provider>) -> (StatusCode, Json<Value>) {
     let x = URL_SAFE_NO_PAD.encode(provider.key.verifying_key().to_bytes());
     let key =
         json!({"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "kid": "1", "x": x});
-    let away = provider.book().manners.away;
+    let away = provider.book().behaviour.away;
     (away.unwrap_or(StatusCode::OK), Json(json!({"keys": [key]})))
 }
 
@@ -178,10 +178,10 @@ async fn token(
     let refused = |why: &str| (StatusCode::BAD_REQUEST, Json(json!({"error": why})));
     let field = |name: &str| form.get(name).cloned().unwrap_or_default();
     let mut book = provider.book();
-    if let Some(away) = book.manners.away {
+    if let Some(away) = book.behaviour.away {
         return (away, Json(json!({})));
     }
-    let mut claims = book.manners.claims.clone();
+    let mut claims = book.behaviour.claims.clone();
     match field("grant_type").as_str() {
         "authorization_code" => {
             let Some(asked) = book.codes.remove(&field("code")) else {
@@ -202,19 +202,19 @@ async fn token(
                 claims["nonce"] = json!(asked["nonce"]);
             }
         }
-        "refresh_token" => match book.manners.refuses_refresh {
+        "refresh_token" => match book.behaviour.refuses_refresh {
             Some(error) => return refused(error),
             None => book.refreshed += 1,
         },
         _ => return refused("unsupported_grant_type"),
     }
-    let life = book.manners.life_s.unwrap_or(600);
+    let life = book.behaviour.life_s.unwrap_or(600);
     let issuer = book.issuer.clone();
     let id_token = provider.sign(&issuer, "ann", &claims, life);
     let refresh = format!("refresh-{}-of-the-provider", book.refreshed);
     book.seen.push(id_token.clone());
     let mut body = json!({"access_token": "access-of-the-provider", "token_type": "Bearer", "id_token": id_token});
-    if book.manners.refreshes {
+    if book.behaviour.refreshes {
         book.seen.push(refresh.clone());
         body["refresh_token"] = json!(refresh);
     }

@@ -41,12 +41,12 @@ impl Weighed for EncodedChange {
     }
 }
 
-/// What one key holds, or that it holds nothing any more.
+/// A key's value, or its deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     key: String,
     value: Option<Bytes>,
-    /// With the offset: its version.
+    /// Shard and offset together are the entry's version.
     shard: u32,
     offset: u64,
     expires_at_ms: Option<u64>,
@@ -64,7 +64,7 @@ impl From<Change> for Entry {
     }
 }
 
-/// What a cache holds.
+/// The entries of a cache.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     held: BTreeMap<String, Entry>,
@@ -115,7 +115,7 @@ pub(super) fn entries(
     }
 }
 
-/// A cache holds more than browsers can be told at once.
+/// The cache is too large to send to a browser in one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cache holds more than {WATCHED_BYTES_MAX} bytes, which is more than a browser can watch"
@@ -156,13 +156,13 @@ impl Values {
         }
     }
 
-    /// Forgets a shard, of which everything comes again.
+    /// Forgets a shard's entries, because the broker is about to send them again.
     fn drop_shard(&mut self, shard: u32) {
         self.held.retain(|_, one| one.shard != shard);
         self.bytes = self.held.values().map(Entry::bytes).sum();
     }
 
-    /// What makes of these values those.
+    /// The changes that turn these entries into `fresh`.
     fn changes_to(&self, fresh: &Self) -> Vec<Entry> {
         let gone = |old: &&Entry| !fresh.held.contains_key(&old.key);
         let deleted = self.held.values().filter(gone).map(Entry::deleted);
@@ -172,7 +172,7 @@ impl Values {
         deleted.chain(written.cloned()).collect()
     }
 
-    /// What has expired holds nothing any more, even while its deletion is on its way.
+    /// Lists the entries. An expired one is left out, even if its deletion has not arrived yet.
     fn entries(&self) -> Vec<CacheEntry> {
         let now = crate::identity::now().0;
         let stands = |held: &&Entry| held.expires_at_ms.is_none_or(|at| now < at);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_is_not_told_what_has_expired() {
+    fn a_new_reader_gets_no_expired_entries() {
         let expired = Entry {
             expires_at_ms: Some(1),
             ..entry("a", 1, Some("1"))
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_changed_hands_tells_what_is_different_and_nothing_else() {
+    fn a_reload_reports_only_the_differences() {
         let feed = feed();
         feed.load(values(&[
             entry("same", 1, Some("s")),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_slow_or_watches_too_much_is_told() {
+    fn a_slow_reader_and_an_oversized_cache_are_reported() {
         let feed = feed();
         feed.load(Values::default());
         for offset in 0..=crate::limits::EVENTS_HELD_MAX as u64 {

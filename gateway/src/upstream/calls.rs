@@ -1,4 +1,4 @@
-//! What a browser's writes and questions come to at the brokers, and the messages they are answered with.
+//! Sends a browser's writes to the brokers, and builds the replies.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,13 +19,13 @@ use crate::session::message;
 use crate::session::once::Once;
 use crate::session::writes::Write;
 
-/// What a write is answered with, if with anything.
+/// Resolves to a write's reply, if it has one.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-/// A write on its way: done when the next one of its kind may follow.
+/// Resolves when the next write in the queue may start.
 pub(crate) type Beginning = Pin<Box<dyn Future<Output = Answering> + Send>>;
 
-/// One session's side towards the brokers.
+/// Makes one session's calls to the brokers.
 pub(crate) struct Calls {
     app: App,
     pub(super) scope: Arc<Scope>,
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Calls {
     }
 }
 
-/// What was agreed on that changes answers.
+/// The negotiated features that affect replies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Agreed {
     pub(crate) past_end: bool,
@@ -84,7 +84,8 @@ impl Calls {
         stream.map_or_else(String::new, |one| one.resource.name_in(&self.value))
     }
 
-    /// Begins a write. A publish has begun when it is on its way; anything else when it is done.
+    /// Starts a write. A plain publish counts as started once it is sent, and any other write once it has
+    /// finished.
     pub(crate) fn begin(&mut self, write: Write) -> Beginning {
         match write {
             Write::Publish {
@@ -141,12 +142,12 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "it begins in turn and is answered later"
+        reason = "a write starts in order and is answered later"
     )]
     fn publish(&mut self, place: usize, payload: &Bytes, (ack, id): (bool, u64)) -> Beginning {
         let (publisher, payload, alias) = match self.publisher(place, payload) {
             Ok(prepared) => prepared,
-            Err(failed) => return told(publish_fault(&failed, id)),
+            Err(failed) => return refuse(publish_fault(&failed, id)),
         };
         let app = self.app.clone();
         Box::pin(async move {
@@ -158,11 +159,11 @@ impl Calls {
         })
     }
 
-    /// Publishes what may come again: as a commit that changes nothing, which the broker knows by its key. It goes to the
-    /// shard that other publishes of browsers go to.
+    /// Publishes a record that may be retried, as a commit with an idempotency key and no state changes. It
+    /// goes to the same shard as other publishes from browsers.
     #[expect(
         clippy::async_yields_async,
-        reason = "it begins in turn and is answered later"
+        reason = "a write starts in order and is answered later"
     )]
     fn publish_once(
         &self,
@@ -171,7 +172,7 @@ impl Calls {
         once: Once,
         (ack, id): (bool, u64),
     ) -> Beginning {
-        let (payload, alias) = self.dressed(place, payload);
+        let (payload, alias) = self.stamped_payload(place, payload);
         let name = self.stream_name(place);
         let commit = self.client.commit(&name, once.entity, payload);
         let commit = commit.on_shard(0).once(once.key);
@@ -206,12 +207,12 @@ impl Calls {
                 publisher
             }
         };
-        let (payload, alias) = self.dressed(place, payload);
+        let (payload, alias) = self.stamped_payload(place, payload);
         Ok((publisher, payload, alias))
     }
 
-    /// A payload as it is published, and what browsers call its stream.
-    fn dressed(&self, place: usize, payload: &Bytes) -> (Bytes, String) {
+    /// Returns the payload, stamped if the stream requires it, and the stream's alias.
+    fn stamped_payload(&self, place: usize, payload: &Bytes) -> (Bytes, String) {
         let stream = self.scope.streams.get(place);
         let stamped = stream.is_some_and(|stream| stream.stamp_sender);
         let payload = match stamped {
@@ -224,12 +225,12 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "it begins in turn and is answered later"
+        reason = "a write starts in order and is answered later"
     )]
     fn add(&self, place: usize, key: String, delta: i64, id: u64) -> Beginning {
         let counter = match self.counter(place) {
             Ok(counter) => counter,
-            Err(failed) => return told(fault(Code::CounterFailed, &failed).id(Some(id))),
+            Err(failed) => return refuse(fault(Code::CounterFailed, &failed).id(Some(id))),
         };
         Box::pin(async move {
             let text = match counter.add(&key, delta).await {
@@ -291,7 +292,7 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "it begins in turn and is answered later"
+        reason = "a write starts in order and is answered later"
     )]
     fn write(
         &self,
@@ -301,7 +302,7 @@ impl Calls {
     ) -> Beginning {
         let cache = match self.cache(place) {
             Ok(cache) => cache,
-            Err(failed) => return told(self.cache_fault(place, &failed, id)),
+            Err(failed) => return refuse(self.cache_fault(place, &failed, id)),
         };
         let ttl = self.scope.caches.get(place).and_then(|cache| cache.ttl);
         let failure = self.cache_fault(place, &"", id);
@@ -338,7 +339,7 @@ impl Calls {
     /// A cache of the scope.
     ///
     /// # Errors
-    /// When its name cannot be one.
+    /// When the cache's name is invalid.
     pub(crate) fn cache(&self, place: usize) -> Result<Cache, CallFailed> {
         self.client.cache(&self.cache_name(place))
     }
@@ -375,7 +376,7 @@ async fn acknowledged(
     }
 }
 
-/// Puts the publisher in front of a payload: two bytes of length, big endian, and his name.
+/// Prefixes a payload with the publisher: the name's length as a big-endian `u16`, then the name.
 fn stamp(principal: &str, payload: &[u8]) -> Bytes {
     let mut stamped = BytesMut::with_capacity(2 + principal.len() + payload.len());
     stamped.put_u16(u16::try_from(principal.len()).unwrap_or(u16::MAX));
@@ -384,7 +385,7 @@ fn stamp(principal: &str, payload: &[u8]) -> Bytes {
     stamped.freeze()
 }
 
-/// What a subscription or a page is refused with.
+/// Converts a failed subscription or page read into a fault.
 pub(crate) fn read_fault(failed: &ReadFailed, code: Code, past_end: bool) -> Fault {
     if let ReadFailed::TooOld { oldest, .. } = failed {
         let mut fault = fault(Code::Trimmed, failed);
@@ -413,8 +414,11 @@ pub(super) fn fault(code: Code, failed: &dyn std::fmt::Display) -> Fault {
     Fault::new(code, failed.to_string())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is the end of the fault")]
-fn told(fault: Fault) -> Beginning {
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "callers have no further use for the fault"
+)]
+fn refuse(fault: Fault) -> Beginning {
     let text = fault.to_text();
     Box::pin(std::future::ready(ready(Some(text))))
 }
@@ -428,12 +432,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_the_length_and_the_name_in_front() {
+    fn a_stamp_prefixes_the_name_and_its_length() {
         assert_eq!(&stamp("ann", b"hi")[..], b"\x00\x03annhi");
     }
 
     #[test]
-    fn a_deleted_offset_is_trimmed_and_one_to_come_is_past_the_end_where_that_was_agreed_on() {
+    fn an_old_offset_is_trimmed_and_a_future_one_is_past_end_if_negotiated() {
         let old = ReadFailed::TooOld {
             requested: 1,
             oldest: 5,

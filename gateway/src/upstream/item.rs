@@ -1,4 +1,4 @@
-//! One event on its way to browsers, written once for all who take it in the same form.
+//! Encodes an event once for all browsers that use the same encoding.
 
 use std::sync::OnceLock;
 use std::time::Instant;
@@ -30,15 +30,15 @@ pub(crate) struct Item {
     /// When it was appended, Unix microseconds; 0: unknown.
     pub(crate) time_us: u64,
     pub(crate) payload: Bytes,
-    /// When the broker's frame was read here.
+    /// The time at which the gateway received it.
     pub(crate) arrived: Instant,
     text: OnceLock<Utf8Bytes>,
     binary: OnceLock<Bytes>,
 }
 
-/// What of an event differs from browser to browser.
+/// The parts of an encoded event that depend on the browser.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Dress<'a> {
+pub(crate) struct Encoding<'a> {
     pub(crate) shape: Shape,
     pub(crate) alias: &'a str,
     pub(crate) slot: Option<&'a str>,
@@ -46,7 +46,7 @@ pub(crate) struct Dress<'a> {
 }
 
 impl Weighed for Item {
-    /// Its payload, once for each form that it may be written in.
+    /// Counts the payload once for each form in which it may be held.
     fn bytes(&self) -> usize {
         3 * self.payload.len()
     }
@@ -65,30 +65,32 @@ impl Item {
         }
     }
 
-    /// As a message of this browser. Without a slot it is written once and shared: an alias and its number are the same
-    /// for every browser of a gateway.
-    pub(crate) fn message(&self, dress: Dress<'_>) -> Message {
-        match (dress.shape, dress.slot) {
+    /// Encodes the event for one browser. Without a slot, the encoding is cached and shared, because an alias
+    /// and its number are the same for every browser.
+    pub(crate) fn message(&self, encoding: Encoding<'_>) -> Message {
+        match (encoding.shape, encoding.slot) {
             (Shape::Text, None) => {
-                Message::Text(self.text.get_or_init(|| self.text(dress)).clone())
+                Message::Text(self.text.get_or_init(|| self.text(encoding)).clone())
             }
-            (Shape::Text, Some(_)) => Message::Text(self.text(dress)),
-            (Shape::Binary, None) => {
-                Message::Binary(self.binary.get_or_init(|| self.binary(dress.sub)).clone())
-            }
-            (Shape::Binary, Some(_)) => Message::Binary(self.binary(dress.sub)),
-            // Its header says when it was handed over, which differs.
-            (Shape::BinaryEvents, _) => Message::Binary(self.binary_events(dress.sub)),
+            (Shape::Text, Some(_)) => Message::Text(self.text(encoding)),
+            (Shape::Binary, None) => Message::Binary(
+                self.binary
+                    .get_or_init(|| self.binary(encoding.sub))
+                    .clone(),
+            ),
+            (Shape::Binary, Some(_)) => Message::Binary(self.binary(encoding.sub)),
+            // This header holds the send time, so it cannot be shared.
+            (Shape::BinaryEvents, _) => Message::Binary(self.binary_events(encoding.sub)),
         }
     }
 
-    fn text(&self, dress: Dress<'_>) -> Utf8Bytes {
+    fn text(&self, encoding: Encoding<'_>) -> Utf8Bytes {
         use std::fmt::Write as _;
         let mut text = String::with_capacity(96 + self.payload.len().div_ceil(3) * 4);
         text.push_str(r#"{"type":"event","stream":""#);
-        // Aliases and slots are plain characters.
-        text.push_str(dress.alias);
-        if let Some(slot) = dress.slot {
+        // Aliases and slots need no JSON escaping.
+        text.push_str(encoding.alias);
+        if let Some(slot) = encoding.slot {
             text.push_str(r#"","slot":""#);
             text.push_str(slot);
         }
@@ -145,8 +147,8 @@ impl Item {
 mod tests {
     use super::*;
 
-    fn dress(shape: Shape, slot: Option<&str>) -> Dress<'_> {
-        Dress {
+    fn encoding(shape: Shape, slot: Option<&str>) -> Encoding<'_> {
+        Encoding {
             shape,
             alias: "edits",
             slot,
@@ -163,9 +165,9 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_text_as_the_specification_has_it() {
+    fn a_text_event_matches_the_specification() {
         let text = |item: Item, slot| {
-            let Message::Text(text) = item.message(dress(Shape::Text, slot)) else {
+            let Message::Text(text) = item.message(encoding(Shape::Text, slot)) else {
                 panic!("not text");
             };
             text.as_str().to_owned()
@@ -181,7 +183,7 @@ mod tests {
     #[test]
     fn a_binary_event_has_a_header_of_32_bytes_and_the_published_one_40() {
         let bytes = |shape| {
-            let Message::Binary(bytes) = item(None, 5).message(dress(shape, None)) else {
+            let Message::Binary(bytes) = item(None, 5).message(encoding(shape, None)) else {
                 panic!("not binary");
             };
             bytes
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_of_one_form_share_one_writing() {
+    fn browsers_with_the_same_encoding_share_one_buffer() {
         let item = item(Some(1), 0);
         let address = |message: Message| {
             let Message::Binary(bytes) = message else {
@@ -206,11 +208,11 @@ mod tests {
             };
             bytes.as_ptr()
         };
-        let first = address(item.message(dress(Shape::Binary, None)));
-        assert_eq!(first, address(item.message(dress(Shape::Binary, None))));
+        let first = address(item.message(encoding(Shape::Binary, None)));
+        assert_eq!(first, address(item.message(encoding(Shape::Binary, None))));
         assert_ne!(
             first,
-            address(item.message(dress(Shape::Binary, Some("a"))))
+            address(item.message(encoding(Shape::Binary, Some("a"))))
         );
     }
 }

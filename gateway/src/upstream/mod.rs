@@ -1,5 +1,4 @@
-//! The side towards brokers: connections in a user's name, what his browser asks of them, and subscriptions that the
-//! browsers of a stream share.
+//! Talks to the brokers: users' connections, their requests, and the subscriptions that browsers share.
 
 pub(crate) mod cache_feed;
 pub(crate) mod calls;

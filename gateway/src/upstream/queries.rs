@@ -10,11 +10,11 @@ use crate::session::Ask;
 use crate::session::answer::{Answer, Base64, RecordRead};
 use crate::session::fault::{Code, Fault};
 
-/// What a question is answered with, and whether it counted as a read.
+/// Resolves to whether the query counted as a read, and to its reply.
 pub(crate) type PendingQuery = Pin<Box<dyn Future<Output = (bool, String)> + Send>>;
 
 impl Calls {
-    /// Asks what changes nothing.
+    /// Starts a read-only request.
     pub(crate) fn ask(&self, ask: Ask) -> PendingQuery {
         match ask {
             Ask::CacheGet { cache, key, id } => self.cache_get(cache, key, id),

@@ -1,4 +1,4 @@
-//! How brokers are reached in somebody's name.
+//! Connects to the brokers with a user's token.
 
 use std::path::PathBuf;
 
@@ -8,16 +8,16 @@ use felix_process::tls;
 use crate::config::Config;
 use crate::identity::{Attached, Identity, Slots};
 
-/// Where brokers are, what is trusted of them, and over whose connections.
+/// The brokers' addresses, the trusted roots, and any shared connections.
 #[derive(Debug)]
 pub(crate) struct Reach {
     brokers: Vec<String>,
     server_name: String,
     roots: Option<Vec<u8>>,
-    /// Takes the place of `roots` if clients can follow the file themselves.
+    /// Used instead of `roots` if clients can read and reload the file themselves.
     roots_file: Option<PathBuf>,
     tenant: String,
-    /// Connections of the gateway that all share; `None` where every session has its own.
+    /// The shared connections, or `None` if every session has its own.
     slots: Option<Slots>,
 }
 
@@ -66,10 +66,10 @@ impl Reach {
         Ok(reach)
     }
 
-    /// Connects in the name of whoever these tokens speak for.
+    /// Connects as the user of these tokens.
     ///
     /// # Errors
-    /// When no broker answers or takes the token.
+    /// When no broker answers or accepts the token.
     pub(crate) async fn connect(
         &self,
         namespace: &str,

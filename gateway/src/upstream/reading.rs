@@ -1,9 +1,10 @@
-//! One subscription of one browser: with his own token first, along with everybody else's once it has caught up.
+//! Runs one browser's subscription. It reads with the browser's own token until it has caught up, and then
+//! joins the shared feed.
 //!
 //! ```text
 //! opening ──► own reading ──► feed
 //!    ▲        up to the          │
-//!    │        feed's place       │
+//!    │        feed's position    │
 //!    └───────────────────────────┘ too slow for the feed, or the log changed
 //! ```
 
@@ -21,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::session::Subscribe;
 use crate::session::message::Begin;
 
-/// A subscription and where it stands.
+/// A subscription and its position.
 pub(crate) struct Reading {
     pub(crate) subscribe: Subscribe,
     key: StreamKey,
@@ -30,7 +31,7 @@ pub(crate) struct Reading {
     stage: Stage,
     /// The first offset the browser has not been sent; `None` on streams without a log.
     next: Option<u64>,
-    /// Whether the browser has been told that it stands.
+    /// Whether the browser has been sent `subscribed`.
     told: bool,
 }
 
@@ -40,19 +41,19 @@ enum Stage {
     Opening(Attaching),
     Own {
         source: Box<Subscription>,
-        /// The offset from which on it may read along with the others.
+        /// The offset at which it may join the feed.
         caught_up_at: Option<u64>,
-        /// Its place among them, once it has one: it reads by itself up to there.
+        /// Its position in the feed, once it has joined. It reads on its own up to that position.
         place: Option<Reader<StreamKey>>,
     },
-    Along(Reader<StreamKey>),
+    Shared(Reader<StreamKey>),
     Over,
 }
 
-/// What a browser is to be told of a subscription.
+/// The next thing to send to the browser about a subscription.
 #[derive(Debug)]
 pub(crate) enum Step {
-    Stands {
+    Subscribed {
         start: Option<u64>,
         live: Option<u64>,
         log: Option<LogId>,
@@ -60,13 +61,13 @@ pub(crate) enum Step {
     /// The log has a new generation, and still holds everything that the browser was sent.
     LogChanged(LogId),
     Events(Vec<Arc<Item>>),
-    /// It did not begin.
+    /// The subscription could not start.
     Refused(ReadFailed),
-    /// It does not go on: records were deleted before they could be read.
+    /// The subscription ended because records were deleted before it read them.
     Trimmed {
         oldest: u64,
     },
-    /// It does not go on.
+    /// The subscription ended.
     Ended {
         why: String,
     },
@@ -82,7 +83,7 @@ impl std::fmt::Debug for Reading {
 }
 
 impl Reading {
-    /// Begins a subscription in this client's name.
+    /// Starts a subscription with this client's token.
     pub(crate) fn new(
         subscribe: Subscribe,
         key: StreamKey,
@@ -116,9 +117,9 @@ impl Reading {
                     self.attached(attached)
                 }
                 Stage::Own { .. } => ready!(self.poll_own(cx)),
-                Stage::Along(reader) => {
+                Stage::Shared(reader) => {
                     let read = ready!(reader.poll_read(cx));
-                    self.read_along(read, metrics)
+                    self.read_shared(read, metrics)
                 }
                 Stage::Over => return Poll::Pending,
             };
@@ -147,18 +148,18 @@ impl Reading {
             place: None,
         };
         if live.is_none() {
-            // Without a log nothing can be read again: the place among the others is taken before the browser is told
-            // that it stands, so that nothing which comes after that is missed between the two.
-            self.step_over();
+            // An in-memory stream cannot be read again. So join the feed before sending `subscribed`, or
+            // records published in between would be missed.
+            self.switch_to_feed();
         }
         if std::mem::replace(&mut self.told, true) {
             return log.filter(|_| log != log_before).map(Step::LogChanged);
         }
-        Some(Step::Stands { start, live, log })
+        Some(Step::Subscribed { start, live, log })
     }
 
     fn poll_own(&mut self, cx: &mut Context<'_>) -> Poll<Option<Step>> {
-        self.step_over();
+        self.switch_to_feed();
         let Stage::Own { source, .. } = &mut self.stage else {
             return Poll::Ready(None);
         };
@@ -189,8 +190,9 @@ impl Reading {
         })
     }
 
-    /// Takes a place in the feed once the log has been read up to it, and goes over to it once that place is reached.
-    fn step_over(&mut self) {
+    /// Joins the feed once the subscription has caught up, and switches to it on reaching the feed's
+    /// position.
+    fn switch_to_feed(&mut self) {
         let next = self.next;
         let reached = |offset: Option<u64>| match (next, offset) {
             (Some(next), Some(offset)) => next >= offset,
@@ -230,11 +232,11 @@ impl Reading {
                 caught_up_at,
                 place: Some(reader),
             },
-            _ => Stage::Along(reader),
+            _ => Stage::Shared(reader),
         };
     }
 
-    fn read_along(&mut self, read: Taken<Item>, metrics: &Metrics) -> Option<Step> {
+    fn read_shared(&mut self, read: Taken<Item>, metrics: &Metrics) -> Option<Step> {
         match read {
             Taken::Events(mut events) => {
                 if let Some(next) = self.next {
@@ -249,7 +251,7 @@ impl Reading {
                 match self.next {
                     Some(_) => self.reopen(),
                     None => {
-                        if let Stage::Along(reader) = &mut self.stage {
+                        if let Stage::Shared(reader) = &mut self.stage {
                             reader.skip_to_tail();
                         }
                     }

@@ -1,4 +1,5 @@
-//! Events of one shared subscription, kept once for all its browsers: each is a place in it, not a queue.
+//! Buffers a feed's events once for all its browsers. Each browser has a position in the ring instead of its
+//! own queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,15 +9,16 @@ use futures_util::task::AtomicWaker;
 
 use crate::limits::{EVENTS_HELD_BYTES_MAX, EVENTS_HELD_MAX};
 
-/// Something of which so many bytes are kept.
+/// An item whose size counts against the ring's byte limit.
 pub(crate) trait Weighed {
     fn bytes(&self) -> usize;
 }
 
-/// The newest events, and who waits for more. Bounded in number and in bytes; the newest one is always kept.
+/// The newest events and the readers that wait for more. Both count and bytes are bounded, but the newest
+/// event is always kept.
 #[derive(Debug)]
 pub(super) struct Ring<T> {
-    /// The number of the oldest event that is kept. Numbers count events of this ring and are no offsets.
+    /// The position of the oldest kept event. Positions count this ring's events and are not offsets.
     base: u64,
     items: VecDeque<Arc<T>>,
     bytes: usize,
@@ -26,10 +28,10 @@ pub(super) struct Ring<T> {
     end: Option<End>,
 }
 
-/// Why nothing follows.
+/// Why a feed ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Records were deleted before they could be read; the oldest is this.
+    /// Records were deleted before they could be read. `oldest` is the oldest remaining offset.
     Trimmed { oldest: u64 },
     /// The log has a new generation or incarnation. Each reader has the broker check its own position.
     LogChanged,
@@ -37,11 +39,11 @@ pub(crate) enum End {
     Over { why: String },
 }
 
-/// What a browser finds at its place.
+/// The result of reading at a position.
 #[derive(Debug)]
 pub(super) enum Taken<T> {
     Events(Vec<Arc<T>>),
-    /// Events at its place are not kept any more.
+    /// The events at this position have been dropped.
     Behind,
     End(End),
 }
@@ -58,7 +60,7 @@ impl<T: Weighed> Ring<T> {
         }
     }
 
-    /// Adds events; what is too old for it goes.
+    /// Adds events, and drops the oldest ones that exceed the limits.
     pub(super) fn push(&mut self, items: impl IntoIterator<Item = Arc<T>>, next: Option<u64>) {
         for item in items {
             self.bytes = self.bytes.saturating_add(item.bytes());
@@ -84,7 +86,7 @@ impl<T: Weighed> Ring<T> {
         self.next_offset
     }
 
-    /// The place after the newest event.
+    /// The position after the newest event.
     pub(super) fn tail(&self) -> u64 {
         self.base + self.items.len() as u64
     }
@@ -97,7 +99,7 @@ impl<T: Weighed> Ring<T> {
         self.wakers.remove(&id);
     }
 
-    /// Events from a place on, which moves behind them.
+    /// Returns the events from `place` on, and advances `place` past them.
     pub(super) fn take(&self, place: &mut u64, most: usize) -> Option<Taken<T>> {
         let Some(from) = place.checked_sub(self.base) else {
             return Some(Taken::Behind);
@@ -111,7 +113,7 @@ impl<T: Weighed> Ring<T> {
         Some(Taken::Events(events))
     }
 
-    /// Lets everybody who waits look again.
+    /// Wakes every waiting reader.
     fn wake(&self) {
         for waker in self.wakers.values() {
             waker.wake();
@@ -119,7 +121,7 @@ impl<T: Weighed> Ring<T> {
     }
 }
 
-/// As [`Ring::take`], and wakes the task when there is more. `look` takes the lock that guards the ring.
+/// Like [`Ring::take`], but wakes the task when there is more. `look` takes the lock that guards the ring.
 pub(super) fn poll_take<T>(
     waker: &AtomicWaker,
     cx: &mut Context<'_>,
@@ -129,7 +131,7 @@ pub(super) fn poll_take<T>(
         return Poll::Ready(taken);
     }
     waker.register(cx.waker());
-    // What came between the two looks has woken nobody.
+    // Check again: an event that arrived before the waker was registered woke no task.
     match look() {
         Some(taken) => Poll::Ready(taken),
         None => Poll::Pending,
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_reader_takes_every_event_from_its_place_on_once() {
+    fn each_reader_gets_every_event_from_its_position_once() {
         let mut ring = Ring::starting_at(Some(10));
         let (mut early, mut late) = (ring.tail(), 0);
         ring.push(items(10, 3), Some(13));
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_slow_is_told_and_nothing_grows() {
+    fn a_slow_reader_falls_behind_and_the_ring_stays_bounded() {
         let mut ring = Ring::starting_at(None);
         let mut slow = ring.tail();
         ring.push(items(0, EVENTS_HELD_MAX as u64), None);
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn large_events_are_kept_within_a_bound_of_bytes_and_the_newest_always() {
+    fn the_ring_is_bounded_in_bytes_but_keeps_the_newest_event() {
         let large = |offset: u64, bytes: usize| {
             let payload = Bytes::from(vec![0; bytes]);
             Arc::new(Item::new(Some(offset), payload, Instant::now()))
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_the_end_is_still_taken() {
+    fn events_before_the_end_are_still_delivered() {
         let mut ring = Ring::<Item>::starting_at(None);
         let mut place = ring.tail();
         ring.push(items(0, 1), None);
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_who_waits_is_woken() {
+    fn a_waiting_reader_is_woken() {
         let mut ring = Ring::starting_at(None);
         let waker = Arc::new(AtomicWaker::new());
         ring.enter(1, Arc::clone(&waker));
@@ -222,6 +224,6 @@ mod tests {
         let mut cx = Context::from_waker(&task);
         assert!(poll_take(&waker, &mut cx, || ring.take(&mut place, 9)).is_pending());
         ring.push(items(0, 1), None);
-        assert!(waker.take().is_none(), "it was taken to wake the reader");
+        assert!(waker.take().is_none(), "the push woke the reader");
     }
 }

@@ -16,7 +16,7 @@ use super::ring::End;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey {
     pub(crate) namespace: String,
-    /// The place in the scope file: events are written under its alias.
+    /// The stream's position in the scope file, which gives the alias in each event.
     pub(crate) stream: usize,
     pub(crate) name: String,
     pub(crate) shard: u32,

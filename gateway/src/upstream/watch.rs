@@ -1,5 +1,5 @@
-//! Watching a cache for a browser: everything in it, then every change. The broker is asked with the browser's own token
-//! whether it may; from then on it watches along with all others.
+//! Watches a cache for a browser: first all entries, then every change. The broker checks the browser's own
+//! token, and the browser then joins the shared feed.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,7 +28,7 @@ enum Stage {
     Over,
 }
 
-/// Begins to watch the whole of a cache, over all its shards. Ends after a `watch_failed`.
+/// Watches all shards of a cache. The stream ends after a `watch_failed`.
 pub(crate) fn watch(key: CacheKey, cache: Cache, feeds: Arc<Feeds<CacheKey>>) -> Watching {
     let step = |(stage, key): (Stage, CacheKey)| async move {
         let (text, stage) = match stage {

@@ -1,4 +1,4 @@
-//! Groups: moved only as was shown, and their dead letters.
+//! Tests moving a group, and its dead letters.
 
 use felix_client::{Claim, PollOptions};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ fn field(body: &Value, name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_is_moved_to_what_the_plan_showed_and_the_plan_moves_nothing() {
+async fn a_plan_changes_nothing_and_a_seek_applies_it() {
     let node = Node::start(true).await;
     publish(&node, "orders", 100).await;
     let client = node.client().await;
@@ -81,7 +81,7 @@ async fn a_group_is_moved_to_what_the_plan_showed_and_the_plan_moves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_letters_are_shown_with_their_reason_handed_out_again_and_dropped() {
+async fn dead_letters_can_be_listed_redriven_and_discarded() {
     let node = Node::start(true).await;
     publish(&node, "orders", 5).await;
     let client = node.client().await;

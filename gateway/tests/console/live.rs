@@ -1,4 +1,4 @@
-//! Live views: nothing is missed by who comes back, and nobody has more of them than his share.
+//! Tests that live views resume without gaps, and are limited per user.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use tokio::time::timeout;
 use super::node::{Node, Person, read};
 use super::{publish, text};
 
-/// A live view that is read.
+/// An open live view.
 struct View {
     response: reqwest::Response,
     rest: String,
 }
 
-/// One event of it.
-struct Told {
+/// One server-sent event.
+struct ViewEvent {
     name: String,
     id: String,
     data: Value,
@@ -36,14 +36,14 @@ impl View {
         }
     }
 
-    async fn next(&mut self) -> Told {
+    async fn next(&mut self) -> ViewEvent {
         loop {
             if let Some((event, rest)) = self.rest.split_once("\n\n") {
                 let field = |name: &str| {
                     let line = event.lines().find_map(|line| line.strip_prefix(name));
                     line.unwrap_or_default().trim().to_owned()
                 };
-                let told = Told {
+                let told = ViewEvent {
                     name: field("event:"),
                     id: field("id:"),
                     data: serde_json::from_str(&field("data:")).unwrap_or_default(),
@@ -63,7 +63,7 @@ impl View {
         }
     }
 
-    /// Records until there are so many, and the last id.
+    /// Reads at least `count` records, and returns them with the last event's id.
     async fn records(&mut self, count: usize) -> (Vec<Value>, String) {
         let mut records = Vec::new();
         let mut id = String::new();
@@ -81,7 +81,7 @@ impl View {
 const TAIL: &str = "/ns/default/streams/orders/tail";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tail_that_comes_back_with_its_last_id_misses_nothing() {
+async fn a_tail_that_resumes_with_its_last_id_misses_nothing() {
     let node = Node::start(false).await;
     publish(&node, "orders", 10).await;
     let ann = node.admin("dev");
@@ -92,7 +92,7 @@ async fn a_tail_that_comes_back_with_its_last_id_misses_nothing() {
         ("position", "0:10")
     );
     drop(view);
-    // It saw nothing, and still comes back to what was published meanwhile.
+    // The view received no record, but still resumes with those published meanwhile.
     publish(&node, "orders", 5).await;
     let mut view = View::open(&ann, TAIL, Some(&first.id)).await;
     let (records, id) = view.records(5).await;
@@ -113,7 +113,7 @@ async fn a_tail_that_comes_back_with_its_last_id_misses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_of_a_cache_are_told_as_they_are_committed() {
+async fn a_cache_watch_reports_committed_changes() {
     let node = Node::start(false).await;
     let ann = node.admin("dev");
     let mut view = View::open(&ann, "/ns/default/caches/config/watch?prefix=a", None).await;
@@ -129,14 +129,14 @@ async fn changes_of_a_cache_are_told_as_they_are_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_person_has_so_many_live_views_and_others_have_theirs() {
+async fn live_views_are_limited_per_user() {
     let node = Node::start(false).await;
     let ann = node.admin("dev");
     let mut views = Vec::new();
     for _ in 0..8 {
         views.push(View::open(&ann, TAIL, None).await);
     }
-    // Another token of hers is no way around it.
+    // A second token does not raise Ann's limit.
     let other = node.person("dev", &["stream.subscribe:stream:dev/default/orders"]);
     for token in [&ann, &other] {
         let ninth = token.open(Method::GET, TAIL).send().await.unwrap();
@@ -144,6 +144,6 @@ async fn one_person_has_so_many_live_views_and_others_have_theirs() {
     }
     let bob = node.bob();
     View::open(&bob, TAIL, None).await.next().await;
-    // What Ann looks at in other ways is not held up.
+    // Ann's other requests still work.
     ann.get("/ns/default/streams").await.ok();
 }

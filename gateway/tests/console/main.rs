@@ -1,8 +1,8 @@
-//! The console's API in front of a real node, in one process.
+//! Tests the console's API against a real node in the same process.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that cannot go on says where"
+    reason = "a panic shows where a test failed"
 )]
 
 mod groups;
@@ -51,7 +51,7 @@ fn offsets(page: &Value) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_shows_and_does_not_change_unless_the_gateway_says_so() {
+async fn the_console_is_read_only_by_default() {
     let node = Node::start(false).await;
     let ann = node.admin("dev");
     assert_eq!(ann.get("/me").await.ok()["writable"], false);
@@ -68,7 +68,7 @@ async fn the_console_shows_and_does_not_change_unless_the_gateway_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_shown_anything_without_a_sign_in_and_every_refusal_has_one_shape() {
+async fn the_api_needs_a_sign_in_and_all_refusals_have_one_format() {
     let node = Node::start(true).await;
     let asked = http()
         .get(format!("{}/console/api/me", node.url))
@@ -93,7 +93,7 @@ async fn nobody_is_shown_anything_without_a_sign_in_and_every_refusal_has_one_sh
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_needs_the_header_and_the_origin_that_other_sites_do_not_have() {
+async fn a_change_needs_the_console_header_and_an_allowed_origin() {
     let node = Node::start(true).await;
     let ann = node.admin("dev");
     let path = "/ns/default/streams/orders/records";
@@ -127,7 +127,7 @@ async fn a_change_needs_the_header_and_the_origin_that_other_sites_do_not_have()
         .await
         .unwrap();
     assert_eq!(read(own).await.ok()["offset"], 0);
-    // A cookie alone, which any site can have sent, changes nothing without saying where it comes from.
+    // Any site can make the browser send a cookie, so a change with a cookie also needs an origin.
     let url = format!("{}/console/api{path}", node.url);
     let cookie = http()
         .post(url)
@@ -138,7 +138,7 @@ async fn a_change_needs_the_header_and_the_origin_that_other_sites_do_not_have()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_begins_exactly_at_the_offset_that_was_asked_for() {
+async fn a_page_starts_at_the_requested_offset() {
     let node = Node::start(false).await;
     publish(&node, "orders", 100).await;
     let ann = node.admin("dev");
@@ -234,7 +234,7 @@ async fn another_tenants_token_sees_nothing_and_rights_decide_what_is_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_search_looks_into_keys_values_and_headers_and_says_how_far_it_came() {
+async fn a_search_covers_keys_values_and_headers_and_reports_its_progress() {
     let node = Node::start(false).await;
     publish(&node, "orders", 100).await;
     let ann = node.admin("dev");
@@ -269,7 +269,7 @@ async fn a_search_looks_into_keys_values_and_headers_and_says_how_far_it_came() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_is_written_only_under_the_version_that_was_seen() {
+async fn an_entry_is_written_only_with_the_expected_version() {
     let node = Node::start(true).await;
     let ann = node.admin("dev");
     let path = "/ns/default/caches/config/entry";

@@ -1,4 +1,4 @@
-//! A control plane, a broker and a gateway in this process, and somebody who asks the console.
+//! Runs a control plane, a broker and a gateway in this process, with users who call the console.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use reqwest::{Method, Response, StatusCode};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Everything that runs.
+/// The running servers.
 pub(crate) struct Node {
     pub(crate) url: String,
     ca: std::path::PathBuf,
@@ -29,7 +29,7 @@ pub(crate) struct Answer {
     pub(crate) body: Value,
 }
 
-/// Somebody with a token.
+/// A user with a token.
 pub(crate) struct Person<'n> {
     node: &'n Node,
     pub(crate) token: String,
@@ -116,7 +116,7 @@ impl Node {
         self.person(tenant, &[])
     }
 
-    /// The administrator with no more than these rights, `action:object` each; with all of them for none.
+    /// The administrator, limited to these `action:object` permissions. An empty list keeps all of them.
     pub(crate) fn person(&self, tenant: &str, rights: &[&str]) -> Person<'_> {
         let token = mint(
             &self.controlplane,
@@ -128,13 +128,13 @@ impl Node {
         Person { node: self, token }
     }
 
-    /// Somebody who may read streams.
+    /// A user who may only read streams.
     pub(crate) fn bob(&self) -> Person<'_> {
         let token = mint(&self.controlplane, "dev", "p:bob", "felix-broker", &[]);
         Person { node: self, token }
     }
 
-    /// The administrator with a token for development, which is good on this machine only.
+    /// The administrator with a development token, which is valid only on this machine.
     pub(crate) fn developer(&self) -> Person<'_> {
         let spec = DevTokenSpec {
             principal: "p:admin".to_owned(),
@@ -148,13 +148,13 @@ impl Node {
         Person { node: self, token }
     }
 
-    /// Whoever sends this as a token.
+    /// A user who sends this text as a token.
     pub(crate) fn bearer(&self, token: &str) -> Person<'_> {
         let token = token.to_owned();
         Person { node: self, token }
     }
 
-    /// A client of the broker, past the console.
+    /// A client that talks directly to the broker.
     pub(crate) async fn client(&self) -> Client {
         let token = mint(&self.controlplane, "dev", "p:admin", "felix-broker", &[]);
         Client::builder()
@@ -168,7 +168,7 @@ impl Node {
     }
 }
 
-/// The smallest scope there is: the console has no part in it.
+/// A minimal scope, which the console does not use.
 const SCOPE: &str = r#"
 [scope]
 field = "board"
@@ -180,12 +180,12 @@ actions = ["subscribe"]
 "#;
 
 impl Person<'_> {
-    /// Asks for something.
+    /// Sends a GET request.
     pub(crate) async fn get(&self, path: &str) -> Answer {
         read(self.open(Method::GET, path).send().await.unwrap()).await
     }
 
-    /// Changes something, as the page does.
+    /// Sends a changing request with the console's header.
     pub(crate) async fn change(&self, method: Method, path: &str, body: Value) -> Answer {
         let request = self
             .open(method, path)
@@ -205,7 +205,7 @@ impl Person<'_> {
     }
 }
 
-/// A client that asks nobody on the way.
+/// An HTTP client that uses no proxy.
 pub(crate) fn http() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
@@ -218,13 +218,13 @@ pub(crate) async fn read(response: Response) -> Answer {
 }
 
 impl Answer {
-    /// The body of a good answer.
+    /// Asserts status 200, and returns the body.
     pub(crate) fn ok(self) -> Value {
         assert_eq!(self.status, StatusCode::OK, "{}", self.body);
         self.body
     }
 
-    /// Status and code of a refusal, which has an id of its request.
+    /// Asserts that a refusal has a request id, and returns its status and code.
     pub(crate) fn refused(&self) -> (u16, &str) {
         assert!(
             self.body["request_id"]

@@ -1,4 +1,4 @@
-//! Who brings a token that is none, or none for where he is.
+//! Tests forged tokens, and development tokens sent from other machines.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,7 +10,7 @@ use crate::node::{Node, read};
 const EXPLAIN: &str = "/explain?action=stream.publish&object=stream:dev/default/orders";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_nobody_signed_is_answered_nothing_not_even_about_itself() {
+async fn a_forged_token_is_refused_even_for_explain() {
     let node = Node::start(false).await;
     let claims = json!({
         "sub": "p:admin", "tid": "dev", "aud": "felix-broker",
@@ -31,7 +31,7 @@ async fn a_token_that_nobody_signed_is_answered_nothing_not_even_about_itself() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_for_development_is_taken_from_this_machine_and_not_through_it() {
+async fn a_development_token_is_refused_through_a_proxy() {
     let node = Node::start(false).await;
     let developer = node.developer();
     for (name, value) in [
@@ -45,12 +45,12 @@ async fn a_token_for_development_is_taken_from_this_machine_and_not_through_it()
         assert_eq!(refused.refused(), (401, "signed_out"), "{name}");
     }
     assert_eq!(developer.get("/me").await.ok()["via"], "token");
-    // He is known by now, and where he asks from is looked at all the same.
+    // The user is cached by now, but the address is still checked.
     let request = developer.open(Method::GET, "/me");
     let request = request.header("x-forwarded-for", "203.0.113.9");
     let refused = read(request.send().await.unwrap()).await;
     assert_eq!(refused.refused(), (401, "signed_out"));
-    // A token that is good everywhere is good through a proxy.
+    // An ordinary token works through a proxy.
     let admin = node.admin("dev");
     let request = admin.open(Method::GET, "/me");
     let request = request.header("x-forwarded-for", "203.0.113.9");

@@ -1,4 +1,4 @@
-//! What a session begins at the brokers and goes on with: subscriptions, and how often.
+//! Validates new subscriptions, and limits how often a session starts them.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl Session {
         wanted.into_iter().map(begin).collect()
     }
 
-    /// Takes from what may be begun. `fault` is what it fails with, without words.
+    /// Charges one start to the session's budget. On refusal, returns `fault` with its message filled in.
     pub(super) fn begin(&mut self, now: Duration, fault: Fault) -> Result<(), Effect> {
         self.begins.take_one(now).map_err(|wait| {
             let why = Limited::SessionRate;
@@ -54,7 +54,8 @@ impl Session {
                 return Err(marked(unsupported("`slot`")));
             }
             Some(slot) if !is_plain(slot) => {
-                let fault = Fault::bad_request("`slot` must be 1 to 64 of A-Z a-z 0-9 _ -");
+                let fault =
+                    Fault::bad_request("`slot` must be 1 to 64 characters from A-Z a-z 0-9 _ -");
                 return Err(marked(fault));
             }
             Some(slot) => self.slot(stream, slot).map_err(marked)?,
@@ -71,7 +72,7 @@ impl Session {
         }))
     }
 
-    /// The number of a slot's subscription, behind those of the streams.
+    /// Returns a slot's subscription number. These numbers follow those of the streams.
     fn slot(&mut self, stream: usize, slot: &str) -> Result<u32, Fault> {
         let key = (stream, slot.to_owned());
         if let Some(sub) = self.slots.get(&key) {
@@ -79,7 +80,7 @@ impl Session {
         }
         let taken = self.scope.streams.len() + self.slots.len();
         if taken >= SUBSCRIPTIONS_MAX.max(self.scope.streams.len()) {
-            let message = format!("there may be {SUBSCRIPTIONS_MAX} subscriptions at a time");
+            let message = format!("a session may have at most {SUBSCRIPTIONS_MAX} subscriptions");
             return Err(Fault::new(Code::SubscribeFailed, message));
         }
         let sub = u32::try_from(taken).unwrap_or(u32::MAX);

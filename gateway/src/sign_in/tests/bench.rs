@@ -1,4 +1,4 @@
-//! A provider, the routes in front of it, and a browser as far as cookies go.
+//! A test fixture: a stub provider, the sign-in routes, and a browser that keeps cookies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use serde_json::Value;
 use crate::origin::Origins;
 use crate::sign_in::{Session, Settings, SignIn, routes, session_of};
 use crate::stub::Served;
-use crate::stub::provider::{self, CLIENT, Manners, Provider};
+use crate::stub::provider::{self, Behaviour, CLIENT, Provider};
 
-/// What has not happened after this long does not happen.
+/// The longest that a test waits for anything.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Bench {
@@ -24,15 +24,15 @@ pub(super) struct Bench {
     pub(super) served: Served,
 }
 
-/// A browser, as far as cookies go.
+/// A browser that only keeps cookies.
 #[derive(Default)]
 pub(super) struct Browser {
     pub(super) cookies: BTreeMap<String, String>,
 }
 
 impl Bench {
-    pub(super) async fn new(manners: Manners) -> Self {
-        let provider = Provider::start(manners).await;
+    pub(super) async fn new(behaviour: Behaviour) -> Self {
+        let provider = Provider::start(behaviour).await;
         let settings = Settings {
             issuer: provider.served.url(),
             client_id: CLIENT.into(),
@@ -51,7 +51,7 @@ impl Bench {
         }
     }
 
-    /// Sends a browser to sign in; what the provider is asked.
+    /// Starts a login, and returns the query that the provider receives.
     pub(super) async fn begin(
         &self,
         browser: &mut Browser,
@@ -64,13 +64,13 @@ impl Bench {
         url.query_pairs().into_owned().collect()
     }
 
-    /// The way back from the provider, as it should be.
+    /// The valid callback path for a login.
     pub(super) fn back(&self, asked: &BTreeMap<String, String>) -> String {
         let code = self.provider.provider.agree(asked);
         format!("/auth/callback?code={code}&state={}", asked["state"])
     }
 
-    /// Signs in, and what the browser is answered in the end.
+    /// Signs in, and returns the callback's response.
     pub(super) async fn signs_in(&self, browser: &mut Browser) -> Response {
         let asked = self.begin(browser, "?return_to=/board/7").await;
         browser.get(self, &self.back(&asked)).await

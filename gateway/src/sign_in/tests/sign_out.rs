@@ -11,11 +11,11 @@ use tokio::time::timeout;
 
 use super::bench::{Bench, Browser, PATIENCE, location, refused};
 use super::cookie;
-use crate::stub::provider::{CLIENT, Manners};
+use crate::stub::provider::{Behaviour, CLIENT};
 
 #[tokio::test]
 async fn another_site_cannot_sign_anybody_out() {
-    let bench = Bench::new(Manners::default()).await;
+    let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
     bench.signs_in(&mut browser).await;
     let own = bench.served.url();
@@ -26,7 +26,7 @@ async fn another_site_cannot_sign_anybody_out() {
         vec![header],
         vec![(ORIGIN.as_str(), "https://evil.example"), header],
         vec![(ORIGIN.as_str(), "null"), header],
-        // A form of our own could be framed elsewhere; only a script says the header.
+        // Another site could frame one of our forms, but only a script can send the header.
         vec![(ORIGIN.as_str(), own.as_str())],
     ] {
         assert_eq!(
@@ -49,8 +49,8 @@ async fn another_site_cannot_sign_anybody_out() {
 }
 
 #[tokio::test]
-async fn signing_out_ends_what_came_in_by_the_sign_in() {
-    let bench = Bench::new(Manners::default()).await;
+async fn signing_out_ends_the_sockets_of_that_sign_in() {
+    let bench = Bench::new(Behaviour::default()).await;
     let (mut browser, mut other) = (Browser::default(), Browser::default());
     bench.signs_in(&mut browser).await;
     bench.signs_in(&mut other).await;
@@ -75,14 +75,14 @@ async fn signing_out_ends_what_came_in_by_the_sign_in() {
     );
 }
 
-fn known_for_it() -> Manners {
-    Manners {
+fn with_end_session() -> Behaviour {
+    Behaviour {
         signs_out: true,
-        ..Manners::default()
+        ..Behaviour::default()
     }
 }
 
-/// Signs out here; what the page is told.
+/// Signs out at the gateway, and returns the response body.
 async fn leaves(bench: &Bench, browser: &mut Browser) -> Value {
     let own = bench.served.url();
     let headers = [(ORIGIN.as_str(), own.as_str()), ("x-felix-sign-out", "1")];
@@ -98,7 +98,7 @@ async fn leaves(bench: &Bench, browser: &mut Browser) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-/// Goes on to the provider; what it is asked.
+/// Continues to the provider, and returns the query that it receives.
 async fn goes_on(bench: &Bench, browser: &mut Browser, query: &str) -> BTreeMap<String, String> {
     let path = format!("/auth/logout/continue{query}");
     let answer = browser.get(bench, &path).await;
@@ -111,8 +111,8 @@ async fn goes_on(bench: &Bench, browser: &mut Browser, query: &str) -> BTreeMap<
 }
 
 #[tokio::test]
-async fn a_person_signs_out_at_the_provider_too_and_his_page_still_holds_no_token() {
-    let bench = Bench::new(known_for_it()).await;
+async fn signing_out_at_the_provider_reveals_no_token_to_the_page() {
+    let bench = Bench::new(with_end_session()).await;
     let mut browser = Browser::default();
     bench.signs_in(&mut browser).await;
     let token = bench.found(&browser).unwrap().id_token().await.unwrap();
@@ -139,8 +139,8 @@ async fn a_person_signs_out_at_the_provider_too_and_his_page_still_holds_no_toke
 }
 
 #[tokio::test]
-async fn a_sign_out_is_gone_on_with_once_and_by_nobody_else_and_leads_nowhere_else() {
-    let bench = Bench::new(known_for_it()).await;
+async fn a_sign_out_continues_only_once_in_the_same_browser_and_on_this_site() {
+    let bench = Bench::new(with_end_session()).await;
     let (mut browser, mut other) = (Browser::default(), Browser::default());
     let bad = StatusCode::BAD_REQUEST;
     let on = "/auth/logout/continue";
@@ -165,12 +165,12 @@ async fn a_sign_out_is_gone_on_with_once_and_by_nobody_else_and_leads_nowhere_el
 }
 
 #[tokio::test]
-async fn where_the_provider_has_no_sign_out_of_its_own_there_is_nowhere_to_go_on_to() {
+async fn an_invalid_end_session_endpoint_is_not_used() {
     for end in ["javascript:alert(1)", "not an address"] {
-        let bench = Bench::new(Manners {
+        let bench = Bench::new(Behaviour {
             signs_out: true,
             ends_at: Some(end.to_owned()),
-            ..Manners::default()
+            ..Behaviour::default()
         })
         .await;
         let mut browser = Browser::default();
