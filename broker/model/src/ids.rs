@@ -1,4 +1,4 @@
-//! Numbers that must not be mixed up.
+//! Defines distinct integer types for offsets, ids and times, so that they cannot be mixed up.
 //!
 //! ```text
 //!   base                          next (exclusive)
@@ -52,18 +52,19 @@ number! {
 }
 
 number! {
-    /// How often the leadership of a shard has changed hands; the Raft term, and Kafka's leader epoch.
+    /// A number that rises with each new leadership of a shard. It is the Raft term, and Kafka's leader
+    /// epoch.
     Generation(u32)
 }
 
 number! {
-    /// Which log of a stream, from 0.
+    /// The number of a shard within its stream, from 0.
     ShardIndex(u32)
 }
 
 number! {
-    /// Identifies an idempotent producer. Ids come from one 63-bit allocator, so that they fit the
-    /// signed field of the batch header; an id is native or Kafka for life.
+    /// Identifies an idempotent producer. Ids come from one 63-bit allocator, so that they fit the batch
+    /// header's signed field. An id never changes between native and Kafka use.
     ProducerId(u64)
 }
 
@@ -74,9 +75,9 @@ number! {
 }
 
 impl Incarnation {
-    /// Tells a stream from every other stream that its tenant has or had. Streams that are created together have one
-    /// incarnation, so their names take part. Positions of Kafka groups are stored under it: not a bit of this may
-    /// ever change.
+    /// A number that distinguishes a stream from every other stream that its tenant has or had. Streams that
+    /// are created together share an incarnation, so the names are hashed too. Kafka groups store their
+    /// positions under this number, so it must never change.
     #[must_use]
     pub fn number(self, namespace: &str, stream: &str) -> u64 {
         let names = [namespace, stream];
@@ -126,10 +127,10 @@ impl Offset {
 }
 
 impl Generation {
-    /// Before any leader: what a shard that was never led carries.
+    /// The generation of a shard that has never had a leader.
     pub const ZERO: Self = Self(0);
 
-    /// The generation of the next leader, or `None` when the header's field is used up.
+    /// The generation of the next leader, or `None` if it would not fit the batch header.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0
@@ -150,7 +151,7 @@ impl ProducerId {
 }
 
 impl TimeMs {
-    /// The start of time.
+    /// The earliest time.
     pub const ZERO: Self = Self(0);
 
     /// The time `ms` later; saturates.
@@ -172,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_never_leaves_what_the_batch_header_can_carry() {
+    fn an_offset_never_exceeds_the_batch_headers_range() {
         assert_eq!(Offset(5).checked_add(3), Some(Offset(8)));
         assert_eq!(Offset::MAX.checked_add(0), Some(Offset::MAX));
         assert_eq!(Offset::MAX.checked_add(1), None);
@@ -189,15 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn generations_end_where_the_header_field_ends() {
+    fn a_generation_never_exceeds_the_batch_headers_range() {
         assert_eq!(Generation(0).next(), Some(Generation(1)));
         assert_eq!(Generation(i32::MAX as u32).next(), None);
     }
 
     #[test]
-    fn streams_of_one_incarnation_have_numbers_of_their_own() {
+    fn streams_of_one_incarnation_have_distinct_numbers() {
         let orders = Incarnation(7).number("default", "orders");
-        // Where these are is on disks.
+        // These values are stored on disk.
         assert_eq!(orders, 0x5ae7_bd15_90f0_d85f);
         assert_eq!(
             Incarnation(8).number("default", "orders"),

@@ -1,14 +1,12 @@
-//! The nouns of the log: names, ids, offsets, routing of keys, kinds of revocations, limits, and the one batch format that
-//! is used on disk, between brokers and towards Kafka clients, together with the payload list of the
-//! native frames.
+//! The log's basic types: names, ids, offsets, key routing, kinds of revocation and limits. Also the batch
+//! format that disks, brokers and Kafka clients share, and the payload list of the native frames.
 //!
-//! Nothing here does I/O, reads a clock, starts a thread or keeps global state; bytes and times come in
-//! as arguments and results go out as values. Nothing here decides policy either: who may append, what
-//! is retained and when an append is acknowledged is known elsewhere. Every function that reads foreign
-//! bytes is total: it returns an error, it never panics, and it never reserves memory for a length that
-//! the bytes at hand cannot back.
+//! Nothing here does I/O, reads a clock, starts a thread or keeps global state. Nothing here decides policy
+//! either, such as who may append, what is retained or when an append is acknowledged. A function that reads
+//! untrusted bytes returns an error instead of panicking, and never reserves memory for a length that the
+//! input cannot fill.
 //!
-//! Begin with [`batch`], which draws the record batch; then [`native`], which turns payload lists into
+//! Begin with [`batch`], which describes the record batch; then [`native`], which turns payload lists into
 //! batches and back. [`limits`] holds every bound with its reason.
 
 pub mod batch;

@@ -1,10 +1,10 @@
-//! Names of things. A name that exists is valid: it was checked when it was made, and everything that
-//! takes one relies on it, down to the directory on disk that bears it.
+//! Defines validated names. A name is checked when it is created, and all other code relies on that,
+//! including the code that names directories on disk.
 //!
-//! Names of tenants, namespaces, streams and caches are 1 to 128 ASCII letters, digits, `-`, `_` and
-//! `.`, and begin with a letter or digit. So `.` and `..` are no names, nothing in a name separates
-//! paths, no two names look alike, and a name that begins with `_` is free for internal use. Streams
-//! are also Kafka topics, so their names may begin with `_` and have 249 bytes.
+//! Names of tenants, namespaces, streams and caches are 1 to 128 ASCII letters, digits, `-`, `_` and `.`, and
+//! begin with a letter or digit. So `.` and `..` are invalid, no name contains a path separator or a
+//! look-alike character, and names that begin with `_` are free for internal use. Streams are also Kafka
+//! topics, so their names may begin with `_` and have 249 bytes.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -18,15 +18,15 @@ use crate::limits::{NAME_BYTES_MAX, NODE_ID_BYTES_MAX, STREAM_NAME_BYTES_MAX};
 /// Why a string is not a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadName {
-    /// There is nothing in it.
+    /// The string is empty.
     #[error("a name must not be empty")]
     Empty,
-    /// It has more bytes than a name of its kind may have.
+    /// The string is too long for this kind of name.
     #[error("a name of {bytes} bytes is over the limit of {limit}")]
     TooLong {
-        /// What was given.
+        /// The string's length.
         bytes: usize,
-        /// What is allowed.
+        /// The longest allowed length.
         limit: usize,
     },
     /// It begins with a character that is only allowed later.
@@ -40,7 +40,7 @@ pub enum BadName {
     Byte {
         /// Which byte.
         byte: u8,
-        /// Where it stands, from 0.
+        /// Its position, from 0.
         at: usize,
     },
 }
@@ -50,9 +50,9 @@ pub enum BadName {
 enum Alphabet {
     /// Letters of both cases.
     Name,
-    /// The same, and `_` may come first.
+    /// Like `Name`, but `_` may come first.
     Stream,
-    /// As host names: small letters only, so that two spellings never mean one machine.
+    /// Lower-case letters only, as in host names, so that one machine never has two spellings.
     Host,
 }
 
@@ -147,7 +147,7 @@ macro_rules! name {
             }
         }
 
-        // Maps keyed by names are asked with borrowed text straight from a frame.
+        // Lets a map keyed by names be queried with text borrowed from a frame.
         impl Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 &self.0
@@ -182,7 +182,7 @@ macro_rules! name {
 }
 
 name! {
-    /// Who owns a set of namespaces. Nothing is shared between tenants.
+    /// A tenant, which owns a set of namespaces. Nothing is shared between tenants.
     TenantId, Alphabet::Name, NAME_BYTES_MAX
 }
 
@@ -202,7 +202,7 @@ name! {
 }
 
 name! {
-    /// A cluster. Data directories and peers of another cluster are refused by it.
+    /// A cluster. Brokers use it to refuse data directories and peers of another cluster.
     ClusterId, Alphabet::Name, NAME_BYTES_MAX
 }
 
@@ -215,11 +215,11 @@ name! {
 /// The full name of a stream; written `tenant/namespace/stream`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StreamId {
-    /// Whose it is.
+    /// The tenant that owns the stream.
     pub tenant: TenantId,
-    /// Where it stands.
+    /// The stream's namespace.
     pub namespace: Namespace,
-    /// What it is called there.
+    /// The stream's name within the namespace.
     pub stream: StreamName,
 }
 
@@ -236,8 +236,8 @@ impl StreamId {
         })
     }
 
-    /// The broker's own stream of what groups of the Kafka protocol commit. Its tenant is not a valid name, so nobody can
-    /// create it, ask for it, or be given a right to it.
+    /// The internal stream that stores the commits of Kafka groups. Its tenant is not a valid name, so no
+    /// user can create it, request it or get a permission for it.
     #[must_use]
     pub fn kafka_groups() -> Self {
         Self {
@@ -247,7 +247,7 @@ impl StreamId {
         }
     }
 
-    /// The stream that a directory of a disk belongs to: as [`Self::new`], and the broker's own besides.
+    /// Like [`Self::new`], but also accepts the internal stream. Use it for the names of directories on disk.
     ///
     /// # Errors
     /// The first part that is not a name.
@@ -269,11 +269,11 @@ impl fmt::Display for StreamId {
 /// The full name of a cache; written `tenant/namespace/cache`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CacheId {
-    /// Whose it is.
+    /// The tenant that owns the cache.
     pub tenant: TenantId,
-    /// Where it stands.
+    /// The cache's namespace.
     pub namespace: Namespace,
-    /// What it is called there.
+    /// The cache's name within the namespace.
     pub cache: CacheName,
 }
 
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_a_name_and_what_is_not() {
+    fn valid_names_are_accepted_and_invalid_ones_refused() {
         let long = "a".repeat(249);
         for good in [
             "a",
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_keyed_by_names_is_asked_with_plain_text() {
+    fn a_map_keyed_by_names_can_be_queried_with_a_str() {
         let names = BTreeMap::from([(StreamName::new("orders").unwrap(), 7)]);
         assert_eq!(names.get("orders"), Some(&7));
         assert_eq!(names.get("ordrs"), None);

@@ -1,11 +1,11 @@
-//! The payload lists of the native frames, and how they become batches and come back.
+//! Converts between the payload lists of native frames and record batches.
 //!
 //! A publish frame carries a list of payloads and at most one key; the log keeps each payload as a
 //! record with that key. Event frames carry the same kind of list, so a batch that is read from the log
 //! is written to subscribers as one list again.
 //!
-//! What the native protocol knows beyond key and payload travels in internal headers on the first record
-//! of the batch, and the batch is then marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL):
+//! The publisher and the native sequence go into internal headers on the batch's first record. The batch is
+//! then marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL):
 //!
 //! ```text
 //! "@"  the publisher's name, UTF-8
@@ -30,27 +30,27 @@ pub(crate) const HEADER_PUBLISHER: &[u8] = b"@";
 /// Key of the header that holds the native sequence.
 const HEADER_SEQUENCE: &[u8] = b"#";
 
-/// What the broker keeps about a native publish beside its payloads.
+/// The metadata that the broker stores with a native publish.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InternalHeaders<'a> {
-    /// Who published, for streams that pass it on; at most
+    /// The publisher's name, for streams that report it; at most
     /// [`PUBLISHER_BYTES_MAX`](crate::limits::PUBLISHER_BYTES_MAX) bytes.
     pub publisher: Option<&'a str>,
-    /// The idempotent producer and its sequence of this batch.
+    /// The idempotent producer and this batch's sequence.
     pub sequence: Option<NativeProducer>,
 }
 
-/// Who sent a native batch idempotently, and which of his batches it is.
+/// The idempotent producer of a native batch, and the batch's sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NativeProducer {
-    /// Who.
+    /// The producer's id.
     pub producer: ProducerId,
-    /// His batches to this shard, counted from 0.
+    /// The number of this batch among the producer's batches to this shard, from 0.
     pub sequence: u64,
 }
 
 impl InternalHeaders<'_> {
-    /// Whether there is nothing to keep, so that the batch needs no mark.
+    /// Whether there are no headers, so that the batch need not be marked internal.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.publisher.is_none() && self.sequence.is_none()

@@ -11,12 +11,12 @@ pub struct Recurrence {
     pub cron: String,
     /// An IANA time zone, such as `Europe/Berlin`.
     pub time_zone: String,
-    /// What happens to runs that fell due while the shard was down.
+    /// The policy for runs that fell due while the shard was down.
     pub missed: MissedRuns,
 }
 
 impl Recurrence {
-    /// Runs by this expression in UTC, and once for all missed runs.
+    /// Runs by this expression in UTC, with [`MissedRuns::Once`].
     pub fn new(cron: impl Into<String>) -> Self {
         Self {
             cron: cron.into(),
@@ -26,21 +26,21 @@ impl Recurrence {
     }
 }
 
-/// What happens to runs that fell due while the shard was down. The numbers are sent and stored.
+/// The policy for runs that fell due while the shard was down. The numbers are sent and stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MissedRuns {
-    /// Only the latest is made up.
+    /// Performs only the latest missed run.
     #[default]
     Once = 0,
-    /// Only the latest is made up, and only if it is at most a minute late.
+    /// Performs only the latest missed run, and only if it is at most a minute late.
     Skip = 1,
-    /// All of the last 30 days are made up, oldest first.
+    /// Performs every missed run of the last 30 days, oldest first.
     All = 2,
 }
 
 /// The text names no [`MissedRuns`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no choice for missed runs; use once, skip or all")]
+#[error("{0:?} is not a policy for missed runs; use once, skip or all")]
 pub struct UnknownMissedRuns(String);
 
 impl MissedRuns {

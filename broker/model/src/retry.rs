@@ -15,7 +15,8 @@ pub struct RetryPolicy {
     pub backoff_max: Duration,
     /// Each delay is this many times the one before: 1 to 100.
     pub multiplier: u32,
-    /// Each delay is shortened by up to this share, so that jobs that failed together return apart: 0 to 100.
+    /// Each delay is shortened by up to this percentage, to spread the retries of jobs that failed together:
+    /// 0 to 100.
     pub jitter_percent: u32,
 }
 
@@ -81,7 +82,7 @@ impl RetryPolicy {
         Duration::from_millis(self.jittered_ms(attempt, 0))
     }
 
-    /// The same in milliseconds, shortened by the jitter that `random` picks.
+    /// Like [`Self::delay`], in milliseconds, and shortened by the jitter that `random` picks.
     pub fn jittered_ms(&self, attempt: u32, random: u64) -> u64 {
         let factor = u64::from(self.multiplier).saturating_pow(attempt.saturating_sub(1));
         let delay = self

@@ -1,25 +1,25 @@
-//! What a revocation can be about: said by the control plane, kept in its catalogue, and looked at by whoever verifies
-//! tokens.
+//! Defines the kinds of revocation. The control plane stores revocations in its catalogue, and token
+//! verifiers check them.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// What a revocation is about, and what its id means.
+/// The kind of a revocation, which decides what its id means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RevokedKind {
-    /// Tokens of a principal, and those he acts with: their `sub` or `act.sub` is the id.
+    /// A principal's tokens, and delegated tokens with that actor: their `sub` or `act.sub` is the id.
     Principal,
-    /// Tokens of a session, and those its tokens were acted with: their `sid` or `act.sid` is the id.
+    /// A session's tokens, and delegated tokens obtained with them: their `sid` or `act.sid` is the id.
     Session,
-    /// One token, and those it was acted with: their `jti` or `act.jti` is the id.
+    /// One token, and delegated tokens obtained with it: their `jti` or `act.jti` is the id.
     Token,
-    /// Tokens that hold something by a role, or by rules of a group: the id is among their `roles` or `act.roles`.
+    /// Tokens with permissions from a role or a group's rules: the id is among their `roles` or `act.roles`.
     Role,
-    /// Tokens of people a provider vouched for. The id is the issuer as it is written in its record; tokens carry the
-    /// start of its hash as `idp` or `act.idp`.
+    /// Tokens of a provider's users. The id is the issuer as written in its record; tokens carry the start of
+    /// its hash as `idp` or `act.idp`.
     Issuer,
     /// Every token of the tenant, whatever the id.
     Tenant,
@@ -58,9 +58,7 @@ impl fmt::Display for RevokedKind {
 
 /// A kind of revocation that this build does not know.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "unknown kind of revocation `{0}`; there are principal, session, token, role, issuer and tenant"
-)]
+#[error("unknown kind of revocation `{0}`; use principal, session, token, role, issuer or tenant")]
 pub struct UnknownRevokedKind(String);
 
 impl FromStr for RevokedKind {
@@ -79,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_reads_back_from_its_own_name_and_is_written_by_it() {
+    fn every_kind_round_trips_through_its_name() {
         for kind in RevokedKind::ALL {
             assert_eq!(kind.name().parse(), Ok(kind));
             let json = serde_json::to_string(&kind).unwrap();

@@ -1,5 +1,5 @@
-//! Which shard a key belongs to. Clients compute the same in order to reach the owner directly, so not
-//! a bit of this may ever change.
+//! Maps a key to its shard. Clients compute the same mapping to reach the shard's leader directly, so it must
+//! never change.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,17 +24,17 @@ pub enum Routing {
     Murmur2,
 }
 
-/// A routing of this name does not exist.
+/// The text names no [`Routing`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown routing {given:?}; there are modulo, jump_hash and murmur2")]
+#[error("unknown routing {given:?}; use modulo, jump_hash or murmur2")]
 pub struct UnknownRouting {
-    /// What was asked for.
+    /// The unknown name.
     pub given: String,
 }
 
 impl Routing {
-    /// The shard of a key. An empty key is a key; no key, or a stream with at most one shard, means
-    /// shard 0.
+    /// The shard of a key. An empty key is hashed like any other. Without a key, or with at most one shard,
+    /// it is shard 0.
     #[must_use]
     pub fn shard(self, key: Option<&[u8]>, shards: u32) -> ShardIndex {
         let Some(key) = key.filter(|_| shards > 1) else {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_key_or_without_shards_it_is_shard_0() {
+    fn a_missing_key_or_a_single_shard_routes_to_shard_0() {
         for routing in [Routing::Modulo, Routing::JumpHash, Routing::Murmur2] {
             for shards in [0, 1, 2, 3, 4, 8, 16, u32::MAX] {
                 assert_eq!(routing.shard(None, shards), ShardIndex::ZERO);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn murmur2_is_the_one_of_kafka() {
+    fn murmur2_matches_kafka() {
         for (key, expected) in [
             ("21", -973_932_308_i32),
             ("foobar", -790_332_482),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_there_and_back() {
+    fn routing_names_round_trip() {
         for routing in [Routing::Modulo, Routing::JumpHash, Routing::Murmur2] {
             assert_eq!(routing.as_str().parse::<Routing>(), Ok(routing));
             let json = serde_json::to_string(&routing).unwrap();

@@ -1,4 +1,4 @@
-//! Finds what a misspelt name may have meant.
+//! Suggests corrections for a misspelt name.
 
 const MATCHES_MAX: usize = 3;
 /// With this bound, names of a very different length need not be compared.

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_every_keyed_form_are_these() {
+    fn every_keyed_form_has_a_fixed_encoding() {
         let batch = build(&examples());
         let lines: Vec<String> = examples()
             .iter()
@@ -112,12 +112,12 @@ mod tests {
         );
         assert!(verify(&batch).is_ok());
         assert_eq!(read(&batch), examples());
-        // Bit 8 of the attributes: the headers are ours.
+        // Bit 8 of the attributes marks the headers as internal.
         assert_eq!(&batch[21..23], [0x01, 0x00]);
     }
 
     #[test]
-    fn a_record_that_is_no_form_is_refused() {
+    fn a_record_that_matches_no_form_is_refused() {
         let refused =
             |key: Option<&[u8]>, value: Option<&[u8]>, headers: &[(&[u8], Option<&[u8]>)]| {
                 let mut batch = BatchBuilder::new(BatchOptions {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_users_headers_are_never_taken_for_ours() {
+    fn a_users_headers_are_never_read_as_internal() {
         let mut batch = BatchBuilder::new(BatchOptions::default());
         batch
             .push(0, Some(b"k"), Some(b"v"), &[(b"x", Some(&[0; 8]))])
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_reads_back_beside_what_a_native_publish_keeps() {
+    fn a_commit_round_trips_and_is_distinct_from_a_native_publish() {
         let commit = Commit {
             entity: Bytes::from_static(b"order-7"),
             event: Bytes::from_static(b"paid"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headers_of_a_publish_are_its_users_and_those_of_a_commit_are_not() {
+    fn a_publish_has_user_headers_and_a_commit_has_none() {
         let mut batch = BatchBuilder::new(BatchOptions::default());
         let users: [(&[u8], Option<&[u8]>); 1] = [(b"s", Some(b"users"))];
         batch.push(0, None, Some(b"payload"), &users).unwrap();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_are_shown_a_batch_without_what_is_internal() {
+    fn readers_see_a_batch_without_its_internal_headers() {
         let mut batch = BatchBuilder::new(BatchOptions {
             internal: true,
             ..BatchOptions::default()
@@ -348,14 +348,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_goes_in_comes_out(forms in prop::collection::vec(form(), 1..40)) {
+        fn keyed_forms_round_trip(forms in prop::collection::vec(form(), 1..40)) {
             let batch = build(&forms);
             prop_assert!(verify(&batch).is_ok());
             prop_assert_eq!(read(&batch), forms);
         }
 
         #[test]
-        fn damage_ends_in_forms_or_errors(
+        fn a_damaged_batch_yields_forms_or_errors(
             forms in prop::collection::vec(form(), 1..10),
             cut in any::<prop::sample::Index>(),
             flip in any::<prop::sample::Index>(),

@@ -1,5 +1,5 @@
-//! Replays the committed corpus of the fuzz target `batch` on stable Rust, and walks a little further
-//! from each input. `tests/fuzz` runs the same function under a fuzzer.
+//! Replays the committed corpus of the fuzz target `batch` on stable Rust, along with small mutations of the
+//! vectors. `tests/fuzz` runs the same function under a fuzzer.
 
 use crate::common;
 #[cfg(test)]
@@ -27,10 +27,11 @@ mod tests {
     }
 
     #[test]
-    fn no_vector_with_one_bit_flipped_does_either() {
+    fn no_flipped_bit_makes_readers_panic_or_disagree() {
         for vector in common::vectors() {
             let batch = vector.bytes();
-            // Each flip is resealed and unpacked; of packed batches one bit of each byte is enough.
+            // Each flip is resealed and decompressed. For compressed batches, about one bit per byte is
+            // enough.
             let step = if vector.compression == "none" { 1 } else { 9 };
             for bit in (0..batch.len() * 8).step_by(step) {
                 let mut data = batch.to_vec();
@@ -44,7 +45,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(300))]
 
         #[test]
-        fn no_neighbour_of_a_vector_does_either(
+        fn no_mutated_vector_makes_readers_panic_or_disagree(
             pick: prop::sample::Index,
             spoil in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
             end: prop::sample::Index,
@@ -63,7 +64,7 @@ mod tests {
         }
 
         #[test]
-        fn no_random_bytes_do_either(data in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn random_bytes_cause_no_panic_or_disagreement(data in prop::collection::vec(any::<u8>(), 0..300)) {
             entry::run(&data);
         }
     }

@@ -1,4 +1,4 @@
-//! Batches made to do harm.
+//! Tests malicious batches.
 
 use crate::common;
 
@@ -15,7 +15,7 @@ mod tests {
 
     use super::common::{reseal, vectors};
 
-    /// A batch of one record whose encoded form is given, its own length included.
+    /// A batch around one encoded record, which includes its own length.
     fn around(records: &[u8]) -> Vec<u8> {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.push(0, None, Some(b"x"), &[]).unwrap();
@@ -57,14 +57,14 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_cut_at_any_byte_is_refused_also_when_length_and_checksum_were_made_to_fit() {
+    fn a_truncated_batch_is_refused_even_with_a_matching_length_and_checksum() {
         for vector in vectors().iter().filter(|vector| !vector.records.is_empty()) {
             let batch = vector.bytes();
             for end in HEADER_BYTES..batch.len() {
                 let mut cut = batch[..end].to_vec();
                 reseal(&mut cut);
-                // Only the end mark of an LZ4 frame, the trailer of a gzip member and the checksum of a
-                // zstd frame say nothing about the records.
+                // This includes cuts that lose no record: in an LZ4 end mark, a gzip trailer or a zstd
+                // checksum.
                 let outcome = verify(&cut);
                 assert!(outcome.is_err(), "{} at {end}: {outcome:?}", vector.name);
                 let read = Records::new(&Bytes::from(cut))
@@ -83,12 +83,12 @@ mod tests {
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 let outside = matches!(bit / 8, 0..8 | 12..16);
                 match verify(&flipped) {
-                    // Offset and generation are the leader's to set; any value is one it could set.
+                    // The leader sets the offset and the generation, so any value is valid.
                     Ok(header) => {
                         assert!(outside, "{} bit {bit}", vector.name);
                         assert_eq!(header.crc, BatchHeader::parse(&batch).unwrap().crc);
                     }
-                    // An offset below 0 is none.
+                    // A negative offset is invalid.
                     Err(why) if outside => {
                         assert!(matches!(why, BatchRefused::Offsets { .. }), "{why}");
                     }
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_lengths_and_offsets_are_held_against_what_is_there() {
+    fn impossible_counts_lengths_and_offsets_are_refused() {
         let good = around(&[14, 0, 0, 0, 1, 2, b'x', 0]);
         assert!(verify(&good).is_ok());
         type Spoil = fn(&mut Vec<u8>);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_records_are_refused_by_what_is_wrong_with_them() {
+    fn a_malformed_record_is_refused_with_its_cause() {
         let endless = [0xff_u8; 12];
         let table: [(&str, &[u8], BadRecord); 13] = [
             ("nothing", &[], BadRecord::Cut),
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_time_out_of_range_is_refused_and_does_not_overflow() {
-        // A delta of 1 after the last of all times.
+        // A delta of 1 on top of the largest timestamp.
         let mut batch = around(&[14, 0, 2, 0, 1, 2, b'x', 0]);
         batch[27..35].copy_from_slice(&i64::MAX.to_be_bytes());
         reseal(&mut batch);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_set_no_bit_that_is_the_brokers() {
+    fn a_client_may_not_set_the_brokers_attribute_bits() {
         for bit in 0..16 {
             let mut batch = around(&[14, 0, 0, 0, 1, 2, b'x', 0]);
             let attributes = 1_u16 << bit;
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_append_no_hole_no_empty_batch_and_no_record_later_than_said() {
+    fn a_client_batch_may_not_be_sparse_empty_or_later_than_its_maximum() {
         let mut sparse = around(&[14, 0, 0, 0, 1, 2, b'x', 0]);
         sparse[23..27].copy_from_slice(&4_i32.to_be_bytes());
         reseal(&mut sparse);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_unfolds_too_far_is_a_bomb() {
+    fn a_block_that_expands_too_far_is_a_bomb() {
         // Snappy does not reach the ratio; it is stopped by the absolute cap.
         for (codec, bytes) in [
             (Compression::Gzip, 3 * UNPACKED_BYTES_FREE),
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snappy_block_over_the_cap_is_a_bomb_before_it_is_unfolded() {
+    fn a_snappy_block_over_the_cap_is_refused_before_decompression() {
         let block = snap::raw::Encoder::new()
             .compress_vec(&vec![0; UNPACKED_BYTES_MAX + 1])
             .unwrap();
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_equal_records_are_no_bomb() {
+    fn a_thousand_equal_records_are_not_a_bomb() {
         for codec in [
             Compression::Gzip,
             Compression::Snappy,
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_claim_more_than_they_can_unfold_to_are_refused() {
+    fn malformed_compressed_blocks_are_refused() {
         for (name, codec, block) in [
             (
                 "snappy: four gigabytes",

@@ -1,4 +1,4 @@
-//! Payload lists and internal headers made to do harm.
+//! Tests malicious payload lists and internal headers.
 
 #[cfg(test)]
 mod tests {
@@ -41,13 +41,13 @@ mod tests {
         );
         // A sequence without a producer in the batch header.
         assert_eq!(internal_headers(&build(&[(b"#", Some(&[0; 8]))])), sequence);
-        // Other internal headers belong to other readings.
+        // Other internal headers belong to other record forms.
         let others = build(&[(b"x", Some(&[0; 8])), (b"p", None)]);
         assert_eq!(internal_headers(&others), Ok(InternalHeaders::default()));
     }
 
     #[test]
-    fn payload_lists_are_held_against_what_is_there() {
+    fn a_payload_list_that_claims_more_than_it_holds_is_refused() {
         for (name, list, why) in [
             (
                 "nothing",
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_would_blow_the_batch_up_is_refused() {
+    fn a_key_that_would_make_the_batch_too_large_is_refused() {
         let list = Payloads::build(vec![b"".as_slice(); 100_000]).unwrap();
         let key = vec![b'k'; 60_000];
         let made = records_from_payloads(&list, Some(&key), 0, &InternalHeaders::default());

@@ -1,9 +1,8 @@
-//! What reading costs in memory, by a counting allocator. One test, because tests of one binary run side
-//! by side and would be counted together.
+//! Measures the memory that reading takes, with a counting allocator. There is only one test, because the
+//! tests of one binary run in parallel and would be counted together.
 //!
-//! Counted is everything that was ever allocated, also when it was given back, so the bounds hold for
-//! the peak all the more. zstd allocates in C and is not seen; its state is some 150 KiB and a window of
-//! at most 8 MiB.
+//! The count includes memory that was freed again, so the bounds also hold for the peak. zstd allocates in C
+//! and is not counted; it needs about 150 KiB and a window of at most 8 MiB.
 
 #[cfg(test)]
 mod common;
@@ -27,9 +26,9 @@ mod tests {
     #[global_allocator]
     static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-    /// Reference counts and the like, whatever the input.
+    /// A fixed allowance for reference counts and similar overhead.
     const SLACK: usize = 256;
-    /// What a codec needs to work at all, and one step of output.
+    /// A codec's own state, plus one step of output.
     const CODEC: usize = 128 * 1024;
     /// The largest block of the LZ4 format.
     const BLOCK: usize = 4 * 1024 * 1024;
@@ -55,7 +54,7 @@ mod tests {
         BatchHeader::parse(data).is_ok_and(|header| header.attributes & 7 != 0)
     }
 
-    /// Everything there is to read with, over every input: the corpus, and the corpus resealed.
+    /// All inputs: each file of the corpus, and a resealed copy of it.
     fn inputs() -> Vec<(String, Bytes)> {
         let mut all = Vec::new();
         for (name, data) in common::corpus("batch") {
@@ -126,7 +125,7 @@ mod tests {
                 data.len()
             );
         }
-        // The worst a plain batch can be: nothing but records of the least size, all of another time.
+        // The worst uncompressed batch: minimal records with differing timestamps.
         let mut builder = felix_model::BatchBuilder::new(felix_model::BatchOptions::default());
         for time in 0..50_000 {
             builder.push(time % 2, None, None, &[]).unwrap();
@@ -138,7 +137,7 @@ mod tests {
             "least records: {bytes} for {}",
             data.len()
         );
-        // Or one record of nothing but headers.
+        // The other extreme: one record with nothing but headers.
         let mut builder = felix_model::BatchBuilder::new(felix_model::BatchOptions::default());
         builder
             .push(0, None, None, &vec![(b"".as_slice(), None); 100_000])
@@ -159,7 +158,7 @@ mod tests {
         }
     }
 
-    /// The walk of a bomb never holds more than the codec's state and what it looks at.
+    /// Verifying a bomb holds only the codec's state and the current window.
     fn bombs_stop_at_the_cap() {
         let mut bombs = 0;
         for (name, data) in inputs().iter().filter(|(name, _)| name.starts_with("bomb")) {
@@ -174,7 +173,7 @@ mod tests {
         for vector in common::vectors() {
             let data = vector.bytes();
             if is_packed(&data) && vector.records.len() > 1 {
-                // LZ4 blocks are unfolded into what they can be at most: 255 times their size.
+                // An LZ4 block gets a buffer for its largest possible output: 255 times its size.
                 let cap = CODEC
                     + if vector.compression == "lz4" {
                         256 * data.len()

@@ -1,4 +1,4 @@
-//! What goes in comes out, for all inputs.
+//! Checks that batches and payload lists round-trip, for random inputs.
 
 #[cfg(test)]
 mod tests {
@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_that_is_given_the_time_of_its_append_is_whole_and_says_so(
+        fn setting_the_append_time_keeps_the_batch_valid(
             values in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20),
             now_ms in 0..i64::MAX / 2,
         ) {

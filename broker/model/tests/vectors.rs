@@ -1,4 +1,4 @@
-//! What foreign encoders wrote reads as what they were given, and ours writes the same bytes.
+//! Checks that batches from other encoders decode correctly, and that our encoder writes the same bytes.
 
 use crate::common;
 
@@ -18,7 +18,7 @@ mod tests {
     use super::common::{Vector, hex, vectors};
 
     #[test]
-    fn every_vector_verifies_and_its_header_says_what_is_in_it() {
+    fn every_vector_verifies_and_has_the_expected_header() {
         for vector in vectors() {
             let name = &vector.name;
             let batch = vector.bytes();
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_append_what_kafka_clients_send_and_not_what_only_brokers_write() {
+    fn a_client_may_append_client_batches_but_not_broker_batches() {
         for vector in vectors() {
             let outcome = verify_from_client(&vector.bytes());
             let brokers = [
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn every_vector_reads_as_what_its_encoder_was_given() {
+    fn every_vector_decodes_to_its_expected_records() {
         for vector in vectors() {
             let name = &vector.name;
             let records = Records::new(&vector.bytes()).unwrap();
@@ -107,7 +107,7 @@ mod tests {
                 continue;
             }
             let mut ours = rebuild(&vector, &header, Compression::None).to_vec();
-            // Some clients write -1 where the leader's generation will stand.
+            // Some clients write -1 in the field for the leader's generation.
             ours[12..16].copy_from_slice(&theirs[12..16]);
             assert_eq!(ours, theirs, "{}", vector.name);
             compared += 1;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn every_codec_brings_back_what_it_packed() {
+    fn every_codec_round_trips() {
         let codecs = [
             Compression::Gzip,
             Compression::Snappy,
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_control_batch_are_no_payloads() {
+    fn a_control_batch_has_no_payloads() {
         let vectors = vectors();
         let control = vectors.iter().find(|vector| vector.control).unwrap();
         assert!(
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_headers_are_hidden_from_readers_and_a_users_are_never_taken_for_them() {
+    fn internal_headers_and_user_headers_are_kept_apart() {
         let vectors = vectors();
         let ours = vectors
             .iter()
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn patching_places_a_batch_and_leaves_its_checksum_right() {
+    fn patching_sets_offset_and_generation_and_keeps_the_checksum_valid() {
         for vector in vectors() {
             let mut batch = vector.bytes().to_vec();
             let before = verify(&batch).unwrap();

@@ -1,4 +1,4 @@
-//! Batches made record by record.
+//! Builds a batch one record at a time.
 
 use bytes::{BufMut, BytesMut};
 
@@ -12,23 +12,23 @@ use super::{
 use crate::ProducerId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 
-/// What a batch is besides its records.
+/// The settings in a batch's header.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchOptions {
     /// How the records are compressed.
     pub compression: Compression,
     /// Whether the records' headers are the broker's own ([`super::ATTR_INTERNAL`]).
     pub internal: bool,
-    /// Whose clock the times are from.
+    /// Whether the producer or the broker set the timestamps.
     pub timestamp_type: TimestampType,
-    /// The idempotent producer's mark.
+    /// Set if the producer is idempotent.
     pub producer: Option<ProducerStamp>,
 }
 
-/// What an idempotent producer puts into the header of a batch.
+/// The header fields of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerStamp {
-    /// Who.
+    /// The producer's id.
     pub id: ProducerId,
     /// Kafka's epoch; 0 for native producers.
     pub epoch: i16,
@@ -40,7 +40,7 @@ pub struct ProducerStamp {
 #[derive(Debug)]
 pub struct BatchBuilder {
     options: BatchOptions,
-    /// Room for the header, then the encoded records.
+    /// Space for the header, followed by the encoded records.
     bytes: BytesMut,
     records: u32,
     base_timestamp: i64,
@@ -66,16 +66,16 @@ impl BatchBuilder {
         self.records
     }
 
-    /// Bytes of the batch as it stands, not compressed.
+    /// The batch's current size in bytes, before compression.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds a record. A value of `None` is a tombstone. When it is refused, the batch is as before.
+    /// Adds a record. A value of `None` is a tombstone. A refused record leaves the batch unchanged.
     ///
     /// # Errors
-    /// When the batch would pass a limit, or the time is too far from the first record's to be told.
+    /// When the batch would exceed a limit, or the time is too far from the first record's to encode.
     pub fn push(
         &mut self,
         timestamp_ms: i64,
@@ -140,7 +140,7 @@ impl BatchBuilder {
     /// The batch: base offset 0, leader epoch 0, checksum in place.
     ///
     /// # Errors
-    /// When there is no record, when the producer's id is none, or when the encoder fails.
+    /// When the batch is empty, the producer's id is out of range, or compression fails.
     pub fn finish(self) -> Result<BytesMut, BuildRefused> {
         self.finish_with(0)
     }
@@ -197,7 +197,7 @@ pub fn control_batch(
     batch.finish_with(ATTR_CONTROL)
 }
 
-/// What the header of a new batch is made from.
+/// The inputs for a new batch's header.
 pub(crate) struct NewBatch {
     pub(crate) options: BatchOptions,
     /// At most [`BATCH_BYTES_MAX`].
@@ -244,7 +244,7 @@ pub(crate) fn new_header(batch: &NewBatch) -> Result<BatchHeader, BuildRefused> 
     })
 }
 
-/// Bytes of a byte string with its length before it.
+/// The encoded size of a length-prefixed byte string.
 pub(crate) fn nullable_len(field: Option<&[u8]>) -> usize {
     match field {
         None => 1,
@@ -252,7 +252,7 @@ pub(crate) fn nullable_len(field: Option<&[u8]>) -> usize {
     }
 }
 
-/// Appends a byte string with its length before it; -1 is null.
+/// Appends a length-prefixed byte string. A length of -1 means null.
 pub(crate) fn put_nullable(out: &mut BytesMut, field: Option<&[u8]>) {
     match field {
         None => put_varint(out, -1),

@@ -1,4 +1,4 @@
-//! The 61 bytes before the records.
+//! Parses and edits a batch's header, the 61 bytes before the records.
 
 use bytes::{Buf, BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -10,35 +10,35 @@ use crate::{Generation, Offset, ProducerId};
 /// Bytes before the records.
 pub const HEADER_BYTES: usize = 61;
 
-/// Times of all records are the leader's; the header's maximum says which.
+/// The leader set the timestamps. Every record's time is the header's maximum timestamp.
 pub const ATTR_APPEND_TIME: i16 = 1 << 3;
 /// The batch belongs to a transaction.
 pub const ATTR_TRANSACTIONAL: i16 = 1 << 4;
 /// The records are markers for brokers and consumers, not data.
 pub const ATTR_CONTROL: i16 = 1 << 5;
-/// The headers of the records are the broker's. Only a broker sets it.
+/// The records' headers are internal to the broker. Only a broker sets this bit.
 pub const ATTR_INTERNAL: i16 = 1 << 8;
 
 /// Bits 0 to 2.
 const ATTR_COMPRESSION: i16 = 0b111;
-/// What a client may set.
+/// The bits that a client may set.
 const ATTR_CLIENT: i16 = ATTR_COMPRESSION | ATTR_APPEND_TIME | ATTR_TRANSACTIONAL;
-/// Bit 6: the base timestamp is when tombstones may be dropped. Kafka's own compaction writes it.
+/// Bit 6: the base timestamp is the time after which tombstones may be dropped. Kafka's compaction sets it.
 const ATTR_DELETE_HORIZON: i16 = 1 << 6;
-/// What has a meaning at all.
+/// Every bit that has a meaning.
 const ATTR_KNOWN: i16 = ATTR_CLIENT | ATTR_CONTROL | ATTR_DELETE_HORIZON | ATTR_INTERNAL;
 
 /// Bytes before and including the length field, which the length does not count.
 const LENGTH_END: usize = 12;
-/// Where the leader epoch stands.
+/// The bytes of the leader epoch.
 const EPOCH_RANGE: std::ops::Range<usize> = 12..16;
-/// Where the checksum stands.
+/// The bytes of the checksum.
 pub(super) const CRC_RANGE: std::ops::Range<usize> = 17..21;
-/// Where the latest time stands.
+/// The bytes of the attributes.
 const ATTRIBUTES_RANGE: std::ops::Range<usize> = 21..23;
-/// Bytes of the latest time.
+/// The bytes of the maximum timestamp.
 const MAX_TIMESTAMP_RANGE: std::ops::Range<usize> = 35..43;
-/// From here on the checksum counts.
+/// The first byte that the checksum covers.
 pub(super) const CRC_START: usize = 21;
 
 /// How the records of a batch are compressed.
@@ -47,21 +47,21 @@ pub(super) const CRC_START: usize = 21;
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// RFC 1952.
     Gzip,
-    /// Raw, or in the framing of the Java library (`xerial`), which is what we write.
+    /// A raw block, or the Java library's framing (`xerial`). Felix writes the framing.
     Snappy,
-    /// The LZ4 frame format, with independent blocks when we write it.
+    /// The LZ4 frame format. Felix writes independent blocks.
     Lz4,
     /// RFC 8878.
     Zstd,
 }
 
 impl Compression {
-    /// The name as Kafka's `compression.type` has it.
+    /// The name used in Kafka's `compression.type`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -95,18 +95,18 @@ impl Compression {
     }
 }
 
-/// Whose clock the times of the records are from.
+/// Whether the producer or the leader set the records' timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TimestampType {
-    /// The producer's; each record has its own.
+    /// The producer set each record's time.
     #[default]
     Create,
-    /// The leader's when it appended; all records have the header's maximum.
+    /// The leader set the time of the append. Every record has the header's maximum timestamp.
     Append,
 }
 
-/// The header of a batch, field by field as it stands in the bytes. One that came from
-/// [`BatchHeader::parse`] is plausible: lengths, counts and offsets are within their limits.
+/// A batch's header, with its fields as they are encoded. [`BatchHeader::parse`] guarantees that lengths,
+/// counts and offsets are within their limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// Offset of the first record; producers send 0, the leader patches it.
@@ -121,29 +121,28 @@ pub struct BatchHeader {
     pub crc: u32,
     /// See the drawing in [`crate::batch`].
     pub attributes: i16,
-    /// Offset of the last record, less the base. After compaction there may be fewer records than this
-    /// says, never fewer offsets.
+    /// The last record's offset minus the base. Compaction may remove records, but never changes this.
     pub last_offset_delta: i32,
     /// Time of the first record in milliseconds.
     pub base_timestamp: i64,
     /// Latest time of a record in milliseconds, or the append time.
     pub max_timestamp: i64,
-    /// Who produced the batch idempotently; -1 for nobody.
+    /// The idempotent producer's id, or -1 without one.
     pub producer_id: i64,
-    /// Kafka's producer epoch; 0 for native producers, -1 for nobody.
+    /// Kafka's producer epoch; 0 for a native producer, -1 without a producer.
     pub producer_epoch: i16,
-    /// Kafka's sequence of the first record, or the low 31 bits of a native sequence; -1 for nobody.
+    /// Kafka's sequence of the first record, or the low 31 bits of a native sequence; -1 without a producer.
     pub base_sequence: i32,
     /// How many records follow.
     pub record_count: i32,
 }
 
 impl BatchHeader {
-    /// Reads the header at the front of `bytes`, of which more or less than the batch may be there.
+    /// Reads the header at the front of `bytes`, which need not hold the whole batch.
     ///
     /// # Errors
-    /// When fewer than 61 bytes are there, when the version is not 2, or when a length, count or offset
-    /// cannot be right. The checksum is not looked at.
+    /// When there are fewer than 61 bytes, the version is not 2, or a length, count or offset is impossible.
+    /// The checksum is not checked.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchRefused> {
         let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchRefused::Short {
@@ -199,8 +198,8 @@ impl BatchHeader {
         self.check_count(length)
     }
 
-    /// Holds the record count against what the bytes can hold, so that nothing is ever reserved for
-    /// records that cannot be there.
+    /// Checks the record count against the batch's size, so that no memory is reserved for records that
+    /// cannot exist.
     fn check_count(&self, length: usize) -> Result<(), BatchRefused> {
         let body = if self.attributes & ATTR_COMPRESSION == 0 {
             length.saturating_sub(HEADER_BYTES - LENGTH_END)
@@ -237,7 +236,7 @@ impl BatchHeader {
         self.base().plus(u64::from(self.offsets()))
     }
 
-    /// How many offsets the batch takes; as many as it has records, or more after compaction.
+    /// The number of offsets that the batch covers. After compaction it can exceed the number of records.
     #[must_use]
     pub fn offsets(&self) -> u32 {
         u32::try_from(self.last_offset_delta)
@@ -257,7 +256,7 @@ impl BatchHeader {
         u32::try_from(self.leader_epoch).ok().map(Generation)
     }
 
-    /// Who produced the batch idempotently.
+    /// The batch's idempotent producer, if it has one.
     #[must_use]
     pub fn producer(&self) -> Option<ProducerId> {
         u64::try_from(self.producer_id).ok().map(ProducerId)
@@ -266,12 +265,12 @@ impl BatchHeader {
     /// How the records are compressed.
     ///
     /// # Errors
-    /// When the code is none of the five.
+    /// When the compression code is unknown.
     pub fn compression(&self) -> Result<Compression, BatchRefused> {
         Compression::from_attributes(self.attributes)
     }
 
-    /// Whose clock the times of the records are from.
+    /// Whether the producer or the leader set the records' timestamps.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.attributes & ATTR_APPEND_TIME == 0 {
@@ -281,7 +280,7 @@ impl BatchHeader {
         }
     }
 
-    /// Whether the headers of the records are the broker's.
+    /// Whether the records' headers are internal to the broker.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         self.attributes & ATTR_INTERNAL != 0
@@ -304,7 +303,7 @@ impl BatchHeader {
         self.check_bits(ATTR_KNOWN)
     }
 
-    /// Refuses attribute bits that only a broker may set, by looking at the header alone.
+    /// Refuses attribute bits that only a broker may set. It reads only the header.
     pub fn check_client_bits(&self) -> Result<(), BatchRefused> {
         self.check_bits(ATTR_CLIENT)
     }
@@ -317,10 +316,9 @@ impl BatchHeader {
     }
 }
 
-/// Writes base offset and generation into a batch: the two fields outside the checksum. Nothing else
-/// changes, so the batch stays valid. `batch` must begin with a whole header; shorter slices are left
-/// as they are. Offsets and generations beyond what the header can carry do not occur, see
-/// [`Offset::MAX`] and [`Generation::next`].
+/// Writes the base offset and the generation into a batch. The checksum covers neither field, so the batch
+/// stays valid. `batch` must begin with a whole header; shorter slices are left as they are. Both values
+/// always fit their fields: see [`Offset::MAX`] and [`Generation::next`].
 pub fn patch(batch: &mut [u8], base: Offset, generation: Generation) {
     debug_assert!(batch.len() >= HEADER_BYTES && base <= Offset::MAX);
     if let Some(field) = batch.first_chunk_mut() {
@@ -331,7 +329,7 @@ pub fn patch(batch: &mut [u8], base: Offset, generation: Generation) {
     }
 }
 
-/// Writes the latest time into a batch and seals it anew. Shorter slices than a header are left as they are.
+/// Sets a batch's maximum timestamp and recomputes its checksum. `batch` must begin with a whole header.
 pub fn set_max_timestamp(batch: &mut [u8], max_timestamp: i64) {
     if let Some(field) = batch.get_mut(MAX_TIMESTAMP_RANGE) {
         field.copy_from_slice(&max_timestamp.to_be_bytes());
@@ -339,8 +337,8 @@ pub fn set_max_timestamp(batch: &mut [u8], max_timestamp: i64) {
     }
 }
 
-/// Gives all records of a sealed batch this time, as the one at which they were appended. What lies behind the header is
-/// not read: the checksum changes by what the header's part of it does. Shorter slices than a header are left as they are.
+/// Sets the append time of every record in a batch. The checksum is updated from the header alone, without
+/// reading the records. A slice shorter than a header is left unchanged.
 pub fn set_append_time(batch: &mut [u8], now_ms: i64) {
     let behind = batch.len().saturating_sub(HEADER_BYTES);
     let Some(header) = batch.first_chunk_mut::<HEADER_BYTES>() else {
@@ -367,7 +365,7 @@ pub fn set_append_time(batch: &mut [u8], now_ms: i64) {
     }
 }
 
-/// Appends a header. Length and checksum are written as they stand in it.
+/// Appends a header, with its length and checksum as given.
 pub(crate) fn put_header(out: &mut BytesMut, header: &BatchHeader) {
     out.put_i64(header.base_offset);
     out.put_i32(header.batch_length);
@@ -384,7 +382,7 @@ pub(crate) fn put_header(out: &mut BytesMut, header: &BatchHeader) {
     out.put_i32(header.record_count);
 }
 
-/// Computes the checksum of a complete batch and writes it into its place.
+/// Computes and stores the checksum of a complete batch.
 pub(crate) fn seal(batch: &mut [u8]) {
     let crc = crc32c::crc32c(batch.get(CRC_START..).unwrap_or_default());
     if let Some(field) = batch.get_mut(CRC_RANGE) {

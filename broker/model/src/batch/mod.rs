@@ -13,16 +13,16 @@
 //! byte 43        51       53       57      61
 //!       +--------+--------+--------+-------+---------------------------------+
 //!       | produ- | produ- | base   | record| records, or one compressed       |
-//!       | cer id | cer    | sequ-  | count | block that unfolds to them      |
+//!       | cer id | cer    | sequ-  | count | block that expands to them      |
 //!       | i64    | epoch  | ence   | i32   |                                 |
 //!       |        | i16    | i32    |       |                                 |
 //!       +--------+--------+--------+-------+---------------------------------+
 //!        -------------------- under the crc ------------------------------->'
 //! ```
 //!
-//! *Batch length* counts what follows it, so a batch takes 12 bytes more. The *crc* is CRC-32C over
-//! everything from the attributes to the end: the base offset and the leader epoch lie outside it, and
-//! the leader patches those two fields without touching anything else ([`patch`]).
+//! *Batch length* counts the bytes after it, so a batch takes 12 bytes more. The *crc* is CRC-32C over
+//! everything from the attributes to the end. It does not cover the base offset or the leader epoch, so the
+//! leader can set those two fields without touching anything else ([`patch`]).
 //!
 //! Attributes:
 //!
@@ -32,8 +32,8 @@
 //!                               horizon
 //! ```
 //!
-//! Bit 8 is ours: it says that the headers of the records are the broker's and not a user's. A client
-//! may set bits 0 to 4 only ([`verify_from_client`]).
+//! Bit 8 is Felix's own. It marks the records' headers as internal to the broker. A client may set only bits
+//! 0 to 4 ([`verify_from_client`]).
 //!
 //! A record (varints are zigzag; a length of -1 means null):
 //!
@@ -43,8 +43,8 @@
 //! | header count varint, then per header: key length varint, key, value length varint, value
 //! ```
 //!
-//! Reading is done in three depths: [`verify_checksum`] looks at the header and the checksum, which is
-//! what recovery and scrubbing need; [`verify()`] also walks every record; [`Records`] hands them out.
+//! There are three levels of reading. [`verify_checksum`] checks the header and the checksum, which is enough
+//! for recovery and scrubbing. [`verify()`] also checks every record. [`Records`] returns the records.
 
 mod build;
 mod header;

@@ -1,4 +1,4 @@
-//! Records compressed the way Kafka's own clients can read them.
+//! Compresses records in formats that Kafka's own clients can read.
 
 use std::io::{self, Write};
 
@@ -7,7 +7,7 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 
 use super::{BuildRefused, Compression};
 
-/// Block of the Java snappy library.
+/// The block size of the Java snappy library.
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
 /// Magic, then version 1 and oldest compatible version 1.
 const XERIAL_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
@@ -19,7 +19,7 @@ pub(super) fn pack(codec: Compression, records: &[u8]) -> Result<Vec<u8>, BuildR
         Compression::Gzip => gzip(records),
         Compression::Snappy => xerial(records),
         Compression::Lz4 => lz4(records),
-        // 0 is the library's default level, as Kafka's.
+        // Level 0 selects the library's default, which Kafka also uses.
         Compression::Zstd => zstd::stream::encode_all(records, 0),
     }
     .map_err(|_| BuildRefused::Unpackable {

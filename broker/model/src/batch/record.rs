@@ -1,9 +1,9 @@
-//! One record within the bytes of its batch, and the rules that hold from one record to the next.
+//! Decodes one record in place, and checks it against the batch's header and the previous record.
 
 use super::varint::Cursor;
 use super::{BadRecord, BatchHeader, BatchRefused, TimestampType};
 
-/// A record whose fields point into the batch. Its headers were walked, so iterating them cannot fail.
+/// A record whose fields point into the batch. Its headers were validated, so iterating them cannot fail.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordRef<'a> {
     pub(crate) offset_delta: u32,
@@ -19,11 +19,11 @@ pub(crate) struct RecordRef<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Walk {
     base_timestamp: i64,
-    /// What every record's time is, when the leader's clock counts.
+    /// The time of every record, if the leader set the timestamps.
     append_time: Option<i64>,
     last_delta: i32,
     count: u32,
-    /// How many were read.
+    /// The number of records read so far.
     index: u32,
     /// Lowest delta the next record may have.
     next_delta: i32,
@@ -62,7 +62,7 @@ impl Walk {
     /// Decodes the next record from its own bytes, its length field excluded.
     fn decode<'a>(&mut self, body: &'a [u8]) -> Result<RecordRef<'a>, BadRecord> {
         let mut fields = Cursor::new(body);
-        // Kafka has no record attributes; whatever stands here is kept and ignored.
+        // Kafka defines no record attributes, so this byte is kept but ignored.
         let _attributes = fields.byte()?;
         let timestamp_delta = fields.varlong()?;
         let delta = fields.varint()?;
@@ -123,14 +123,15 @@ impl Walk {
     }
 }
 
-/// Takes a record's bytes, which its length field announces.
+/// Takes one length-prefixed record.
 fn take_frame<'a>(rest: &mut Cursor<'a>) -> Result<&'a [u8], BadRecord> {
     let length = rest.varint()?;
     let bytes = usize::try_from(length).map_err(|_| BadRecord::Negative { length })?;
     rest.take(bytes)
 }
 
-/// The count is never trusted: each header takes at least two bytes, so a false one runs into the end.
+/// Validates the headers. A false count is harmless: each header takes at least two bytes, so the input runs
+/// out.
 fn walk_headers(fields: &mut Cursor<'_>, count: u32) -> Result<(), BadRecord> {
     for _ in 0..count {
         if fields.nullable()?.is_none() {

@@ -1,4 +1,4 @@
-//! Records handed out one at a time.
+//! Iterates over the records of a batch.
 
 use std::fmt;
 
@@ -10,29 +10,29 @@ use super::varint::Cursor;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES};
 use crate::Offset;
 
-/// A record. Key, value and headers share the memory of the batch, or of what it was unpacked to.
+/// A record. Key, value and headers share memory with the batch or its decompressed copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Where it stands in the shard.
+    /// The record's offset in the shard.
     pub offset: Offset,
-    /// When it was made or appended, in milliseconds; -1 when its producer did not say.
+    /// The creation or append time in milliseconds, or -1 if the producer gave none.
     pub timestamp_ms: i64,
-    /// What routed it, and what compaction goes by.
+    /// The key for routing and compaction.
     pub key: Option<Bytes>,
     /// The payload; `None` is a tombstone.
     pub value: Option<Bytes>,
     /// The user's headers. Always empty in a batch marked [`super::ATTR_INTERNAL`].
     pub headers: Headers,
-    /// The broker's own headers. Always empty in any other batch, so a user's header is never taken for
-    /// one of them.
+    /// The broker's own headers. Empty unless the batch is marked internal, so a user's header is never
+    /// mistaken for one.
     pub internal: Headers,
 }
 
-/// The headers of a record, decoded as they are read: a record may claim hundreds of thousands, and
-/// they cost nothing until someone looks.
+/// A record's headers, decoded lazily. A record may have hundreds of thousands, and they cost nothing until
+/// they are read.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers {
-    /// Encoded, without the count; walked before, so that reading cannot fail.
+    /// The encoded headers, without the count. They were validated, so reading them cannot fail.
     encoded: Bytes,
     count: u32,
 }
@@ -72,8 +72,7 @@ impl Headers {
 }
 
 impl Record {
-    /// The same record in memory of its own: a record shares its batch's, which for one small record may be a lot to
-    /// hold on to.
+    /// Copies the record into its own memory, so that one small record does not keep a large batch alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -133,10 +132,10 @@ impl Iterator for HeadersIter<'_> {
 
 impl ExactSizeIterator for HeadersIter<'_> {}
 
-/// Reads the records of a batch in order, unpacked when need be.
+/// Reads the records of a batch in order, and decompresses them if necessary.
 ///
-/// The checksum is not looked at, because whoever has the batch has usually verified it: on arrival, or
-/// when it was read from disk. Whatever the bytes hold, reading them ends in records or in an error.
+/// It does not check the checksum, because callers have usually verified the batch on arrival or when reading
+/// it from disk. Any input yields records or an error, never a panic.
 #[derive(Clone, Debug)]
 pub struct Records {
     header: BatchHeader,
@@ -144,11 +143,11 @@ pub struct Records {
 }
 
 impl Records {
-    /// Prepares to read the batch at the front of `batch`. Uncompressed records are read in place;
-    /// compressed ones are unpacked here, within the bounds of [`crate::limits`].
+    /// Prepares to read the batch at the front of `batch`. Uncompressed records are read in place. Compressed
+    /// ones are decompressed here, within the bounds of [`crate::limits`].
     ///
     /// # Errors
-    /// When the header is not plausible, the batch is cut off, or the records cannot be unpacked.
+    /// When the header is invalid, the batch is truncated, or the records cannot be decompressed.
     pub fn new(batch: &Bytes) -> Result<Self, BatchRefused> {
         let header = BatchHeader::parse(batch)?;
         Ok(Self {
@@ -233,18 +232,18 @@ impl Body {
     }
 }
 
-/// How far a [`Body`] was read. Apart from its bytes, so that a record can borrow those while this moves
-/// on.
+/// The read position in a [`Body`]. It is separate from the bytes, so that a record can borrow them while it
+/// advances.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
     walk: Walk,
     read: usize,
-    /// All was read, or something could not be.
+    /// Set after the last record or an error.
     ended: bool,
 }
 
 impl Progress {
-    /// The next record of `bytes`, or `None` when all were read. After an error there is none.
+    /// The next record of `bytes`, or `None` after the last record or an error.
     pub(crate) fn next<'a>(
         &mut self,
         bytes: &'a [u8],

@@ -1,11 +1,10 @@
-//! What can be wrong with a batch.
+//! Defines the errors for reading, building and thinning a batch.
 
-/// Why bytes are not a batch, or not one that may be appended. The bytes' author is at fault; the same
-/// bytes will be refused again.
+/// Why bytes are not a valid batch, or may not be appended. The sender is at fault, and a retry fails again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchRefused {
     /// The bytes end before the batch does.
-    #[error("a batch of {need} bytes is cut off after {have}")]
+    #[error("truncated batch: it needs {need} bytes, but only {have} are present")]
     Short {
         /// How many bytes are there.
         have: usize,
@@ -13,26 +12,26 @@ pub enum BatchRefused {
         need: usize,
     },
     /// More bytes follow where exactly one batch was expected.
-    #[error("{extra} bytes follow the batch")]
+    #[error("{extra} unexpected bytes follow the batch")]
     Trailing {
         /// How many.
         extra: usize,
     },
     /// Another version of the format, or not a batch at all.
-    #[error("record batch version {found} where only 2 is understood")]
+    #[error("unsupported record batch version {found}; only version 2 is supported")]
     Magic {
         /// The version byte.
         found: i8,
     },
-    /// The length field cannot be right.
-    #[error("batch length {claimed} is not within 49 and {limit}")]
+    /// The length field is out of range.
+    #[error("batch length {claimed} is not between 49 and {limit}")]
     Length {
         /// The field.
         claimed: i32,
-        /// What it may be at most.
+        /// The largest allowed length.
         limit: usize,
     },
-    /// The offsets the header claims leave the range of offsets.
+    /// The header's offsets are negative or too large.
     #[error("base offset {base} with last delta {last_delta} is out of range")]
     Offsets {
         /// The base offset field.
@@ -40,29 +39,29 @@ pub enum BatchRefused {
         /// The last offset delta field.
         last_delta: i32,
     },
-    /// The record count cannot be right.
-    #[error("{claimed} records claimed where at most {limit} can be")]
+    /// The record count is impossible.
+    #[error("the batch claims {claimed} records, but can hold at most {limit}")]
     Count {
         /// The field.
         claimed: i32,
-        /// What the bytes, the offsets or the limits allow.
+        /// The most records that the size, the offsets and the limits allow.
         limit: u32,
     },
-    /// The batch was damaged, or never was one.
-    #[error("checksum {computed:08x} where the batch says {stored:08x}")]
+    /// The checksum does not match, so the batch is damaged.
+    #[error("checksum mismatch: computed {computed:08x}, but the batch has {stored:08x}")]
     Checksum {
         /// The field.
         stored: u32,
-        /// What the bytes give.
+        /// The checksum of the bytes.
         computed: u32,
     },
-    /// Attribute bits are set that must not be.
+    /// Forbidden attribute bits are set.
     #[error("attribute bits 0x{bits:04x} are not allowed")]
     Attributes {
         /// The offending bits alone.
         bits: u16,
     },
-    /// The compression code is none of the five.
+    /// The compression code is unknown.
     #[error("unknown compression {code}")]
     Compression {
         /// The code, 5 to 7.
@@ -72,33 +71,33 @@ pub enum BatchRefused {
     #[error("the batch holds no record")]
     Empty,
     /// A new batch must hold one record for every offset it claims.
-    #[error("{count} records for {offsets} offsets")]
+    #[error("the batch has {count} records for {offsets} offsets; a new batch may have no gaps")]
     Sparse {
         /// How many records there are.
         count: u32,
-        /// How many offsets they are to take.
+        /// How many offsets the batch covers.
         offsets: u32,
     },
     /// A record is later than the header's maximum, which would hide it from look-ups by time.
-    #[error("a record of time {found} in a batch whose latest is said to be {max}")]
+    #[error("a record's timestamp {found} is later than the batch's maximum {max}")]
     LaterThanMax {
         /// The record's time.
         found: i64,
-        /// The header's.
+        /// The header's maximum timestamp.
         max: i64,
     },
-    /// The records do not unfold: the compressed block is damaged.
+    /// The compressed block is damaged.
     #[error("the {codec} block cannot be decoded")]
     Undecodable {
         /// Which codec.
         codec: &'static str,
     },
-    /// The records unfold to more than is allowed for their compressed size.
-    #[error("{compressed} compressed bytes unfold to more than {limit}")]
+    /// The records decompress to more than their compressed size allows.
+    #[error("{compressed} compressed bytes expand to more than the limit of {limit}")]
     Bomb {
         /// The size of the compressed block.
         compressed: usize,
-        /// What it may unfold to.
+        /// The largest allowed size after decompression.
         limit: usize,
     },
     /// A record is malformed.
@@ -106,7 +105,7 @@ pub enum BatchRefused {
     Record {
         /// Which record, from 0.
         index: u32,
-        /// What is wrong with it.
+        /// The problem with the record.
         why: BadRecord,
     },
     /// Bytes are left after the last record.
@@ -123,7 +122,7 @@ pub enum BatchRefused {
     },
 }
 
-/// What is wrong with a record.
+/// Why a record is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
     /// It ends in the middle of a field.
@@ -139,37 +138,37 @@ pub enum BadRecord {
         length: i32,
     },
     /// The fields end before the record does.
-    #[error("{bytes} bytes are left in it")]
+    #[error("{bytes} unexpected bytes follow its fields")]
     Leftover {
         /// How many.
         bytes: usize,
     },
     /// Offsets within a batch must rise and end where the header says.
-    #[error("offset delta {delta} is not within {min} and {max}")]
+    #[error("offset delta {delta} is not between {min} and {max}")]
     Offset {
         /// The record's delta.
         delta: i32,
-        /// One more than the one before.
+        /// The previous record's delta plus one.
         min: i32,
         /// The header's last offset delta.
         max: i32,
     },
-    /// Base timestamp and delta do not add up to a time.
+    /// The base timestamp plus the delta overflows.
     #[error("timestamp out of range")]
     Time,
 }
 
 impl BadRecord {
-    /// Names the record this is about.
+    /// Adds the record's index to the error.
     pub(crate) fn at(self, index: u32) -> BatchRefused {
         BatchRefused::Record { index, why: self }
     }
 }
 
-/// Why no batch could be made of what was given.
+/// Why a batch could not be built.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildRefused {
-    /// The batch would be larger than any batch may be.
+    /// The batch would exceed the size limit.
     #[error("a batch of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
         /// How large it would be.
@@ -177,7 +176,7 @@ pub enum BuildRefused {
         /// [`crate::limits::BATCH_BYTES_MAX`].
         limit: usize,
     },
-    /// The batch would hold more records than any batch may.
+    /// The batch would exceed the limit on records.
     #[error("{records} records are over the limit of {limit}")]
     TooMany {
         /// How many there would be.
@@ -188,15 +187,15 @@ pub enum BuildRefused {
     /// A batch without records is not appended.
     #[error("a batch needs at least one record")]
     Empty,
-    /// The times of the records are further apart than a delta can say.
+    /// Two timestamps are too far apart to encode as a delta.
     #[error("timestamp {timestamp_ms} is too far from {base_ms}")]
     Time {
-        /// The record's.
+        /// The record's timestamp.
         timestamp_ms: i64,
-        /// The first record's.
+        /// The first record's timestamp.
         base_ms: i64,
     },
-    /// The producer's id does not fit the signed field of the header, so no allocator gave it out.
+    /// The producer's id does not fit the header's signed field, so it was never allocated.
     #[error("producer id {id} is over the limit of {limit}")]
     Producer {
         /// The id.
@@ -204,7 +203,7 @@ pub enum BuildRefused {
         /// [`ProducerId::MAX`](crate::ProducerId::MAX).
         limit: u64,
     },
-    /// The codec gave up.
+    /// Compression failed.
     #[error("the {codec} encoder failed")]
     Unpackable {
         /// Which codec.
@@ -220,7 +219,7 @@ pub enum BuildRefused {
     },
 }
 
-/// Why a batch was not thinned. It can be kept whole.
+/// Why a batch could not be thinned. The caller can keep it whole.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ThinRefused {
     /// It cannot be read to its end.
@@ -229,7 +228,7 @@ pub enum ThinRefused {
     /// Its records cannot be compressed again.
     #[error(transparent)]
     Build(#[from] BuildRefused),
-    /// Compressed again, it would be larger than any batch may be.
+    /// The recompressed batch would exceed the size limit.
     #[error("a thinned batch of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
         /// How large it would be.

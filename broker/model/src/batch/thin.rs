@@ -1,9 +1,9 @@
-//! A batch with fewer records, as compaction leaves it.
+//! Removes records from a batch, for compaction.
 //!
-//! Base offset, last offset delta, base time, attributes, generation and the producer's mark stay, so that offsets and
-//! producers mean what they meant. Each record that stays keeps its bytes; Kafka's own cleaner leaves batches like these.
-//! The publisher's name, which a native batch has on its first record, goes over to the first that stays. The native
-//! sequence beside it does not: what is left of a batch no longer tells what was sent.
+//! The base offset, last offset delta, base time, attributes, generation and producer fields do not change,
+//! so offsets and producers keep their meaning. Each remaining record keeps its bytes, as with Kafka's own
+//! cleaner. A native batch has the publisher's name on its first record, and the name moves to the first
+//! remaining one. The native sequence does not move, because a thinned batch no longer shows what was sent.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,8 +16,9 @@ use super::{BatchHeader, Compression, HEADER_BYTES, ThinRefused, TimestampType};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::native::HEADER_PUBLISHER;
 
-/// The batch at the front of `batch` without the records whose place in `stay` is false, in the same codec; `None` when
-/// no record stays. Records that `stay` says nothing about stay. The checksum is not looked at.
+/// Removes the records whose entry in `stay` is false from the batch at the front of `batch`, and keeps its
+/// codec. Records beyond the end of `stay` are kept. Returns `None` if no record remains. Does not check the
+/// checksum.
 ///
 /// # Errors
 /// When the batch cannot be read to its end, or cannot be encoded again within the limits. It can still be kept whole.
@@ -43,9 +44,9 @@ pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefuse
             let bytes = before.get(..taken).unwrap_or_default();
             match publisher
                 .take()
-                .and_then(|name| named(bytes, &record, name))
+                .and_then(|name| with_header(bytes, &record, name))
             {
-                Some(named) => kept.push(&named, record.timestamp_ms),
+                Some(with_header) => kept.push(&with_header, record.timestamp_ms),
                 None => kept.push(bytes, record.timestamp_ms),
             }
         }
@@ -71,8 +72,8 @@ fn publisher_of<'a>(record: &RecordRef<'a>) -> Option<&'a [u8]> {
     None
 }
 
-/// A record with one more header before its own.
-fn named(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Vec<u8>> {
+/// Re-encodes a record with `header` before its own headers.
+fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Vec<u8>> {
     let mut fields = Cursor::new(bytes);
     fields.varint().ok()?;
     let body = fields.rest();
@@ -80,21 +81,21 @@ fn named(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Vec<u8>>
     let tail = varint_len(count) + record.headers.len();
     let (front, back) = body.split_at_checked(body.len().checked_sub(tail)?)?;
     let (old_count, headers) = back.split_at_checked(varint_len(count))?;
-    // Only what is written the short way is taken apart; what the broker writes is.
+    // Handle only a count in its shortest encoding, which is what the broker writes.
     if Cursor::new(old_count).varint().ok().map(i64::from) != Some(count) {
         return None;
     }
     let body = front.len() + varint_len(count + 1) + header.len() + headers.len();
-    let mut named = Vec::with_capacity(VARINT_BYTES_MAX + body);
-    put_varint(&mut named, body as i64);
-    named.extend_from_slice(front);
-    put_varint(&mut named, count + 1);
-    named.extend_from_slice(header);
-    named.extend_from_slice(headers);
-    Some(named)
+    let mut with_header = Vec::with_capacity(VARINT_BYTES_MAX + body);
+    put_varint(&mut with_header, body as i64);
+    with_header.extend_from_slice(front);
+    put_varint(&mut with_header, count + 1);
+    with_header.extend_from_slice(header);
+    with_header.extend_from_slice(headers);
+    Some(with_header)
 }
 
-/// Room for the header, then the records that stay.
+/// Space for the header, followed by the remaining records.
 struct Kept {
     bytes: BytesMut,
     count: i32,
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thin_batch_keeps_its_offsets_its_producer_and_each_record_that_stays() {
+    fn a_thin_batch_keeps_its_offsets_producer_and_remaining_records() {
         for codec in CODECS {
             let whole = batch(codec, TimestampType::Create);
             let stay: Vec<bool> = (0..50).map(|record| record % 3 == 1).collect();
@@ -236,7 +237,7 @@ mod tests {
                 .map(Result::unwrap)
                 .collect();
             assert_eq!(found, wanted);
-            // Thinned again, as a later run would.
+            // A later compaction can thin it again.
             let again = thin(&thinned, &[false, true]).unwrap().unwrap().freeze();
             assert_eq!(Records::new(&again).unwrap().count(), found.len() - 1);
         }
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_which_nothing_stays_is_none_and_the_leaders_time_stays() {
+    fn thinning_drops_an_empty_batch_and_keeps_the_append_time() {
         let whole = batch(Compression::None, TimestampType::Append);
         assert_eq!(thin(&whole, &[false; 50]).unwrap(), None);
         let thinned = thin(&whole, &[false; 49]).unwrap().unwrap().freeze();

@@ -1,5 +1,5 @@
-//! Compressed records unfolded, never to more than [`crate::limits`] allow, and never with memory
-//! reserved for more than the compressed bytes can unfold to.
+//! Decompresses records within [`crate::limits`]. It never reserves more memory than the compressed bytes
+//! could expand to.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -19,26 +19,26 @@ mod snappy;
 
 use blocks::BlockReader;
 
-/// What is asked of a codec at a time.
+/// The bytes requested from a codec in one read.
 const STEP_BYTES: usize = 16 * 1024;
 
-/// What `packed` compressed bytes may unfold to.
+/// The most bytes that `packed` compressed bytes may expand to.
 fn limit_for(packed: usize) -> usize {
     packed
         .saturating_mul(UNPACKED_RATIO_MAX)
         .clamp(UNPACKED_BYTES_FREE, UNPACKED_BYTES_MAX)
 }
 
-/// Unfolds all of `packed` into one piece of memory, which grows as the codec yields.
+/// Decompresses all of `packed` into one buffer, which grows with the output.
 pub(super) fn unpack(codec: Compression, packed: &[u8]) -> Result<Bytes, BatchRefused> {
     let mut source = Unpacker::new(codec, packed)?;
-    // Most batches unfold to more than this, and it is no more than was received, four times.
+    // Most batches expand more than fourfold, and this reserves at most four times the input.
     let mut out = Vec::with_capacity(packed.len().saturating_mul(4).min(UNPACKED_BYTES_MAX));
     while source.read_to(&mut out, STEP_BYTES)? > 0 {}
     Ok(Bytes::from(out))
 }
 
-/// A codec at work on one compressed block.
+/// Decompresses one block, and enforces the size limit.
 struct Unpacker<'a> {
     codec: Compression,
     source: Box<dyn Read + 'a>,
@@ -122,7 +122,7 @@ fn zstd_reader(packed: &[u8]) -> io::Result<zstd::stream::read::Decoder<'static,
     Ok(decoder)
 }
 
-/// The part of the unpacked records that is being looked at.
+/// A sliding window over the decompressed records.
 ///
 /// ```text
 ///            start
@@ -145,12 +145,12 @@ impl<'a> Window<'a> {
         })
     }
 
-    /// Makes the next record visible as a whole, or as much of it as there is.
+    /// Makes the whole next record visible, or as much of it as exists.
     pub(super) fn show_record(&mut self) -> Result<&[u8], BatchRefused> {
         self.show(VARINT_BYTES_MAX)?;
         let mut head = Cursor::new(self.visible());
         let before = head.left();
-        // A length that cannot be read or is negative is for the walk to refuse.
+        // The caller's walk refuses an invalid or negative length.
         let length = head
             .varint()
             .ok()
@@ -160,12 +160,12 @@ impl<'a> Window<'a> {
         Ok(self.visible())
     }
 
-    /// Moves on past what was looked at.
+    /// Skips bytes that have been read.
     pub(super) fn advance(&mut self, bytes: usize) {
         self.start = self.start.saturating_add(bytes).min(self.buffer.len());
     }
 
-    /// How many bytes are left, as far as can be seen: 0 only when all were seen.
+    /// The number of visible bytes left. It is 0 only at the end of the input.
     pub(super) fn left(&mut self) -> Result<usize, BatchRefused> {
         self.show(1)?;
         Ok(self.visible().len())
@@ -175,11 +175,11 @@ impl<'a> Window<'a> {
         self.buffer.get(self.start..).unwrap_or_default()
     }
 
-    /// Unpacks until `bytes` are visible or there are no more. Reserves nothing for `bytes`: it is a
-    /// claim of the sender.
+    /// Decompresses until `bytes` are visible or the input ends. The sender controls `bytes`, so it is not
+    /// reserved in advance.
     fn show(&mut self, bytes: usize) -> Result<(), BatchRefused> {
         while self.visible().len() < bytes {
-            // What was seen goes once it is as much as what is not: each byte moves once on average.
+            // Drop the read bytes once they fill half the buffer, so that each byte moves once on average.
             if self.start >= STEP_BYTES && self.start * 2 >= self.buffer.len() {
                 self.buffer.drain(..self.start);
                 self.start = 0;

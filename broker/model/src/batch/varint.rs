@@ -1,4 +1,4 @@
-//! Zigzag varints as Kafka writes them, and a reader that cannot run over the end.
+//! Encodes Kafka's zigzag varints, and reads fields with bounds checks.
 
 use bytes::BufMut;
 
@@ -7,7 +7,7 @@ use super::BadRecord;
 /// Most bytes of a 64-bit varint.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
-/// How many bytes `value` takes. 32-bit numbers take the same bytes as their 64-bit selves.
+/// The encoded size of `value`, which is the same for 32-bit and 64-bit numbers.
 pub(crate) fn varint_len(value: i64) -> usize {
     let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
     bits.div_ceil(7)
@@ -23,7 +23,7 @@ pub(crate) fn put_varint(out: &mut impl BufMut, value: i64) {
     out.put_u8(rest as u8);
 }
 
-/// A length as the record format takes it; nothing in a batch is as long as 2 GiB.
+/// A slice's length as the record format's signed number. Nothing in a batch reaches 2 GiB.
 pub(crate) fn length(bytes: &[u8]) -> i64 {
     bytes.len() as i64
 }
@@ -101,7 +101,7 @@ impl<'a> Cursor<'a> {
         Err(BadRecord::Number)
     }
 
-    /// A byte string with its length before it, where -1 is null.
+    /// Reads a length-prefixed byte string. A length of -1 means null.
     pub(crate) fn nullable(&mut self) -> Result<Option<&'a [u8]>, BadRecord> {
         match self.varint()? {
             -1 => Ok(None),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn small_numbers_are_small_and_signs_alternate() {
+    fn varints_match_the_known_zigzag_encodings() {
         for (value, bytes) in [
             (0, vec![0]),
             (-1, vec![1]),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_held_against_what_is_there() {
+    fn a_length_beyond_the_input_is_refused() {
         let mut claims = encoded(i64::from(i32::MAX));
         claims.push(7);
         assert_eq!(Cursor::new(&claims).nullable(), Err(BadRecord::Cut));
@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_comes_back(value: i64) {
+        fn every_i64_round_trips(value: i64) {
             let bytes = encoded(value);
             prop_assert_eq!(bytes.len(), varint_len(value));
             prop_assert!(bytes.len() <= VARINT_BYTES_MAX);
@@ -185,7 +185,7 @@ mod tests {
         }
 
         #[test]
-        fn every_small_number_comes_back(value: i32) {
+        fn every_i32_round_trips(value: i32) {
             let bytes = encoded(i64::from(value));
             prop_assert_eq!(Cursor::new(&bytes).varint(), Ok(value));
         }

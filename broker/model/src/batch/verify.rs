@@ -1,4 +1,4 @@
-//! The checks a batch goes through, from shallow to deep.
+//! Verifies a batch, from its checksum alone to every record.
 
 use super::header::CRC_START;
 use super::record::Walk;
@@ -6,18 +6,18 @@ use super::unpack::Window;
 use super::varint::Cursor;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES, TimestampType};
 
-/// CRC-32C, the checksum of batches, for whatever else is kept beside a log.
+/// Computes CRC-32C, the checksum of batches, for other data that is stored with a log.
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
 }
 
-/// Checks header and checksum of the batch at the front of `bytes`; more bytes may follow it, and
-/// [`BatchHeader::total_bytes`] says where they begin. This is what recovery and scrubbing need: a batch
-/// with the right checksum is the one that was appended.
+/// Checks the header and checksum of the batch at the front of `bytes`. More bytes may follow, starting at
+/// [`BatchHeader::total_bytes`]. This is enough for recovery and scrubbing, because a batch with the right
+/// checksum is the one that was appended.
 ///
 /// # Errors
-/// When the header is not plausible, the batch is cut off, or the checksum is another.
+/// When the header is invalid, the batch is truncated, or the checksum does not match.
 pub fn verify_checksum(bytes: &[u8]) -> Result<BatchHeader, BatchRefused> {
     let header = BatchHeader::parse(bytes)?;
     let need = header.total_bytes();
@@ -37,31 +37,32 @@ pub fn verify_checksum(bytes: &[u8]) -> Result<BatchHeader, BatchRefused> {
     Ok(header)
 }
 
-/// Checks everything about one whole batch of any origin: length, checksum, attribute bits, and each
-/// record, unpacked when need be. Takes constant memory, the codec's own and the largest record's.
-/// Holes between offsets are allowed, as compaction leaves them.
+/// Fully checks one batch from any source: length, checksum, attribute bits and every record. It needs memory
+/// only for the codec and the largest record. Gaps between offsets are allowed, because compaction leaves
+/// them.
 ///
 /// # Errors
-/// Says what is wrong first.
+/// The first problem found.
 pub fn verify(batch: &[u8]) -> Result<BatchHeader, BatchRefused> {
     let header = check_whole(batch)?;
     walk(&header, batch)?;
     Ok(header)
 }
 
-/// Checks everything about one whole batch that a client wants appended: as [`verify`], and in addition
-/// only attribute bits that are a client's to set, at least one record, one record for every offset, and
-/// no record later than the header says.
+/// Fully checks a batch that a client wants to append. In addition to [`verify`], it requires:
+/// - only attribute bits that a client may set;
+/// - at least one record, and one for every offset;
+/// - no record later than the header's maximum timestamp.
 ///
 /// # Errors
-/// Says what is wrong first.
+/// The first problem found.
 pub fn verify_from_client(batch: &[u8]) -> Result<BatchHeader, BatchRefused> {
     let header = check_whole(batch)?;
     header.check_client_bits()?;
     if header.records() == 0 {
         return Err(BatchRefused::Empty);
     }
-    // Offset deltas rise, so as many records as offsets means that there is no hole.
+    // Offset deltas increase, so equal counts mean that there is no gap.
     if header.records() != header.offsets() {
         return Err(BatchRefused::Sparse {
             count: header.records(),
@@ -88,7 +89,7 @@ fn check_whole(batch: &[u8]) -> Result<BatchHeader, BatchRefused> {
     Ok(header)
 }
 
-/// Looks at every record and returns the latest time.
+/// Checks every record and returns the latest timestamp.
 fn walk(header: &BatchHeader, batch: &[u8]) -> Result<Option<i64>, BatchRefused> {
     let packed = batch.get(HEADER_BYTES..).unwrap_or_default();
     let codec = header.compression()?;
@@ -110,8 +111,7 @@ fn walk_slice(header: &BatchHeader, records: &[u8]) -> Result<Option<i64>, Batch
     Ok(latest)
 }
 
-/// As [`walk_slice`], but never has more of the unpacked records in memory than one, and what the codec
-/// yields at a time.
+/// Like [`walk_slice`], but keeps only one decompressed record and one step of the codec's output in memory.
 fn walk_window(header: &BatchHeader, mut window: Window<'_>) -> Result<Option<i64>, BatchRefused> {
     let mut walk = Walk::new(header);
     let mut latest = None;

@@ -1,4 +1,4 @@
-//! Commits and scheduled records.
+//! Encodes and decodes commits and scheduled records.
 
 use bytes::Bytes;
 
@@ -11,16 +11,16 @@ use crate::batch::{BatchBuilder, BatchRefused, BuildRefused, Record};
 /// One change of an entity's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The state key has this value from here on.
+    /// Sets a state key.
     Put {
-        /// Within the entity.
+        /// The state key within the entity.
         key: Bytes,
         /// Its value; may be empty.
         value: Bytes,
     },
-    /// The state key has no value from here on.
+    /// Deletes a state key.
     Delete {
-        /// Within the entity.
+        /// The state key within the entity.
         key: Bytes,
     },
 }
@@ -40,25 +40,25 @@ impl Change {
 pub struct Commit {
     /// The entity's key.
     pub entity: Bytes,
-    /// What happened.
+    /// The event's payload.
     pub event: Bytes,
-    /// What changed, in order; a later one of the same key counts.
+    /// The state changes, in order. The last change to a key wins.
     pub changes: Vec<Change>,
-    /// What a retried commit is known by.
+    /// The key that identifies a retried commit.
     pub idempotency: Option<Bytes>,
 }
 
 impl Commit {
-    /// Reads a record of a stream's log; `None` when it is not a commit but a publish.
+    /// Reads a record of a stream's log. Returns `None` if it is not a commit.
     ///
     /// # Errors
-    /// When it is a commit and a header does not hold what it must.
+    /// When it is a commit with a malformed header.
     pub fn read(record: &Record) -> Result<Option<Self>, BatchRefused> {
         let mut changes = Vec::new();
         let mut idempotency = None;
         let mut changes_nothing = false;
         for (index, (name, value)) in record.internal.iter().enumerate() {
-            // What follows in a scheduled record is its user's.
+            // The remaining headers of a scheduled record belong to the user.
             if index == 0 && name == HEADER_SCHEDULE {
                 return Ok(None);
             }
@@ -94,7 +94,7 @@ impl Commit {
 /// Adds a commit to an internal batch.
 ///
 /// # Errors
-/// When the batch would pass a limit.
+/// When the batch would exceed a limit.
 pub fn commit_record(
     batch: &mut BatchBuilder,
     timestamp_ms: i64,
@@ -135,10 +135,10 @@ pub fn commit_record(
     )
 }
 
-/// The schedule a record was published by, if it was.
+/// The id of the schedule that published a record, if any.
 ///
 /// # Errors
-/// When the header is there and empty.
+/// When the schedule header is empty.
 pub fn schedule_id(record: &Record) -> Result<Option<Bytes>, BatchRefused> {
     match record.internal.iter().next() {
         Some((name, value)) if name == HEADER_SCHEDULE => value
@@ -149,8 +149,8 @@ pub fn schedule_id(record: &Record) -> Result<Option<Bytes>, BatchRefused> {
     }
 }
 
-/// The headers of a record that are a user's: all of one that was published, of a scheduled one those that follow its
-/// schedule's id.
+/// A record's user headers: all headers of a published record, or those after the schedule id of a scheduled
+/// one.
 pub fn users_headers(record: &Record) -> impl Iterator<Item = (Bytes, Option<Bytes>)> + '_ {
     let mut internal = record.internal.iter();
     let is_scheduled = internal
@@ -163,7 +163,7 @@ pub fn users_headers(record: &Record) -> impl Iterator<Item = (Bytes, Option<Byt
 /// Adds a scheduled record to an internal batch: its schedule's id comes first, `headers` are the user's.
 ///
 /// # Errors
-/// When the batch would pass a limit.
+/// When the batch would exceed a limit.
 pub fn schedule_record(
     batch: &mut BatchBuilder,
     timestamp_ms: i64,

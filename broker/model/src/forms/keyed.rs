@@ -1,4 +1,4 @@
-//! The records of caches and counters.
+//! Encodes and decodes the records of caches and counters.
 
 use bytes::{Bytes, BytesMut};
 
@@ -9,70 +9,70 @@ use super::{
 use crate::TimeMs;
 use crate::batch::{BatchBuilder, BatchOptions, BatchRefused, BuildRefused, Record};
 
-/// What one record of a cache's log says. Key and value share the memory of the batch.
+/// One decoded record of a cache's log. Key and value share the memory of the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keyed {
-    /// The key has this value from here on.
+    /// Sets a cache key.
     Put {
-        /// Of the cache entry.
+        /// The entry's key.
         key: Bytes,
         /// Its value; may be empty.
         value: Bytes,
-        /// When it stops being there; `None`: never.
+        /// The expiry time, or `None` if the entry never expires.
         expires: Option<TimeMs>,
     },
-    /// The key has no value from here on.
+    /// Deletes a cache key.
     Delete {
-        /// Of the cache entry.
+        /// The entry's key.
         key: Bytes,
     },
-    /// The counter is `delta` higher from here on.
+    /// Adds `delta` to a counter.
     Add {
-        /// Of the counter.
+        /// The counter's key.
         key: Bytes,
-        /// What is added.
+        /// The amount to add.
         delta: i64,
-        /// For an add that may be sent again.
+        /// Set if the add may be retried.
         once: Option<AddOnce>,
     },
-    /// The counter is `sum` from here on, whatever was added before.
+    /// Sets a counter to `sum`, replacing all earlier adds.
     Checkpoint {
-        /// Of the counter.
+        /// The counter's key.
         key: Bytes,
         /// Its sum.
         sum: i64,
     },
-    /// The counter does not exist from here on.
+    /// Deletes a counter.
     DeleteCounter {
         /// The counter's key.
         key: Bytes,
     },
 }
 
-/// What an add that may be sent again is known by.
+/// The idempotency key and the result of an add that may be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddOnce {
     /// The idempotency key, 1 to 128 bytes.
     pub id: Bytes,
-    /// The sum with the delta in it.
+    /// The counter's sum after this add.
     pub sum: i64,
 }
 
 impl Keyed {
-    /// Reads a record of a cache's log. Headers of other forms are passed over.
+    /// Reads a record of a cache's log, and ignores headers of other forms.
     ///
     /// # Errors
-    /// When the record has no key, a header does not hold what it must, or headers exclude each other.
+    /// When the record has no key, a malformed header, or conflicting headers.
     pub fn read(record: &Record) -> Result<Self, BatchRefused> {
         let key = record.key.clone().ok_or_else(|| malformed("key"))?;
-        let mut found = Found::default();
+        let mut found = KeyedHeaders::default();
         for (name, value) in &record.internal {
             found.take(&name, value)?;
         }
         found.form(key, record.value.clone())
     }
 
-    /// The key, of whichever kind.
+    /// The entry's or counter's key.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         match self {
@@ -94,9 +94,9 @@ impl Keyed {
     }
 }
 
-/// The headers of one record, as far as they concern caches.
+/// The cache and counter headers of one record.
 #[derive(Default)]
-struct Found {
+struct KeyedHeaders {
     expires: Option<TimeMs>,
     delta: Option<i64>,
     sum: Option<i64>,
@@ -105,7 +105,7 @@ struct Found {
     is_deleted: bool,
 }
 
-impl Found {
+impl KeyedHeaders {
     fn take(&mut self, name: &Bytes, value: Option<Bytes>) -> Result<(), BatchRefused> {
         match name.as_ref() {
             HEADER_EXPIRY => {
@@ -158,7 +158,7 @@ pub struct KeyedBuilder {
 }
 
 impl KeyedBuilder {
-    /// A batch without records, of records made at `time`.
+    /// An empty batch whose records will all have the timestamp `time`.
     #[must_use]
     pub fn new(time: TimeMs) -> Self {
         Self {
@@ -176,7 +176,7 @@ impl KeyedBuilder {
         self.batch.records()
     }
 
-    /// Bytes of the batch as it stands.
+    /// The batch's current size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.batch.bytes()
@@ -185,7 +185,7 @@ impl KeyedBuilder {
     /// Adds a cache put.
     ///
     /// # Errors
-    /// When the batch would pass a limit.
+    /// When the batch would exceed a limit.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -202,15 +202,15 @@ impl KeyedBuilder {
     /// Adds a cache delete.
     ///
     /// # Errors
-    /// When the batch would pass a limit.
+    /// When the batch would exceed a limit.
     pub fn delete(&mut self, key: &[u8]) -> Result<(), BuildRefused> {
         self.push(key, None, &[])
     }
 
-    /// Adds an add to a counter.
+    /// Adds a record that adds `delta` to a counter.
     ///
     /// # Errors
-    /// When the batch would pass a limit.
+    /// When the batch would exceed a limit.
     pub fn add(
         &mut self,
         key: &[u8],
@@ -234,7 +234,7 @@ impl KeyedBuilder {
     /// Adds the checkpoint of a counter.
     ///
     /// # Errors
-    /// When the batch would pass a limit.
+    /// When the batch would exceed a limit.
     pub fn checkpoint(&mut self, key: &[u8], sum: i64) -> Result<(), BuildRefused> {
         let sum = sum.to_be_bytes();
         self.push(key, None, &[(HEADER_SUM, Some(sum.as_slice()))])
@@ -243,7 +243,7 @@ impl KeyedBuilder {
     /// Adds the deletion of a counter. A release that cannot delete counters reads it as a reset to 0.
     ///
     /// # Errors
-    /// When the batch would pass a limit.
+    /// When the batch would exceed a limit.
     pub fn delete_counter(&mut self, key: &[u8]) -> Result<(), BuildRefused> {
         let zero = 0_i64.to_be_bytes();
         let headers = [(HEADER_SUM, Some(zero.as_slice())), (HEADER_DELETED, None)];

@@ -1,7 +1,7 @@
-//! What the readings of a log beside the stream keep in it: cache entries, counters, commits, schedules.
+//! Defines how cache entries, counters, commits and scheduled records are stored in a log.
 //!
-//! Each is an ordinary record of a batch marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL), told apart by
-//! internal headers, so that no header of a user is ever taken for one of them:
+//! Each is an ordinary record in a batch marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL). Internal headers
+//! tell the forms apart, and the mark ensures that a user's header is never mistaken for one:
 //!
 //! ```text
 //! form                key           value    headers
@@ -17,12 +17,13 @@
 //! scheduled record    routing key   payload  "s" schedule id; the user's headers follow
 //! ```
 //!
-//! All numbers are big-endian; an expiry is in milliseconds since 1970. A record with "+" or "=" is a
-//! counter's and one without is a cache entry's, so a cache key and a counter key of one name never meet.
-//! The sum in an idempotent add lets a retry be answered after compaction dropped the adds before it.
+//! All numbers are big-endian, and an expiry is in milliseconds since 1970. A record with "+" or "=" belongs
+//! to a counter and any other to a cache entry, so a cache key and a counter may have the same name. An
+//! idempotent add stores the sum, so that a retry can be answered after compaction has dropped the earlier
+//! adds.
 //!
-//! [`KeyedBuilder`] puts many records of caches and counters into one batch, and [`Keyed::read`] and
-//! [`Commit::read`] say what a record means. [`shown()`] is what readers get of such a batch.
+//! [`KeyedBuilder`] puts many cache and counter records into one batch. [`Keyed::read`] and [`Commit::read`]
+//! decode a record. [`shown()`] strips the internal headers for readers.
 
 mod commit;
 mod keyed;
@@ -36,7 +37,7 @@ use bytes::Bytes;
 
 use crate::batch::BatchRefused;
 
-/// Longest idempotency key, in bytes; the shortest has one.
+/// The longest idempotency key, in bytes. A key may not be empty.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 
 const HEADER_EXPIRY: &[u8] = b"x";

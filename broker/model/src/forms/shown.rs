@@ -1,4 +1,4 @@
-//! A batch as it is shown to readers: without what the broker keeps beside the records.
+//! Strips the broker's internal headers from a batch before readers see it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,8 +10,8 @@ use crate::batch::{
 };
 use crate::{Generation, Offset};
 
-/// The same records at the same offsets without internal headers; of a scheduled record the user's are
-/// left. A batch that is not marked internal is given back as it is.
+/// Returns the same records at the same offsets, without internal headers. A scheduled record keeps its user
+/// headers. A batch that is not marked internal is returned unchanged.
 ///
 /// # Errors
 /// When the batch cannot be read to its end.
@@ -30,7 +30,7 @@ pub fn shown(batch: &Bytes) -> Result<Bytes, BatchRefused> {
         put(&mut out, &header, &record?);
     }
     let mut shown = header;
-    // The records were unpacked, and what is left of them is no longer than they were.
+    // The records were decompressed, and stripping headers cannot have made them longer.
     shown.attributes &= !(ATTR_INTERNAL | COMPRESSION);
     shown.batch_length = i32::try_from(out.len() - LENGTH_FIELDS).unwrap_or(i32::MAX);
     let mut front = BytesMut::with_capacity(HEADER_BYTES);
@@ -74,7 +74,7 @@ fn put(out: &mut BytesMut, header: &BatchHeader, record: &RecordRef<'_>) {
     out.put_slice(headers);
 }
 
-/// How many headers are a user's, and these as they stand in the record.
+/// The number of user headers, and their encoded bytes.
 fn users_headers<'a>(record: &RecordRef<'a>) -> (u32, &'a [u8]) {
     let mut fields = Cursor::new(record.headers);
     let first = (fields.nullable(), fields.nullable());

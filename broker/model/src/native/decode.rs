@@ -1,4 +1,4 @@
-//! From a batch to payload lists and what was kept beside them.
+//! Decodes a batch into payload lists and internal headers.
 
 use bytes::Bytes;
 
@@ -18,10 +18,10 @@ use crate::limits::PUBLISHER_BYTES_MAX;
 pub struct Run {
     /// Offset of the first payload.
     pub base: Offset,
-    /// The payloads; never empty. A tombstone reads as an empty payload, which is the nearest thing the
-    /// native protocol has.
+    /// The payloads; never empty. A tombstone reads as an empty payload, because the native protocol has no
+    /// tombstones.
     pub payloads: Payloads,
-    /// When they were made or appended.
+    /// The payloads' timestamps.
     pub times: Times,
 }
 
@@ -50,13 +50,13 @@ pub struct Runs {
     from: Offset,
 }
 
-/// Reads the records of `batch` at or above `from` as payload lists, one for each stretch without a
-/// hole. A batch that was never compacted has one. A control batch has none: its records are not data.
-/// The checksum is not looked at, as in [`crate::Records`].
+/// Reads the records at or above `from` as payload lists, one for each run of consecutive offsets. An
+/// uncompacted batch has one run, and a control batch has none. Like [`crate::Records`], it does not check
+/// the checksum.
 ///
 /// # Errors
-/// When the header is not plausible, the batch is cut off, or the records cannot be unpacked. The
-/// iteration may yield one more error, as its last item, when a record is malformed.
+/// When the header is invalid, the batch is truncated, or the records cannot be decompressed. If a record is
+/// malformed, the iterator yields an error as its last item.
 pub fn payloads_from_records(batch: &Bytes, from: Offset) -> Result<Runs, BatchRefused> {
     let header = BatchHeader::parse(batch)?;
     let body = Body::new(&header, batch)?;
@@ -89,7 +89,7 @@ impl Iterator for Runs {
     }
 }
 
-/// How far a run goes and what it takes.
+/// The length and size of a run.
 struct Extent {
     first_delta: u32,
     count: u32,
@@ -100,8 +100,8 @@ struct Extent {
 }
 
 impl Extent {
-    /// Looks ahead to the end of the run that begins at or above the offset delta `below`. Afterwards
-    /// `progress` stands before the run's first record.
+    /// Measures the first run that starts at or above the offset delta `below`. Leaves `progress` before the
+    /// run's first record.
     fn measure(
         bytes: &[u8],
         progress: &mut Progress,
@@ -151,7 +151,7 @@ impl Extent {
         self.same_time &= record.timestamp_ms == self.time;
     }
 
-    /// Copies the run that was measured; `progress` then stands after it.
+    /// Copies the measured run, and leaves `progress` after it.
     fn copy(
         &self,
         bytes: &[u8],
@@ -192,9 +192,7 @@ fn payload<'a>(record: &RecordRef<'a>) -> &'a [u8] {
     record.value.unwrap_or_default()
 }
 
-/// The digest of the payloads a batch was made from: what
-/// [`payload_digest`](super::payload_digest) gave when it was
-/// appended.
+/// Recomputes the [`payload_digest`](super::payload_digest) that a batch had when it was appended.
 ///
 /// # Errors
 /// When the batch cannot be read to its end.
@@ -211,12 +209,12 @@ pub fn digest_from_records(batch: &Bytes) -> Result<u64, BatchRefused> {
     Ok(digest.finish())
 }
 
-/// What the broker kept beside the payloads of a native batch. Batches without the mark have nothing,
-/// whatever their headers are called.
+/// Reads a native batch's internal headers. A batch that is not marked internal has none, whatever its
+/// headers are called.
 ///
 /// # Errors
-/// When the header is not plausible, the first record cannot be read, or an internal header is not what
-/// the broker writes. Marked batches are never compressed, so a compressed one is refused.
+/// When the header is invalid, the first record cannot be read, or an internal header is malformed. The
+/// broker never compresses an internal batch, so a compressed one is refused.
 pub fn internal_headers(batch: &[u8]) -> Result<InternalHeaders<'_>, BatchRefused> {
     let header = BatchHeader::parse(batch)?;
     let mut found = InternalHeaders::default();
@@ -255,8 +253,7 @@ fn read_publisher(value: Option<&[u8]>) -> Result<&str, BatchRefused> {
         .ok_or(BatchRefused::InternalHeader { name: "@" })
 }
 
-/// The sequence counts only together with a producer, and must agree with what the batch header has of
-/// it.
+/// Reads the native sequence. It needs a producer, and must match the low bits in the batch header.
 fn read_sequence(
     header: &BatchHeader,
     value: Option<&[u8]>,

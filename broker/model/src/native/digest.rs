@@ -1,9 +1,8 @@
-//! By what a repeated sequence with other payloads is told from a retry.
+//! Computes a digest of payloads, which tells a retry from a reused sequence with different payloads.
 
-/// A digest of the payloads' count, lengths and bytes. It is the same on every machine and in every
-/// version, because it is computed again from the records at recovery
-/// ([`super::digest_from_records`]). It tells accidents apart and is no defence against forgery, which
-/// would need the forger's own producer id.
+/// A digest of the payloads' count, lengths and bytes. It is the same on every machine and in every version,
+/// because recovery recomputes it from the records ([`super::digest_from_records`]). It detects accidents,
+/// not forgery; a forger could affect only its own producer id.
 ///
 /// ```
 /// use felix_model::native::{Payloads, payload_digest};
@@ -22,8 +21,7 @@ pub fn payload_digest<'a>(payloads: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     digest.finish()
 }
 
-/// The digest of a list as it grows: each payload's length and its bytes in words of eight, folded by a
-/// wide multiplication.
+/// An incremental digest. It folds in each payload's length and its 8-byte words with a wide multiplication.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Digest {
     state: u64,
@@ -109,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_payload_counts() {
+    fn every_bit_of_a_payload_changes_the_digest() {
         let mut payload = *b"a payload of more than two words";
         let mut digests = std::collections::BTreeSet::from([payload_digest([payload.as_slice()])]);
         for bit in 0..payload.len() * 8 {

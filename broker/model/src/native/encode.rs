@@ -1,4 +1,4 @@
-//! From a payload list to a batch: the way every native publish takes.
+//! Encodes a native publish's payload list as a batch.
 
 use bytes::{BufMut, BytesMut};
 
@@ -15,8 +15,8 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PUBLISHER_BYTES_MAX};
 /// payloads there are, and each payload is copied once.
 ///
 /// # Errors
-/// When there is no payload, when the key repeated in each record makes the batch too large, when the
-/// publisher's name is too long, or when the producer's id is none that was ever given out.
+/// When there is no payload, the key repeated in each record makes the batch too large, the publisher's name
+/// is too long, or the producer's id is out of range.
 pub fn records_from_payloads(
     payloads: &Payloads,
     key: Option<&[u8]>,
@@ -71,15 +71,15 @@ pub fn records_from_payloads(
     Ok(batch)
 }
 
-/// The part of a native sequence that the batch header has room for.
+/// The part of a native sequence that fits in the batch header.
 pub(super) fn low_31_bits(sequence: u64) -> i32 {
     (sequence & 0x7fff_ffff) as i32
 }
 
-/// What the records of one publish have in common.
+/// The parts that all records of one publish share.
 struct Shape<'a> {
     key: Option<&'a [u8]>,
-    /// Of the key with its length.
+    /// The encoded size of the key, including its length.
     key_bytes: usize,
     first_headers: FirstHeaders<'a>,
 }
@@ -124,11 +124,11 @@ impl Shape<'_> {
     }
 }
 
-/// The internal headers as they stand on the first record.
+/// The internal headers of the first record.
 struct FirstHeaders<'a> {
     publisher: Option<&'a [u8]>,
     sequence: Option<[u8; 8]>,
-    /// Of all headers and their count.
+    /// The encoded size of all headers, including their count.
     bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The list itself.
+//! Parses and builds the payload list of a native frame.
 //!
 //! ```text
 //! count u32 | count times: length u32, bytes          (big-endian)
@@ -11,24 +11,24 @@ use crate::limits::{BATCH_RECORDS_MAX, FRAME_BYTES_MAX};
 /// Bytes of the count, and of each length.
 const FIELD_BYTES: usize = 4;
 
-/// Why bytes are not a list of payloads. Whoever sent them is at fault.
+/// Why bytes are not a valid payload list. The sender is at fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadsRefused {
-    /// The list does not even have its count.
+    /// The list is too short to hold its count.
     #[error("a list of payloads needs at least 4 bytes and has {have}")]
     Short {
         /// How many bytes are there.
         have: usize,
     },
     /// More payloads are claimed than the bytes can hold.
-    #[error("{claimed} payloads claimed in {have} bytes")]
+    #[error("the list claims {claimed} payloads, but has only {have} bytes")]
     Count {
         /// The count.
         claimed: u32,
         /// How many bytes follow it.
         have: usize,
     },
-    /// More payloads than a batch may have records.
+    /// There are more payloads than a batch can hold.
     #[error("{count} payloads are over the limit of {limit}")]
     TooMany {
         /// How many there are.
@@ -36,8 +36,8 @@ pub enum PayloadsRefused {
         /// [`BATCH_RECORDS_MAX`].
         limit: u32,
     },
-    /// A payload runs over the end.
-    #[error("payload {index} of {length} bytes has only {have}")]
+    /// A payload is truncated.
+    #[error("payload {index} is truncated: it needs {length} bytes, but {have} remain")]
     Cut {
         /// Which payload, from 0.
         index: u32,
@@ -56,8 +56,8 @@ pub enum PayloadsRefused {
     },
 }
 
-/// A list of payloads as it stands in a frame. One from [`Payloads::parse`] or [`Payloads::build`] is
-/// whole: `count` payloads fill `bytes` exactly. Cloning shares the bytes.
+/// A payload list in its wire format. After [`Payloads::parse`] or [`Payloads::build`], `count` payloads fill
+/// `bytes` exactly. Cloning shares the bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payloads {
     /// The whole list, its count included.
@@ -67,11 +67,10 @@ pub struct Payloads {
 }
 
 impl Payloads {
-    /// Reads the list at the front of `bytes` without copying it. What follows the list is cut off.
+    /// Reads the list at the front of `bytes` without copying it, and drops any bytes after it.
     ///
     /// # Errors
-    /// When the count or a length claims more than is there, or when there are more payloads than a batch
-    /// may have records.
+    /// When the count or a length exceeds the input, or there are more payloads than a batch can hold.
     pub fn parse(mut bytes: Bytes) -> Result<Self, PayloadsRefused> {
         let Some((count, mut rest)) = bytes.split_first_chunk() else {
             return Err(PayloadsRefused::Short { have: bytes.len() });
@@ -101,7 +100,7 @@ impl Payloads {
     /// Makes a list in one allocation.
     ///
     /// # Errors
-    /// When there are more payloads than a batch may have records, or when they do not fit a frame.
+    /// When there are more payloads than a batch can hold, or they do not fit a frame.
     pub fn build<'a, I>(payloads: I) -> Result<Self, PayloadsRefused>
     where
         I: IntoIterator<Item = &'a [u8]>,
@@ -195,7 +194,7 @@ impl<'a> IntoIterator for &'a Payloads {
     }
 }
 
-/// Steps over one payload and returns what follows it.
+/// Skips one payload and returns the remaining bytes.
 fn skip(rest: &[u8], index: u32) -> Result<&[u8], PayloadsRefused> {
     let cut = |length, have| PayloadsRefused::Cut {
         index,
@@ -252,12 +251,12 @@ impl ListWriter {
         }
     }
 
-    /// What a payload adds to the list.
+    /// The bytes that a payload adds to the list.
     pub(super) fn entry_bytes(payload: &[u8]) -> usize {
         FIELD_BYTES + payload.len()
     }
 
-    /// What a list without payloads takes.
+    /// The size of an empty list.
     pub(super) const EMPTY_BYTES: usize = FIELD_BYTES;
 
     pub(super) fn push(&mut self, payload: &[u8]) {

@@ -1,5 +1,5 @@
-//! The vectors of `tests/vectors/batch`, and ways to spoil them.
-#![allow(dead_code, reason = "each test binary uses its part of it")]
+//! Loads the vectors in `tests/vectors/batch`, and helps to corrupt them.
+#![allow(dead_code, reason = "each test binary uses only some of these helpers")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -127,8 +127,7 @@ pub(crate) fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// Gives spoilt bytes the length and checksum that make them pass for a batch, so that what comes after
-/// those two checks is reached.
+/// Fixes the length and checksum of corrupted bytes, so that a test reaches the later checks.
 pub(crate) fn reseal(batch: &mut [u8]) {
     assert!(batch.len() >= HEADER_BYTES);
     let length = batch.len() as u32 - 12;

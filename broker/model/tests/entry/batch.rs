@@ -1,5 +1,4 @@
-//! What the fuzz target `batch` does with its input. Included by the replay test and by the fuzz crate,
-//! so both run the same.
+//! The body of the fuzz target `batch`. The replay test and the fuzz crate both include it.
 
 use bytes::Bytes;
 use felix_model::batch::{
@@ -12,7 +11,7 @@ use felix_model::native::{
 };
 use felix_model::{Generation, Offset};
 
-/// Whatever the bytes are, nothing panics and all ways of reading them agree.
+/// Checks that no reader panics on the input, and that all readers agree.
 pub(crate) fn run(data: &[u8]) {
     read(data);
     if let Some(sealed) = seal(data) {
@@ -21,7 +20,7 @@ pub(crate) fn run(data: &[u8]) {
     payload_list(data);
 }
 
-/// The bytes with the version, length and checksum of a batch, so that the inside is reached.
+/// Gives the bytes a valid version, length and checksum, so that the later checks are reached.
 fn seal(data: &[u8]) -> Option<Vec<u8>> {
     let mut batch = data.to_vec();
     let length = i32::try_from(batch.len().checked_sub(12)?).ok()?;
@@ -39,7 +38,7 @@ fn read(data: &[u8]) {
     let shallow = verify_checksum(data);
     let deep = verify(data);
     let client = verify_from_client(data);
-    // Each depth accepts no more than the one before.
+    // Each level of checking accepts no more than the previous one.
     assert!(shallow.is_err() || parsed.is_ok());
     assert!(deep.is_err() || shallow.is_ok());
     assert!(client.is_err() || deep.is_ok());
@@ -79,14 +78,17 @@ fn read_records(bytes: &Bytes) -> Result<(u32, u64), BatchRefused> {
     Ok((count, payload_digest(values.iter().map(AsRef::as_ref))))
 }
 
-/// The same by way of the payload lists.
+/// Like `read_records`, but through the payload lists.
 fn read_runs(bytes: &Bytes) -> Result<(u32, u64), BatchRefused> {
     let mut count = 0;
     let mut lists = Vec::new();
     let mut next = None;
     for run in payloads_from_records(bytes, Offset::ZERO)? {
         let run = run?;
-        assert!(Some(run.base) > next || next.is_none(), "runs are apart");
+        assert!(
+            Some(run.base) > next || next.is_none(),
+            "runs are separated by a gap"
+        );
         next = Some(run.end());
         assert_eq!(
             Payloads::parse(run.payloads.bytes.clone()).as_ref(),
@@ -110,7 +112,7 @@ fn patched(data: &[u8], before: &BatchHeader) {
     assert_eq!(after.crc, before.crc);
 }
 
-/// What was read can be written again, and is then as good as what a client sends.
+/// Checks that the records can be rebuilt into a batch that a client could send.
 fn rebuilt(bytes: &Bytes, header: &BatchHeader) {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for record in Records::new(bytes).expect("it was read before") {
@@ -130,14 +132,14 @@ fn rebuilt(bytes: &Bytes, header: &BatchHeader) {
     }
     match builder.finish() {
         Ok(batch) => {
-            let again = verify_from_client(&batch).expect("we accept what we make");
+            let again = verify_from_client(&batch).expect("a built batch passes verification");
             assert_eq!(again.records(), header.records());
         }
         Err(why) => assert_eq!((why, header.records()), (BuildRefused::Empty, 0)),
     }
 }
 
-/// The bytes as a payload list: if it is one, it survives the way through the log.
+/// If the bytes are a payload list, checks that it round-trips through a batch.
 fn payload_list(data: &[u8]) {
     let Ok(payloads) = Payloads::parse(Bytes::copy_from_slice(data)) else {
         return;
@@ -150,12 +152,12 @@ fn payload_list(data: &[u8]) {
         return;
     };
     let batch = batch.freeze();
-    verify_from_client(&batch).expect("what we make is good enough for us");
-    let mut runs = payloads_from_records(&batch, Offset::ZERO).expect("we read what we make");
+    verify_from_client(&batch).expect("a built batch passes verification");
+    let mut runs = payloads_from_records(&batch, Offset::ZERO).expect("a built batch can be read");
     let run = runs
         .next()
         .expect("there is a payload")
-        .expect("we read what we make");
+        .expect("a built batch can be read");
     assert_eq!(run.payloads, payloads);
     assert!(runs.next().is_none());
 }

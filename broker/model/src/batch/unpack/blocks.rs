@@ -1,8 +1,8 @@
-//! Formats that unfold block by block, read as a stream.
+//! Reads a block-based compression format as a stream.
 
 use std::io::{self, Read};
 
-/// A sequence of blocks, each unfolded as a whole.
+/// A sequence of blocks, each decompressed as a whole.
 pub(super) trait BlockSource {
     /// Replaces `out` by the next block; `false` at the end. A block may be empty.
     fn next_block(&mut self, out: &mut Vec<u8>) -> io::Result<bool>;
@@ -43,12 +43,12 @@ impl<S: BlockSource> Read for BlockReader<S> {
     }
 }
 
-/// The block is damaged; which codec it was is added further up.
+/// The error for a damaged block. The caller adds the codec's name.
 pub(super) fn damaged() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
-/// How a source says that the next block would unfold to more than the whole may.
+/// The error kind for a block that would expand beyond the batch's limit.
 pub(super) const OVER_LIMIT: io::ErrorKind = io::ErrorKind::FileTooLarge;
 
 /// Takes `bytes` off the front of `rest`.

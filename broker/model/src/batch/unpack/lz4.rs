@@ -1,5 +1,5 @@
-//! The LZ4 frame format. Frames are read here and only the blocks by the library, because its frame
-//! reader reserves what the frame header announces, up to 8 MiB for a batch of a hundred bytes.
+//! Reads the LZ4 frame format. The library decodes only the blocks, because its frame reader reserves the
+//! size that the frame header announces: up to 8 MiB for a batch of a hundred bytes.
 //!
 //! ```text
 //! 04 22 4d 18 | FLG u8 | BD u8 | [content size u64] | header checksum u8
@@ -11,8 +11,8 @@
 //! BD   bits 6 to 4: largest block, 4 = 64 KiB, 5 = 256 KiB, 6 = 1 MiB, 7 = 4 MiB
 //! ```
 //!
-//! All numbers are little-endian. The checksums of the format are passed over: the batch has its own,
-//! over the very same bytes.
+//! All numbers are little-endian. The format's checksums are skipped, because the batch's checksum covers the
+//! same bytes.
 
 use std::io;
 
@@ -24,7 +24,7 @@ const FLG_BLOCK_CHECKSUM: u8 = 1 << 4;
 const FLG_CONTENT_SIZE: u8 = 1 << 3;
 const FLG_CONTENT_CHECKSUM: u8 = 1 << 2;
 const FLG_DICTIONARY: u8 = 1;
-/// Set in a block's size when its bytes are stored as they are.
+/// Set in a block's size when the block is not compressed.
 const STORED: u32 = 1 << 31;
 /// How far back a linked block may refer.
 const HISTORY_BYTES: usize = 64 * 1024;
@@ -32,7 +32,7 @@ const HISTORY_BYTES: usize = 64 * 1024;
 const RATIO_MAX: usize = 255;
 const RATIO_SLACK: usize = 64;
 
-/// What a frame's header says.
+/// The fields of a frame's header.
 #[derive(Clone, Copy)]
 struct Frame {
     flags: u8,
@@ -70,7 +70,7 @@ impl Frame {
 pub(super) struct Blocks<'a> {
     rest: &'a [u8],
     frame: Option<Frame>,
-    /// The last bytes of what was unfolded, when blocks are linked.
+    /// The most recent output, which linked blocks refer to.
     history: Vec<u8>,
 }
 
@@ -83,7 +83,7 @@ impl<'a> Blocks<'a> {
         }
     }
 
-    fn unfold(&mut self, frame: Frame, block: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    fn decompress(&mut self, frame: Frame, block: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         let can_be = block
             .len()
             .saturating_mul(RATIO_MAX)
@@ -134,7 +134,7 @@ impl BlockSource for Blocks<'_> {
         }
         let block = take(&mut self.rest, bytes)?;
         if size & STORED == 0 {
-            self.unfold(frame, block, out)?;
+            self.decompress(frame, block, out)?;
         } else {
             out.extend_from_slice(block);
         }

@@ -1,4 +1,4 @@
-//! Snappy, in the two forms that producers send: one raw block, or the framing of the Java library.
+//! Reads Snappy in the two forms that producers send: one raw block, or the Java library's framing.
 //!
 //! ```text
 //! raw      one block: varint unpacked length, then its bytes
@@ -10,13 +10,12 @@ use std::io;
 
 use super::blocks::{BlockSource, OVER_LIMIT, damaged, take, take_array};
 
-/// What every xerial stream begins with. No raw block does: it would claim to unfold to more than
-/// follows.
+/// The first bytes of every xerial stream. No valid raw block starts with them.
 const XERIAL_MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
 /// Magic and the two versions.
 const XERIAL_HEADER_BYTES: usize = 16;
 
-/// The longest copy of the format yields 64 bytes and takes 3.
+/// The format's longest copy expands 3 bytes to 64.
 const RATIO_MAX: usize = 22;
 
 pub(super) struct Blocks<'a> {
