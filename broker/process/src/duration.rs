@@ -1,19 +1,19 @@
-//! Lengths of time: `90s`, `15m`, `1h30m`, `250ms`.
+//! Parses and prints durations: `90s`, `15m`, `1h30m`, `250ms`.
 
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
-/// Why a text is no length of time.
+/// Why a text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadDuration {
-    /// No number where one was expected, or nothing at all.
+    /// A number is missing, or the text is empty.
     #[error("{text:?} is not a duration; write 250ms, 90s, 15m, 1h30m or 7d")]
     NoNumber {
-        /// What was typed.
+        /// The invalid text.
         text: String,
     },
-    /// The letters after a number are no unit of time, or there are none.
+    /// The letters after a number are not a unit of time.
     #[error("{unit:?} is not a unit of time; use ms, s, m, h, d, w or y")]
     UnknownUnit {
         /// The letters after the number.
@@ -22,7 +22,7 @@ pub enum BadDuration {
     /// Longer than ten thousand years.
     #[error("{text:?} is too long")]
     TooLong {
-        /// What was typed.
+        /// The invalid text.
         text: String,
     },
 }
@@ -105,7 +105,7 @@ pub fn show_duration(time: Duration) -> String {
             rest %= unit_ms;
             parts += 1;
         } else if parts == 1 {
-            // `1d5s` would pretend to a precision that "a day" does not have.
+            // Skip a unit that is not adjacent: `1d5s` would be needlessly precise.
             break;
         }
     }

@@ -14,7 +14,7 @@ const LATENCY_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0,
 ];
 
-/// A process's metrics. Each has its own recorder, so that several processes can live in one.
+/// One server's metrics. Each has its own recorder, so that several servers can run in one process.
 pub struct Export {
     recorder: PrometheusRecorder,
     handle: PrometheusHandle,
@@ -27,7 +27,8 @@ impl std::fmt::Debug for Export {
 }
 
 impl Export {
-    /// Describes every metric of a catalogue of kind (`counter`, `gauge`, `histogram`), name and help.
+    /// Describes every metric in a catalogue. An entry is a kind (`counter`, `gauge`, `histogram`), a name
+    /// and a help text.
     #[must_use]
     pub fn new(catalogue: &[(&str, &'static str, &'static str)]) -> Self {
         // The only error is an empty bucket list.
@@ -67,7 +68,8 @@ impl Export {
         self.recorder.register_gauge(&key(name, labels), &METADATA)
     }
 
-    /// The counter of this name, at zero. A counter that was never touched would not be shown; alerts need the zero.
+    /// The counter with this name, set to zero. An untouched counter would not be exported, and alerts need
+    /// the zero.
     pub fn counter(&self, name: &'static str) -> Counter {
         let key = Key::from_static_name(name);
         let counter = self.recorder.register_counter(&key, &METADATA);
@@ -87,7 +89,7 @@ impl Export {
         self.recorder.register_histogram(&key, &METADATA)
     }
 
-    /// All of them as text.
+    /// Renders all metrics in the Prometheus text format.
     #[must_use]
     pub fn render(&self) -> String {
         self.handle.render()

@@ -71,8 +71,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Logs to standard error from here on: text on a terminal, JSON lines elsewhere. `RUST_LOG` says how much; `info`
-/// without it.
+/// Starts logging to standard error: text on a terminal, JSON lines elsewhere. `RUST_LOG` sets the level,
+/// which defaults to `info`.
 pub fn log_to_stderr() {
     log_to_stderr_as(LogFormat::Auto);
 }

@@ -4,11 +4,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// Writes a file that only its owner may read, as a whole or not at all: a new file beside it
-/// under a name nobody can guess, flushed, renamed over the old one, the directory flushed.
+/// Atomically writes a file that only its owner may read. It writes and flushes a temporary file with a
+/// random name, renames it over the old file, and flushes the directory.
 ///
 /// # Errors
-/// When any of these steps fails; the old file is still there then.
+/// When any step fails. The old file is kept unless only the last flush failed.
 pub fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -19,7 +19,7 @@ pub fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = directory.join(format!(".{name}.{:016x}", random()?));
     let written = write_new(&temporary, bytes).and_then(|()| fs::rename(&temporary, file));
     if let Err(error) = written {
-        // The error that matters is the first one; what is left behind is an unused file.
+        // Report the first error. If this cleanup fails, only an unused file remains.
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }

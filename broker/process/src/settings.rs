@@ -12,7 +12,7 @@ use crate::text;
 /// Why a configuration could not be read. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadRefused {
-    /// A key is unknown, misspelt or has a bad value; the text names where it stands.
+    /// A key is unknown or has a bad value. The message says where it was set.
     #[error("the configuration is refused: {0}")]
     Value(#[from] Box<figment::Error>),
     /// The file could not be read.
@@ -20,16 +20,16 @@ pub enum LoadRefused {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// Reads defaults, then the file, then the environment; later wins. `environment` pairs each variable with the key it
-/// sets, a dot between a table and its key. A variable that is empty counts as unset.
+/// Reads defaults, then the file, then the environment; later wins. `environment` pairs each variable with
+/// the key that it sets, written `table.key` inside a table. An empty variable counts as unset.
 ///
 /// # Errors
-/// [`LoadRefused`] names the key and where it stands.
+/// [`LoadRefused`] names the key and where it was set.
 pub fn load<T: Default + Serialize + DeserializeOwned>(
     file: Option<&Path>,
     environment: &[(&'static str, &'static str)],
@@ -94,7 +94,7 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "configurations are read through here"
+    reason = "this is the one place that reads configuration variables"
 )]
 fn is_set(variable: &str) -> bool {
     std::env::var(variable).is_ok_and(|value| !value.is_empty())
@@ -105,7 +105,7 @@ pub fn to_toml<T: Serialize>(config: &T) -> String {
     toml::to_string_pretty(config).unwrap_or_else(|error| format!("# {error}\n"))
 }
 
-/// A switch: `true`, `false`, or the `1` and `0` that environment variables carry.
+/// Reads a boolean: `true`, `false`, or the `1` and `0` that environment variables use.
 pub fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -118,15 +118,15 @@ pub fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error
         Written::Number(0) => Ok(false),
         Written::Number(1) => Ok(true),
         Written::Number(other) => Err(serde::de::Error::custom(format!(
-            "{other} is neither true, false, 1 nor 0"
+            "{other} is not a switch value; use true, false, 1 or 0"
         ))),
     }
 }
 
-/// A list, or its members with commas between, as environment variables carry them.
+/// Reads a list, or a comma-separated string as environment variables use.
 ///
 /// # Errors
-/// What is neither a list of strings nor a string.
+/// When the value is neither a list of strings nor a string.
 pub fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

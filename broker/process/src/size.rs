@@ -1,36 +1,36 @@
-//! Byte counts: `64MiB`, `1.5GB`, `4096`.
+//! Parses and prints byte counts: `64MiB`, `1.5GB`, `4096`.
 
-/// Why a text is no byte count.
+/// Why a text is not a byte count.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSize {
     /// There is no number at the beginning.
     #[error("{text:?} is not a size; write 4096, 64KiB, 64MiB or 1.5GB")]
     NoNumber {
-        /// What was typed.
+        /// The invalid text.
         text: String,
     },
-    /// The letters after the number are no unit of bytes.
+    /// The letters after the number are not a unit of bytes.
     #[error("{unit:?} is not a unit of bytes; use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")]
     UnknownUnit {
         /// The letters after the number.
         unit: String,
     },
-    /// A part of a byte, or a point that may separate thousands.
+    /// A fraction of a byte, or a point that may be a thousands separator.
     #[error("{text:?} is not a whole number of bytes; leave out the point or add a unit")]
     Fraction {
-        /// What was typed.
+        /// The invalid text.
         text: String,
     },
     /// More bytes than 64 bits can count.
     #[error("{text:?} is more than 2^64 bytes")]
     TooLarge {
-        /// What was typed.
+        /// The invalid text.
         text: String,
     },
 }
 
-/// Reads a byte count. Units with an `i` are powers of 1024, those without are powers of 1000;
-/// a bare letter (`64M`) means the power of 1024, as most tools for disks have it.
+/// Reads a byte count. Units with an `i` are powers of 1024, and units such as `MB` are powers of 1000. A
+/// bare letter (`64M`) is a power of 1024, as in most disk tools.
 ///
 /// # Errors
 /// When there is no number, an unknown unit, or too many bytes.
@@ -77,8 +77,8 @@ pub fn size(text: &str) -> Result<u64, BadSize> {
     Ok(bytes as u64)
 }
 
-/// Shows a byte count as people read it: the exact number when it is small or a whole number of
-/// units, else three digits and a binary unit.
+/// Prints a byte count in the largest binary unit that fits, with one decimal unless it is a whole number of
+/// units.
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] = [

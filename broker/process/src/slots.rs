@@ -19,7 +19,7 @@ struct Open<K> {
     by_key: HashMap<K, usize>,
 }
 
-/// One place; given back when dropped.
+/// One slot, which is released on drop.
 #[derive(Debug)]
 pub struct Slot<K: Eq + Hash> {
     slots: Arc<Slots<K>>,
@@ -38,7 +38,7 @@ impl<K> Default for Slots<K> {
 }
 
 impl<K: Eq + Hash + Clone> Slots<K> {
-    /// A place for this key, if there is one.
+    /// Takes a slot for this key, unless a limit is reached.
     pub fn take(self: &Arc<Self>, key: K, total_max: usize, per_key_max: usize) -> Option<Slot<K>> {
         let mut open = self.lock();
         let here = open.by_key.get(&key).copied().unwrap_or(0);
@@ -55,7 +55,7 @@ impl<K: Eq + Hash + Clone> Slots<K> {
 }
 
 impl<K> Slots<K> {
-    /// How many places are taken.
+    /// The number of slots in use.
     pub fn taken(&self) -> usize {
         self.lock().total
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_cannot_take_every_place() {
+    fn one_address_cannot_take_every_slot() {
         let slots = Arc::new(Slots::default());
         let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
         let first = slots.take(near, 3, 2);

@@ -14,7 +14,7 @@ use crate::duration;
     "{text:?} is not a time; write 2026-11-30T09:15Z, '2026-11-30 10:15', '10m ago' or yesterday"
 )]
 pub struct BadTime {
-    /// What was typed.
+    /// The invalid text.
     pub text: String,
 }
 
@@ -92,7 +92,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn known_moments_are_read() {
+    fn valid_times_are_parsed() {
         let table = [
             ("1970-01-01T00:00:00Z", 0),
             ("2026-11-30T09:15:00Z", 1_796_030_100_000),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_that_do_not_exist_are_refused() {
+    fn invalid_times_are_refused() {
         let bad = [
             "",
             "2026-13-01",
@@ -151,7 +151,7 @@ mod tests {
         })]
 
         #[test]
-        fn every_moment_reads_back(ms in -60_000_000_000_000_i64..250_000_000_000_000) {
+        fn every_printed_time_parses_back(ms in -60_000_000_000_000_i64..250_000_000_000_000) {
             prop_assert_eq!(time(&show_time(ms)), Ok(ms));
         }
     }

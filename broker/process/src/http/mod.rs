@@ -59,7 +59,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// For a listener that programs call. Each connection takes a descriptor, and up to 64 KiB until its head is read.
+    /// The limits for an API listener. Each connection takes a descriptor, and up to 64 KiB until its head is
+    /// read.
     pub const API: Self = Self {
         connections: 8192,
         per_address: 512,
@@ -82,7 +83,7 @@ impl Limits {
     }
 }
 
-/// What happened to a connection. The reasons come from a fixed set, so they can label a metric.
+/// An event in a connection's life. The reasons come from a fixed set, so they can label a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// It was accepted.

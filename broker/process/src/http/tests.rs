@@ -32,7 +32,7 @@ async fn a_trickle_of_headers_does_not_extend_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_outlasts_a_load_balancers_and_is_then_closed() {
+async fn an_idle_connection_is_closed_only_after_a_load_balancer_would_close_it() {
     for unfinished in ["", HEAD] {
         let began = Instant::now();
         let (mut client, _served) = open(&format!("{HEAD}\r\n{unfinished}")).await;
@@ -53,7 +53,7 @@ async fn too_many_or_too_large_headers_are_refused() {
 }
 
 #[test]
-fn an_address_gets_its_share_of_connections_and_loopback_a_share_of_its_own() {
+fn connections_are_limited_per_address_with_a_separate_limit_for_loopback() {
     let limits = Limits {
         connections: 3,
         per_address: 1,

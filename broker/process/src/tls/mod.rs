@@ -27,7 +27,7 @@ pub enum TlsRefused {
     File {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         reason: String,
     },
     /// The certificate and the key do not fit each other or this TLS stack.

@@ -64,8 +64,8 @@ pub fn converted_identity(cert: &Path, key: &Path) -> Option<(Vec<u8>, Vec<u8>)>
     (!plain).then_some((cert, key))
 }
 
-/// Whether `felix-client` can be given the name of this file of authorities, so that it follows a rotation. It reads only
-/// plain PEM, and reads it again and again.
+/// Whether `felix-client` can be given the name of this CA file, so that it follows a rotation. The client
+/// reads only plain PEM, and reads the file repeatedly.
 #[must_use]
 pub fn is_plain_pem(file: &Path) -> bool {
     let parse = |pem: io::Result<Vec<u8>>| parse_certificates(&pem.ok()?).ok();

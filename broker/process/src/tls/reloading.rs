@@ -16,7 +16,8 @@ pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A value that is built again when the contents of its files change. Open connections keep the one they began with.
 ///
-/// A thread of its own reads the files, so a slow mount never holds up a handshake. It ends when this is dropped.
+/// A separate thread reads the files, so a slow mount never delays a handshake. The thread ends when this is
+/// dropped.
 pub struct Reloading<T> {
     shared: Arc<Shared<T>>,
     _stop: mpsc::Sender<()>,
