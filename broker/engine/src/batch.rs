@@ -1,4 +1,4 @@
-//! A batch before and after it has its place in the log.
+//! A batch of records, before and after it gets its offsets.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -10,20 +10,20 @@ use felix_model::{Generation, Offset, TimeMs};
 
 use crate::kafka_producers::KafkaProduced;
 
-/// How many encoded forms of one batch can be remembered: one for each combination of features
-/// that readers actually negotiate, which are few.
+/// How many encoded forms of a batch are cached. Each combination of features that readers negotiate takes one, and few
+/// are in use.
 pub const BATCH_FRAME_SLOTS: usize = 4;
 
-/// Counted for every batch beside its bytes, so that a million empty records are not free: the
-/// batch itself, its reference counts, its place in the queues and what encoding it adds.
+/// Added to every batch's size, so that a million empty records are not free. It covers the struct, its reference
+/// counts, its queue entries and its framing.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
 
-/// Whom a batch is for.
+/// Whether readers see a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchKind {
-    /// Readers.
+    /// Records for readers.
     Data,
-    /// The log itself (a generation start, say). It takes offsets and is never delivered.
+    /// An internal batch, such as the start of a generation. It takes offsets and is never delivered.
     Control,
 }
 
@@ -37,15 +37,15 @@ pub struct Draft {
     native: Option<Payloads>,
     publisher: Option<Arc<str>>,
     key: Option<Bytes>,
-    /// Its header says which batch of which producer it is.
+    /// Its header carries a producer id and a sequence number.
     is_sequenced: bool,
 }
 
 impl Draft {
-    /// From a record batch v2. The caller has verified it; only the header is read here.
+    /// Wraps a record batch v2 that the caller has verified. Only the header is read.
     ///
     /// # Errors
-    /// The header is not one of a record batch v2.
+    /// The header is not a valid record batch v2 header.
     pub fn from_log(log: BytesMut) -> Result<Self, BatchRefused> {
         let header = BatchHeader::parse(&log)?;
         Ok(Self {
@@ -60,10 +60,10 @@ impl Draft {
         })
     }
 
-    /// From a record batch v2 as [`Self::from_log`], deduplicated by the producer that its header names.
+    /// Like [`Self::from_log`], but the shard deduplicates the batch by the producer in its header.
     ///
     /// # Errors
-    /// The header is not one of a record batch v2.
+    /// The header is not a valid record batch v2 header.
     pub fn from_kafka(log: BytesMut) -> Result<Self, BatchRefused> {
         Ok(Self {
             is_sequenced: true,
@@ -71,8 +71,7 @@ impl Draft {
         })
     }
 
-    /// From a list of payloads, without log bytes: for in-memory streams, which build those only
-    /// for a reader that wants them.
+    /// Wraps a list of payloads, without log bytes. In-memory streams build those only when a reader asks for them.
     pub fn from_payloads(native: Payloads, timestamp_ms: TimeMs) -> Self {
         Self {
             count: native.count,
@@ -86,33 +85,33 @@ impl Draft {
         }
     }
 
-    /// The same records as a payload list, so that readers at the tail need no conversion.
+    /// Attaches the same records as a payload list, so that readers at the tail need no conversion.
     #[must_use]
     pub fn with_native(mut self, native: Payloads) -> Self {
         self.native = Some(native);
         self
     }
 
-    /// Who published it, to be shown to readers.
+    /// Sets the publisher that readers see.
     #[must_use]
     pub fn with_publisher(mut self, publisher: Arc<str>) -> Self {
         self.publisher = Some(publisher);
         self
     }
 
-    /// The key all its records share.
+    /// Sets the key that all its records share.
     #[must_use]
     pub fn with_key(mut self, key: Bytes) -> Self {
         self.key = Some(key);
         self
     }
 
-    /// Offsets it will take.
+    /// How many offsets it will take.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// What it counts for against every bound of the shard.
+    /// Its size as counted against the shard's limits.
     pub fn bytes_len(&self) -> u64 {
         bytes_len(self.log.len(), self.native.as_ref())
     }
@@ -133,7 +132,7 @@ impl Draft {
         !self.log.is_empty()
     }
 
-    /// Gives it its place: offsets and generation are patched into the log bytes.
+    /// Assigns its offsets, and patches the base offset and generation into the log bytes.
     pub(crate) fn seal(mut self, base: Offset, generation: Generation) -> Batch {
         let bytes_len = self.bytes_len();
         if !self.log.is_empty() {
@@ -157,24 +156,24 @@ impl Draft {
     }
 }
 
-/// A batch in the log. Shared by everybody who needs it; what is encoded from it is encoded once.
+/// A batch in the log. All readers share it, so each of its encodings is built only once.
 #[derive(Debug)]
 pub struct Batch {
     /// Offset of its first record.
     pub base: Offset,
-    /// Offsets it takes.
+    /// How many offsets it takes.
     pub count: u32,
-    /// Where it ends, exclusive: `base + count`.
+    /// The offset after its last record: `base + count`.
     pub end: Offset,
-    /// Under which it was appended.
+    /// The generation in which it was appended.
     pub generation: Generation,
-    /// Newest time of a record in it, milliseconds.
+    /// The newest timestamp of its records.
     pub timestamp_ms: TimeMs,
-    /// Whom it is for.
+    /// Whether readers see it.
     pub kind: BatchKind,
-    /// What it counts for against every bound: its log bytes, its payload list, and a constant.
+    /// Its size as counted against limits: its log bytes, its payload list, and a fixed overhead.
     pub bytes_len: u64,
-    /// Who published it. Known for live batches only; history has it in the internal headers.
+    /// The publisher. Set only on live batches; a batch read from the log has it in its internal headers.
     pub publisher: Option<Arc<str>>,
     /// The key all records share. Known for live native batches only.
     pub key: Option<Bytes>,
@@ -185,10 +184,10 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// A batch as the journal returned it.
+    /// Wraps a batch that was read from the journal.
     ///
     /// # Errors
-    /// The header is not one of a record batch v2, or its base offset is negative.
+    /// The header is not a valid record batch v2 header, or its base offset is negative.
     pub fn from_log(log: Bytes) -> Result<Self, BatchRefused> {
         let header = BatchHeader::parse(&log)?;
         let base = Offset(header.base_offset.unsigned_abs());
@@ -210,7 +209,7 @@ impl Batch {
         })
     }
 
-    /// How many bytes it has, in the form in which it came.
+    /// The length of its log bytes or, if it has none, of its payload list.
     pub fn size(&self) -> u64 {
         let log = self.log.get().map(Bytes::len);
         let native = || self.native.get().map_or(0, |payloads| payloads.bytes.len());
@@ -222,46 +221,45 @@ impl Batch {
         self.log.get()
     }
 
-    /// Its record batch v2, built by `make` if nobody did before. `make` must patch in
-    /// [`Self::base`] and [`Self::generation`].
+    /// Its record batch v2, which `make` builds on first use. `make` must patch in [`Self::base`] and
+    /// [`Self::generation`].
     pub fn log_or(&self, make: impl FnOnce() -> Bytes) -> &Bytes {
         self.log.get_or_init(make)
     }
 
-    /// Its payload list, if it came with one or somebody made it.
+    /// Its payload list, if it came with one or one has been built.
     pub fn native(&self) -> Option<&Payloads> {
         self.native.get()
     }
 
-    /// Its payload list, made by `make` if nobody did before.
+    /// Its payload list, which `make` builds on first use.
     pub fn native_or(&self, make: impl FnOnce() -> Payloads) -> &Payloads {
         self.native.get_or_init(make)
     }
 
-    /// Its record batch v2 as readers may have it, if somebody made it.
+    /// Its record batch v2 in the form that readers see, if that has been built.
     pub fn shown(&self) -> Option<&Bytes> {
         self.shown.get()
     }
 
-    /// Its record batch v2 as readers may have it, made by `make` if nobody did before.
+    /// Its record batch v2 in the form that readers see, which `make` builds on first use.
     pub fn shown_or(&self, make: impl FnOnce() -> Bytes) -> &Bytes {
         self.shown.get_or_init(make)
     }
 
-    /// Encoded form number `slot`, if somebody made it.
+    /// The encoded form cached in `slot`, if it has been built.
     pub fn made_frame(&self, slot: usize) -> Option<&Bytes> {
         self.frames.get(slot)?.get()
     }
 
-    /// Encoded form number `slot` (below [`BATCH_FRAME_SLOTS`]), made by `make` if nobody did
-    /// before. What the slots mean is the shell's. `None`: there is no such slot.
+    /// The encoded form cached in `slot`, which `make` builds on first use. The caller decides what each slot means.
+    /// Returns `None` unless `slot` is below [`BATCH_FRAME_SLOTS`].
     pub fn frame(&self, slot: usize, make: impl FnOnce() -> Bytes) -> Option<&Bytes> {
         self.frames.get(slot).map(|frame| frame.get_or_init(make))
     }
 }
 
-/// Batches in order of offsets, shared between all readers that are given the same ones. Contiguous
-/// ones, except where the log was compacted.
+/// Batches in offset order, shared by the readers that receive them. They are contiguous unless the log was compacted.
 #[derive(Clone, Debug)]
 pub struct Run(Arc<[Arc<Batch>]>);
 

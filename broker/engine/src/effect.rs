@@ -1,4 +1,4 @@
-//! Everything a shard wants done.
+//! The actions that a shard asks its driver to carry out.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use crate::batch::{Batch, Run};
 use crate::input::{ReaderId, Ticket};
 use crate::refused::{AppendRefused, ReaderEnd, SubscribeRefused};
 
-/// How an append went well.
+/// The result of a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
-    /// It is in the log, at these offsets, as durable as the stream promises.
+    /// The batch is in the log at these offsets, as durable as the stream promises.
     Committed {
-        /// Of its first record.
+        /// The offset of its first record.
         base: Offset,
-        /// Exclusive.
+        /// The offset after its last record.
         end: Offset,
     },
-    /// An earlier sending of the same batch is in the log, at these offsets. Nothing was appended.
+    /// The batch is a retry, and the original is at these offsets. Nothing was appended.
     Duplicate {
-        /// Of its first record.
+        /// The offset of its first record.
         base: Offset,
-        /// Exclusive.
+        /// The offset after its last record.
         end: Offset,
     },
-    /// It was given its place ([`AckWhen::Accepted`](crate::AckWhen::Accepted)); it may be lost.
+    /// The batch is queued but may still be lost. See [`AckWhen::Accepted`](crate::AckWhen::Accepted).
     Accepted,
 }
 
 impl Appended {
-    /// Offset of the first record, where the log has it.
+    /// The offset of the first record, if the batch is committed.
     pub fn base(self) -> Option<Offset> {
         match self {
             Self::Committed { base, .. } | Self::Duplicate { base, .. } => Some(base),
@@ -39,47 +39,47 @@ impl Appended {
     }
 }
 
-/// One thing to do. Carry them out in the order in which they were pushed.
+/// An action for the driver. Carry effects out in the order in which they were pushed.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Hand [`Batch::log`] to the journal, which writes in this order. Durable streams only.
     Write {
-        /// Patched with its base offset and generation.
+        /// The batch, patched with its base offset and generation.
         batch: Arc<Batch>,
-        /// Where the log ends with it, exclusive.
+        /// The offset after the batch.
         end: Offset,
     },
-    /// Answer an append. They leave in the order in which the appends came in.
+    /// Answer an append. Answers come in the order of the appends.
     Reply {
-        /// Which.
+        /// The append.
         ticket: Ticket,
-        /// What became of it.
+        /// Its result.
         outcome: Result<Appended, AppendRefused>,
     },
-    /// Answer a subscription: it begins.
+    /// Confirm a subscription.
     Subscribed {
-        /// Which.
+        /// The reader.
         reader: ReaderId,
         /// The first offset that will be delivered.
         start: Offset,
-        /// Where history ends and live begins: the end of what was committed and visible when the
-        /// reader was attached, never below `start`.
+        /// The boundary between history and live records: the end of the committed, visible records when the reader was
+        /// attached. Never below `start`.
         live: Offset,
     },
-    /// Answer a subscription: it does not begin, and the reader is not known afterwards.
+    /// Refuse a subscription. The shard forgets the reader.
     SubscribeRefused {
-        /// Which.
+        /// The reader.
         reader: ReaderId,
-        /// Why.
+        /// The reason.
         why: SubscribeRefused,
     },
     /// Answer a `Pull`.
     Deliver {
-        /// Whom.
+        /// The reader.
         reader: ReaderId,
         /// The first record to deliver. The first batch may begin below it and is cut there.
         from: Offset,
-        /// At least one batch, contiguous. Shared between readers that get the same.
+        /// One or more contiguous batches, possibly shared with other readers.
         batches: Run,
         /// How many offsets directly below `from` hold records that are never delivered.
         skipped_before: u64,
@@ -89,23 +89,22 @@ pub enum Effect {
     },
     /// Read the journal and answer with [`Input::PageRead`](crate::Input::PageRead).
     Read {
-        /// For whom.
+        /// The reader that needs the page.
         reader: ReaderId,
         /// First offset wanted.
         from: Offset,
-        /// Bound of the page in bytes; a single batch may be larger.
+        /// The page's size limit in bytes. A single batch may exceed it.
         max_bytes: u32,
         /// The committed mark: nothing at or beyond it may be in the page. Exclusive.
         until: Offset,
     },
-    /// The subscription is over and its reader is not known afterwards.
+    /// End a subscription. The shard forgets the reader.
     ReaderEnded {
-        /// Which.
+        /// The reader.
         reader: ReaderId,
-        /// Why, and where to go on.
+        /// The reason, and the offset to resume from.
         why: ReaderEnd,
     },
-    /// The shard was told to close and nothing is in flight any more. Nothing else
-    /// but refusals follows.
+    /// The shard has closed and nothing is in flight. Only refusals follow.
     Closed,
 }

@@ -1,4 +1,4 @@
-//! Everything that can happen to a shard.
+//! The inputs of a shard.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use felix_model::{Offset, ProducerId};
 use crate::batch::{Batch, Draft};
 use crate::refused::WriteFailure;
 
-/// Names one append until it is answered. Chosen by the shell, never interpreted here.
+/// Identifies an append until it is answered. The driver chooses it, and the shard never interprets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Names one subscription. Chosen by the shell; unique among the readers the shard has at a time.
+/// Identifies a subscription. The driver chooses it, and must keep it unique among the shard's current readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReaderId(pub u64);
 
@@ -22,35 +22,34 @@ impl fmt::Display for ReaderId {
     }
 }
 
-/// When the publisher wants to hear of an append.
+/// When an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckWhen {
     /// Once the batch is below the committed mark. The answer carries its offsets.
     Committed,
-    /// Once it was admitted and given its place in the order; it may still be lost. The answer
-    /// carries no offsets, because the batch is not in the log yet.
+    /// Once the batch is queued. It may still be lost, so the answer carries no offsets.
     Accepted,
     /// Not at all, not even when it is refused.
     Never,
 }
 
-/// Where a batch stands among those of its producer.
+/// The producer and sequence number of an idempotent batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Produced {
-    /// Who sent it.
+    /// The producer.
     pub producer: ProducerId,
-    /// From 0, one more with every batch for this shard.
+    /// Starts at 0 and rises by one with each batch for this shard.
     pub sequence: u64,
     /// [`payload_digest`](crate::payload_digest) of its payloads.
     pub digest: u64,
 }
 
-/// One batch on its way in.
+/// A request to append one batch.
 #[derive(Debug)]
 pub struct Append {
     /// Comes back in [`Effect::Reply`](crate::Effect::Reply).
     pub ticket: Ticket,
-    /// What to append.
+    /// The batch to append.
     pub batch: Draft,
     /// Append only if this is the next offset, appends in flight included.
     pub expected: Option<Offset>,
@@ -60,7 +59,7 @@ pub struct Append {
     pub ack: AckWhen,
 }
 
-/// Where a subscription begins.
+/// The position at which a subscription begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// With the next batch to be committed.
@@ -71,26 +70,24 @@ pub enum Start {
     Offset(Offset),
 }
 
-/// What reading the journal for one reader came to.
+/// The result of reading the journal for one reader.
 #[derive(Clone, Debug)]
 pub enum Page {
-    /// Whole batches in offset order without holes. The first may begin below what was asked for,
-    /// but not end at or below it; there is at least one.
+    /// One or more contiguous batches. The first contains the requested offset.
     Batches(Vec<Arc<Batch>>),
-    /// The same from where the log was compacted: batches may be missing before, between and after
-    /// those that are left, of which there may be none.
+    /// A page from the compacted part of the log. It may have gaps anywhere, or be empty.
     Sparse {
-        /// In offset order. None ends at or below what was asked for.
+        /// The batches in offset order. Each ends above the requested offset.
         batches: Vec<Arc<Batch>>,
-        /// Where to go on: what lies between is in the batches or gone for good.
+        /// The offset to read next. Records below it that are not in `batches` were compacted away.
         next: Offset,
     },
-    /// Retention took the position away in the meantime.
+    /// Retention has removed the requested offset.
     BelowStart {
         /// The first offset that is still there.
         oldest: Offset,
     },
-    /// The journal could not read it: an I/O error or damage on disk, logged by the shell.
+    /// An I/O error or damage on disk, which the driver has logged.
     Unreadable,
 }
 
@@ -103,79 +100,77 @@ pub enum CloseReason {
     Deleted,
     /// The broker is shutting down.
     Stopping,
-    /// The journal failed and the shard is about to be opened anew by recovery.
+    /// The journal failed, and recovery is about to reopen the shard.
     Reopening,
 }
 
-/// One thing that happened. [`Shard::handle`](crate::Shard::handle) takes them one by one.
+/// An event for [`Shard::handle`](crate::Shard::handle).
 #[derive(Debug)]
 pub enum Input {
-    /// Somebody publishes.
+    /// A publish.
     Append(Append),
     /// The journal wrote everything below `end`. Marks that go back are ignored.
     Written {
-        /// Exclusive.
+        /// The offset after the last written record.
         end: Offset,
     },
-    /// The journal made everything below `end` survive power loss; it is written, too.
+    /// The journal wrote and flushed everything below `end`.
     Flushed {
-        /// Exclusive.
+        /// The offset after the last flushed record.
         end: Offset,
     },
     /// The journal failed to write the batch at `from`, or to flush.
     ///
-    /// The journal takes batches only where its end is, so those written behind a failed one are
-    /// dropped by it without a further report, and the next it takes has base `from` again.
+    /// The journal accepts a batch only at its end. It therefore drops the batches queued after a failed one, without
+    /// reporting them, and expects the next one at `from` again.
     WriteFailed {
-        /// First offset that did not make it.
+        /// The first offset that was not written.
         from: Offset,
-        /// What went wrong. Anything but [`WriteFailure::Full`] poisons the shard.
+        /// The failure. Anything but [`WriteFailure::Full`] poisons the shard.
         why: WriteFailure,
     },
-    /// Somebody wants to read. Answered with `Subscribed` or `SubscribeRefused`.
+    /// Start a subscription. Answered with `Subscribed` or `SubscribeRefused`.
     Subscribe {
-        /// Must not be one the shard already has.
+        /// An id that no current reader has.
         reader: ReaderId,
-        /// Where to begin.
+        /// The position to begin at.
         start: Start,
     },
-    /// The reader has room. Answered by one `Deliver` (now, after a page was read, or with the
-    /// next commit) or by `ReaderEnded`. A second `Pull` before the answer only renews the bound.
+    /// The reader is ready for more. Answered by one `Deliver` (now, after a page is read, or with the next commit) or
+    /// by `ReaderEnded`. A second `Pull` before the answer only updates `max_bytes`.
     Pull {
-        /// Who.
+        /// The reader.
         reader: ReaderId,
-        /// Bound of one delivery in [`Batch::bytes_len`]. One batch is delivered even when it is
-        /// larger.
+        /// The delivery's size limit, in [`Batch::bytes_len`]. The first batch is delivered even if it is larger.
         max_bytes: u32,
     },
     /// Answers [`Effect::Read`](crate::Effect::Read).
     PageRead {
-        /// For whom it was read.
+        /// The reader that asked for the page.
         reader: ReaderId,
-        /// The `from` of the `Read` it answers. A page for any other position than the one the
-        /// reader waits at is ignored: it was read for somebody who had the same id before.
+        /// The `from` of the `Read`. If the reader waits at another offset, the page is ignored: it was read for an
+        /// earlier reader with the same id.
         from: Offset,
-        /// What was read.
+        /// The result of the read.
         page: Page,
     },
-    /// The reader has gone. Nothing is said to it any more.
+    /// Remove a reader. It gets no further effects.
     Unsubscribe {
-        /// Who.
+        /// The reader.
         reader: ReaderId,
     },
-    /// Retention removed everything below `start`. Durable streams only: what an in-memory stream
-    /// holds is bounded by its ring, and anything else is ignored.
+    /// Retention removed everything below `start`. An in-memory stream ignores this, because only its ring limits it.
     Trimmed {
         /// The first offset that is still there.
         start: Offset,
     },
-    /// [`Shard::next_timeout`](crate::Shard::next_timeout) has come.
+    /// The time given by [`Shard::next_timeout`](crate::Shard::next_timeout) has passed.
     Timeout,
-    /// Stop: new appends are refused and readers end now; appends in flight are still answered as
-    /// the journal reports, and then [`Effect::Closed`](crate::Effect::Closed) follows. A shard that
-    /// is closed already says so again; the first reason stands.
+    /// Stop the shard. New appends are refused and readers end at once. Appends in flight are still answered, and then
+    /// [`Effect::Closed`](crate::Effect::Closed) follows. A closed shard repeats that effect and keeps its first
+    /// reason.
     Close {
-        /// Told to publishers and readers.
+        /// The reason that publishers and readers are given.
         reason: CloseReason,
     },
 }

@@ -1,8 +1,11 @@
-//! Idempotent producers of the Kafka protocol: who sent which sequences, so that a batch sent twice is appended once.
+//! Tracks the sequence numbers of idempotent Kafka producers, so that a batch sent twice is appended once.
 //!
-//! A fold over the log like the native table beside it. The rules are the Kafka broker's: sequences count records and
-//! wrap from `i32::MAX` to 0, a batch is the same as another when both its first and its last sequence are, an epoch
-//! fences those before it, and a producer that is not known may begin anywhere.
+//! Like the native table, it can be rebuilt from the log. It follows Kafka's rules:
+//!
+//! - Sequences count records, and wrap from `i32::MAX` to 0.
+//! - A batch is a duplicate if both its first and last sequence match an earlier batch.
+//! - A new epoch fences older ones.
+//! - An unknown producer may begin at any sequence.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,12 +17,12 @@ use crate::refused::AppendRefused;
 /// Committed batches remembered for each producer: as many as a producer may have in flight.
 pub(crate) const REMEMBERED_BATCHES: usize = 5;
 
-/// Where a batch stands among those of its producer, as its header says.
+/// The producer and sequence numbers in a Kafka batch's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KafkaProduced {
-    /// Who sent it.
+    /// The producer.
     pub producer: ProducerId,
-    /// Which of those that have had the id; never negative.
+    /// The producer's epoch; never negative.
     pub epoch: i16,
     /// Sequence of the first record; never negative.
     pub first: i32,
@@ -28,7 +31,7 @@ pub struct KafkaProduced {
 }
 
 impl KafkaProduced {
-    /// Which batch of which producer this is; `None` when it is nobody's, or a native producer's.
+    /// Reads them from a header. `None` unless an idempotent Kafka producer sent the batch.
     pub fn of(header: &BatchHeader) -> Option<Self> {
         let producer = header.producer().filter(|_| !header.is_internal())?;
         let is_data = !header.is_control() && header.base_sequence >= 0;
@@ -41,34 +44,34 @@ impl KafkaProduced {
     }
 }
 
-/// A sequence so many records later.
+/// Adds `records` to a sequence, wrapping as Kafka does.
 fn plus(sequence: i32, records: i32) -> i32 {
     let sum = i64::from(sequence) + i64::from(records);
     let wrapped = sum % (i64::from(i32::MAX) + 1);
     i32::try_from(wrapped).unwrap_or(0)
 }
 
-/// One batch of a producer as it stands in the log.
+/// A producer's batch and its offsets in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KafkaObserved {
-    /// Who sent it, and which.
+    /// Its producer and sequences.
     pub produced: KafkaProduced,
-    /// Of its first record.
+    /// The offset of its first record.
     pub base: Offset,
-    /// Exclusive.
+    /// The offset after its last record.
     pub end: Offset,
 }
 
-/// What the log says about these producers.
+/// The recent batches of each Kafka producer.
 #[derive(Clone, Debug)]
 pub(crate) struct KafkaProducers {
     cap: usize,
     producers: BTreeMap<ProducerId, Producer>,
-    /// The same producers by the base offset of their last batch, the next to be forgotten first.
+    /// The producers, ordered by the base offset of their last batch. The first is evicted first.
     by_age: BTreeSet<(Offset, ProducerId)>,
 }
 
-/// Never empty.
+/// One producer's recent batches. There is always at least one.
 #[derive(Clone, Debug)]
 struct Producer {
     /// In the order of the log. Epochs do not fall.
@@ -97,7 +100,7 @@ impl KafkaProducers {
         self.producers.len()
     }
 
-    /// Everything remembered, producer by producer, each in the order of the log.
+    /// The remembered batches, by producer and then in log order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = KafkaObserved> + '_ {
         self.producers.iter().flat_map(|(&producer, known)| {
             known.recent.iter().map(move |batch| KafkaObserved {
@@ -113,7 +116,7 @@ impl KafkaProducers {
         })
     }
 
-    /// Takes note of a batch that is on its way into a log that is committed up to `committed`.
+    /// Records a batch in flight. `committed` is the log's committed mark.
     pub(crate) fn admit(&mut self, seen: KafkaObserved, committed: Offset) {
         let KafkaObserved {
             produced,
@@ -136,7 +139,7 @@ impl KafkaProducers {
             base,
             end,
         });
-        // What is in flight is remembered beside what is committed, so that taking it back leaves no less.
+        // Batches in flight do not count against the limit, so a rollback still leaves enough committed ones.
         while known
             .recent
             .get(REMEMBERED_BATCHES)
@@ -186,7 +189,7 @@ impl KafkaProducers {
         }
     }
 
-    /// Forgets every batch at or beyond `from`: it did not make it into the log.
+    /// Forgets the batches at or beyond `from`, whose write failed.
     pub(crate) fn roll_back(&mut self, from: Offset) {
         let touched: Vec<ProducerId> = self
             .by_age
@@ -209,7 +212,7 @@ impl KafkaProducers {
                 Some(newest) => {
                     self.by_age.insert((newest.base, producer));
                 }
-                // Committed batches are remembered beside those in flight, so it has none.
+                // Batches in flight never evict committed ones, so this producer has no committed batch.
                 None => {
                     self.producers.remove(&producer);
                 }
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_five_batches_are_answered_with_their_first_offset_and_no_older_one_is() {
+    fn only_the_last_five_batches_are_recognised_as_duplicates() {
         let table = table((0..6).map(|batch| sent(0, batch * 10, 10)));
         assert_eq!(table.judge(sent(0, 60, 1)), Verdict::Append);
         for batch in 1..6 {
@@ -304,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_rolled_back_is_expected_again_and_the_epoch_before_stands() {
+    fn a_rollback_restores_the_previous_sequence_and_epoch() {
         let mut table = table([sent(0, 0, 5)]);
         for base in 1..20 {
             let batch = i32::try_from(base - 1).unwrap();
@@ -333,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_remembered_rebuilds_the_table() {
+    fn the_remembered_batches_rebuild_the_table() {
         let table = table((0..8).map(|batch| sent(i16::from(batch > 3), batch % 4, 1)));
         let mut again = KafkaProducers::new(4);
         for seen in table.iter() {

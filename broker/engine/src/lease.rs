@@ -6,7 +6,7 @@
 
 use felix_model::{Generation, TimeMs};
 
-/// How long knowledge of the catalogue lets a broker serve.
+/// How long a broker may serve after it last knew that its catalogue was current.
 pub const LEASE_MS: u64 = 2_000;
 
 /// How long a new leader waits for a silent broker. The excess covers clock rates and messages on their way.

@@ -1,20 +1,18 @@
 //! One shard of one stream, as a state machine.
 //!
-//! What lives here: every decision about a shard. The order of appends and the offsets they get,
-//! the committed mark and who may read up to it, idempotent producers, conditional publishes, the
-//! readers as cursors with their flow control, and what an in-memory stream does when a reader is
-//! slower than its publishers. [`Shard::handle`] takes one [`Input`] and a time, and pushes the
-//! [`Effect`]s that follow, in the order in which they must be carried out.
+//! This crate makes every decision about a shard: the order and offsets of appends, the committed mark, idempotent
+//! producers, conditional publishes, readers and their flow control, and what an in-memory stream does with slow
+//! readers. [`Shard::handle`] takes one [`Input`] and the time, and pushes [`Effect`]s in the order in which they must
+//! be carried out.
 //!
-//! What never does: files, sockets, clocks, threads, randomness, names, tokens. The shell carries
-//! the effects out and reports back with further inputs; the simulator does the same under faults,
-//! and gets the same effects for the same inputs every time.
+//! It never touches files, sockets, clocks, threads, randomness, names or tokens. A *driver* (the shell around this
+//! pure core) carries out the effects and reports back with further inputs. The simulator does the same under faults.
+//! The same inputs always give the same effects.
 //!
-//! Begin with [`Input`] and [`Effect`], which together are the whole contract, then
-//! [`Shard::handle`]. `shard/append.rs` admits, `shard/commit.rs` moves the mark and lets answers
-//! go, `shard/readers.rs` serves cursors, `window.rs` holds what they are served from, and
-//! `producers.rs` remembers who sent what. [`keyed`] holds what the readings beside the stream know of
-//! the newest record of each key. `testdata/` shows all of it as transcripts.
+//! Begin with [`Input`] and [`Effect`], which are the whole contract, and then [`Shard::handle`]. `shard/append.rs`
+//! admits appends, `shard/commit.rs` advances the committed mark and sends answers, `shard/readers.rs` serves readers
+//! from the recent batches in `window.rs`, and `producers.rs` detects duplicates. [`keyed`] indexes the newest record
+//! of each key for caches and entity state. `testdata/` has transcripts of all this.
 
 mod batch;
 pub mod cache;
@@ -38,7 +36,7 @@ pub mod state;
 mod stats;
 mod window;
 
-/// The digest of [`Produced`], which recovery computes anew from the records.
+/// The digest in [`Produced`]. Recovery recomputes it from the records.
 pub use felix_model::native::payload_digest;
 
 pub use batch::{BATCH_FRAME_SLOTS, Batch, BatchKind, Draft, Run};

@@ -1,8 +1,8 @@
-//! What the shell decides about a shard when it opens one.
+//! The options with which the driver opens a shard.
 
 use felix_model::{Generation, Offset};
 
-/// What must have happened to a batch before it counts as committed.
+/// The point at which a batch counts as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitWhen {
     /// Written: it survives the end of the process (`sync: periodic` and `none`).
@@ -11,37 +11,35 @@ pub enum CommitWhen {
     Flushed,
 }
 
-/// What an in-memory stream does when a reader is slower than its publishers.
+/// The policy of an in-memory stream for a reader that is slower than its publishers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Overflow {
-    /// The reader keeps what it is owed, up to its bound, and loses what is published until it
-    /// has taken that.
+    /// The reader keeps its backlog, up to its limit, and loses new records until it has read that backlog.
     #[default]
     DropNew,
-    /// The reader loses the oldest of what it is owed.
+    /// The reader loses the oldest records of its backlog.
     DropOld,
     /// Nothing is lost; publishers wait.
     Block,
 }
 
-/// Where the batches of a shard are.
+/// The place where a shard keeps its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
     /// In a journal; readers that fall behind read it.
     Durable {
-        /// What commits a batch.
+        /// When a batch counts as committed.
         commit: CommitWhen,
     },
-    /// Nowhere but in memory; a batch is committed the moment it is admitted.
+    /// Only in memory. A batch is committed as soon as it is admitted.
     Memory {
-        /// Bound of all the stream holds, in [`Batch::bytes_len`](crate::Batch::bytes_len), however many readers
-        /// there are. At least one batch is held whatever its size.
+        /// The most that the stream holds for all readers together, in [`Batch::bytes_len`](crate::Batch::bytes_len).
+        /// It holds at least one batch, whatever its size.
         ring_bytes: u64,
-        /// Bound of what a single reader can be owed; no more than `ring_bytes` counts, and under
-        /// `drop_new` no more than half of that, so that there is room to keep what slow readers are
-        /// owed beside what is new.
+        /// The largest backlog of one reader. It is capped at `ring_bytes`, or at half of that under `drop_new`, which
+        /// must keep slow readers' backlogs beside the new records.
         reader_bytes: u64,
-        /// What happens when that is not enough.
+        /// The policy for a reader whose backlog exceeds that.
         overflow: Overflow,
     },
 }
@@ -49,13 +47,12 @@ pub enum Storage {
 /// Bounds that protect the broker rather than describe the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Recent committed batches of a durable stream kept in memory for readers at the tail, in
-    /// bytes. More lets a slower reader live without reading the journal, and costs just that
-    /// memory in every busy shard.
+    /// Bytes of recent batches that a durable stream keeps in memory for readers at the tail. A larger window saves
+    /// slow readers from reading the journal, but costs that memory in every busy shard.
     pub window_bytes: u64,
     /// Bytes admitted and not yet committed. One batch is admitted even when it is larger.
     pub in_flight_bytes_max: u64,
-    /// Readers at a time.
+    /// The most readers at a time.
     pub readers_max: u32,
     /// Idempotent producers remembered; the one that appended least recently is forgotten first.
     pub producers_max: u32,
@@ -78,18 +75,18 @@ impl Default for Limits {
     }
 }
 
-/// Everything a shard is opened with.
+/// The options of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardOptions {
-    /// Where batches are and what commits them.
+    /// The kind of storage, and its settings.
     pub storage: Storage,
-    /// Bounds.
+    /// The shard's limits.
     pub limits: Limits,
     /// Written into every batch appended from here on.
     pub generation: Generation,
-    /// First offset the log still holds, as recovered. 0 in memory.
+    /// The start of the recovered log, or 0 for an in-memory stream.
     pub start: Offset,
-    /// Where the log ends, exclusive, as recovered; all of it counts as committed. 0 in memory.
+    /// The end of the recovered log, or 0 for an in-memory stream. Everything below it counts as committed.
     pub end: Offset,
 }
 

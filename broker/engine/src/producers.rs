@@ -1,8 +1,8 @@
-//! Idempotent producers: who sent what, so that a batch sent twice is appended once.
+//! Tracks the sequence numbers of idempotent producers, so that a batch sent twice is appended once.
 //!
-//! The table is a fold over the log: appending and observing a recovered batch do the same to it.
-//! Which producer is forgotten first depends on offsets only, so a table that was rebuilt from
-//! the whole log equals the one that was lost, but for producers of which retention left nothing.
+//! The table can be rebuilt from the log: appending a batch and recovering it update the table in the same way.
+//! Eviction depends only on offsets, so a rebuilt table equals the lost one, except for producers whose batches
+//! retention has removed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,30 +12,29 @@ use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
 
-/// Committed batches remembered for each producer: more than any published client leaves
-/// unanswered. Those in flight are remembered beside them, so that taking these back leaves no
-/// less; their number is bounded by the bytes that may be in flight.
+/// Committed batches remembered for each producer: more than any published client leaves unanswered. Batches in flight
+/// do not count, so a rollback still leaves this many. The limit on bytes in flight bounds those.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
 
-/// One batch of a producer as it stands in the log.
+/// A producer's batch and its offsets in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// Who sent it, which, and with what in it.
+    /// Its producer, sequence and digest.
     pub produced: Produced,
-    /// Of its first record.
+    /// The offset of its first record.
     pub base: Offset,
-    /// Exclusive.
+    /// The offset after its last record.
     pub end: Offset,
 }
 
-/// What the log says about idempotent producers.
+/// The recent batches of each idempotent producer.
 #[derive(Clone, Debug)]
 pub struct ProducerTable {
     cap: usize,
     producers: BTreeMap<ProducerId, Producer>,
-    /// The same producers by the base offset of their last batch, the next to be forgotten first.
+    /// The producers, ordered by the base offset of their last batch. The first is evicted first.
     by_age: BTreeSet<(Offset, ProducerId)>,
-    /// Those of the Kafka protocol. An id is one of these or of the others for life.
+    /// The Kafka producers. An id is either native or Kafka for its whole life.
     kafka: KafkaProducers,
 }
 
@@ -56,7 +55,7 @@ struct Remembered {
     end: Offset,
 }
 
-/// What is to be done with a batch.
+/// The result of checking a batch's sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Append,
@@ -86,8 +85,8 @@ impl ProducerTable {
         self.len() == 0
     }
 
-    /// Everything remembered of native producers, producer by producer, each in order of sequence. Observing these in
-    /// order of their offsets, with those of [`Self::iter_kafka`], gives the same table.
+    /// The remembered batches of native producers, by producer and then by sequence. Observing these and those of
+    /// [`Self::iter_kafka`] in offset order rebuilds the table.
     pub fn iter(&self) -> impl Iterator<Item = Observed> + '_ {
         self.producers.iter().flat_map(|(&producer, known)| {
             known.recent.iter().map(move |batch| Observed {
@@ -102,12 +101,12 @@ impl ProducerTable {
         })
     }
 
-    /// Everything remembered of producers of the Kafka protocol, in the same way.
+    /// The remembered batches of Kafka producers, by producer and then in log order.
     pub fn iter_kafka(&self) -> impl Iterator<Item = KafkaObserved> + '_ {
         self.kafka.iter()
     }
 
-    /// Takes note of a batch of a producer of the Kafka protocol that is in the log. Call it in order of offsets.
+    /// Records a Kafka producer's batch that is in the log. Call it in offset order.
     pub fn observe_kafka(&mut self, seen: KafkaObserved) {
         self.kafka.admit(seen, seen.end);
     }
@@ -120,15 +119,15 @@ impl ProducerTable {
         self.kafka.judge(produced)
     }
 
-    /// Takes note of a batch that is in the log. Call it in order of offsets.
+    /// Records a batch that is in the log. Call it in offset order.
     ///
-    /// A sequence other than the next one starts the producer anew: it was forgotten while the
-    /// log grew, or retention took what came before.
+    /// An unexpected sequence resets the producer: it was evicted at that point, or retention removed its earlier
+    /// batches.
     pub fn observe(&mut self, seen: Observed) {
         self.admit(seen, seen.end);
     }
 
-    /// Takes note of a batch that is on its way into a log that is committed up to `committed`.
+    /// Records a batch in flight. `committed` is the log's committed mark.
     pub(crate) fn admit(&mut self, seen: Observed, committed: Offset) {
         let Observed {
             produced:
@@ -208,7 +207,7 @@ impl ProducerTable {
         }
     }
 
-    /// Forgets every batch at or beyond `from`: it did not make it into the log.
+    /// Forgets the batches at or beyond `from`, whose write failed.
     pub(crate) fn roll_back(&mut self, from: Offset) {
         self.kafka.roll_back(from);
         let touched: Vec<ProducerId> = self
@@ -228,7 +227,7 @@ impl ProducerTable {
                 known.last = batch.base;
                 self.by_age.insert((known.last, producer));
             } else {
-                // Committed batches are remembered beside those in flight, so it has none.
+                // Batches in flight never evict committed ones, so this producer has no committed batch.
                 self.producers.remove(&producer);
             }
         }
@@ -249,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_is_judged_by_what_is_remembered() {
+    fn a_sequence_is_checked_against_the_remembered_batches() {
         let mut table = ProducerTable::new(8);
         for sequence in 0..70 {
             assert_eq!(table.judge(sent(1, sequence)), Verdict::Append);
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn as_much_as_ever_is_remembered_after_many_batches_in_flight_were_rolled_back() {
+    fn a_large_rollback_keeps_the_committed_batches() {
         let mut table = ProducerTable::new(8);
         for sequence in 0..100 {
             table.observe(seen(1, sequence));
@@ -345,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_remembered_rebuilds_the_table() {
+    fn the_remembered_batches_rebuild_the_table() {
         let mut table = ProducerTable::new(8);
         for offset in 0..200 {
             table.observe(at(offset % 3, offset / 3, offset));

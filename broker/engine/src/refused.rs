@@ -1,4 +1,4 @@
-//! What can be refused, and what can go wrong.
+//! The errors of appends, subscriptions and writes.
 
 use felix_model::Offset;
 
@@ -9,8 +9,8 @@ use crate::input::CloseReason;
 pub enum WriteFailure {
     /// No space. Nothing of the batch remains and the journal goes on once there is space again.
     Full,
-    /// A write failed and was undone. The shard stops all the same and is opened anew by recovery:
-    /// a disk that fails writes is not to be trusted with acknowledgements.
+    /// A write failed and was undone. The shard still stops and goes through recovery, because a disk that fails writes
+    /// cannot be trusted.
     Io,
     /// A flush failed, or a failed write could not be undone. What is on disk is known only after
     /// recovery.
@@ -23,56 +23,56 @@ pub enum WriteFailure {
 /// find the batch or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendRefused {
-    /// The caller's: the condition of a conditional publish does not hold.
+    /// A conditional publish expected another offset.
     #[error("the next offset is {tail}, not the expected one")]
     OffsetMismatch {
         /// The next offset, appends in flight included.
         tail: Offset,
     },
-    /// The caller's: a sequence was left out.
+    /// The producer skipped a sequence number.
     #[error("the next sequence of this producer is {expected}")]
     SequenceGap {
-        /// The sequence that would be taken.
+        /// The next sequence number.
         expected: u64,
     },
-    /// The caller's: the sequence is older than what is remembered.
-    #[error("the sequence is older than the {remembered} that are remembered")]
+    /// The sequence number is too old to check for a duplicate.
+    #[error("the sequence is too old; only the last {remembered} are remembered")]
     SequenceExpired {
-        /// How many are.
+        /// How many batches are remembered.
         remembered: u32,
     },
-    /// The caller's: the sequence is remembered with other payloads, at these offsets.
+    /// The sequence number was already used for different payloads.
     #[error("the sequence was used for other payloads, at offset {base}")]
     SequenceReused {
-        /// Of the first record of what was appended under the sequence.
+        /// The offset of the earlier batch's first record.
         base: Offset,
-        /// Exclusive.
+        /// The offset after the earlier batch.
         end: Offset,
     },
-    /// The caller's: the producer is not known (any more) and the sequence is not 0.
+    /// The producer is unknown or was evicted, and the sequence number is not 0.
     #[error("the producer is not known to this shard")]
     UnknownProducer,
-    /// The caller's: the batch holds nothing.
+    /// The batch has no records.
     #[error("the batch holds no record")]
     Empty,
-    /// The caller's: the batch could never be held.
+    /// The batch is larger than the whole in-memory stream.
     #[error("batch of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Of the batch.
+        /// The batch's size.
         size: u64,
-        /// Of the stream.
+        /// The stream's capacity.
         limit: u64,
     },
-    /// The producer's: of the Kafka protocol, a batch before this one is missing, or this is an old one.
+    /// A Kafka producer skipped a batch, or repeated one that is too old to recognise.
     #[error("the next sequence of this producer is {expected}")]
     KafkaSequence {
-        /// The sequence that would be appended.
+        /// The next sequence number.
         expected: i32,
     },
-    /// The producer's: another one has taken its id over.
+    /// A producer with a newer epoch has taken over the id.
     #[error("a producer of epoch {epoch} has taken the id over")]
     ProducerFenced {
-        /// The epoch that holds.
+        /// The current epoch.
         epoch: i16,
     },
     /// Try again: too much is in flight to the journal.
@@ -80,12 +80,12 @@ pub enum AppendRefused {
     Busy {
         /// Bytes admitted and not yet committed.
         in_flight: u64,
-        /// Of the shard.
+        /// The shard's limit.
         limit: u64,
     },
     /// Try again: readers of this in-memory stream are too slow and it was created to wait for
     /// them (`overflow: block`).
-    #[error("readers are {held} batches behind what this stream may hold")]
+    #[error("the stream is full, and {held} batches are waiting for slow readers")]
     Blocked {
         /// Batches that wait for readers.
         held: u32,
@@ -104,7 +104,7 @@ pub enum AppendRefused {
     /// The shard takes no more appends here.
     #[error("the shard is closed here: {reason:?}")]
     Closed {
-        /// Why.
+        /// Why it closed.
         reason: CloseReason,
     },
 }
@@ -112,31 +112,31 @@ pub enum AppendRefused {
 /// Why a subscription did not begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeRefused {
-    /// The caller's: the offset was removed by retention.
+    /// Retention has removed the offset.
     #[error("the oldest offset is {oldest}")]
     TooOld {
         /// First offset that is still there.
         oldest: Offset,
     },
-    /// The caller's: the offset lies beyond the end.
+    /// The offset lies beyond the end.
     #[error("the next offset is {next}")]
     InFuture {
         /// The committed mark.
         next: Offset,
     },
-    /// The shard has as many readers as it may.
+    /// The shard is at its limit of readers.
     #[error("the shard has {limit} readers, which is the limit")]
     TooManyReaders {
         /// [`Limits::readers_max`](crate::Limits::readers_max).
         limit: u32,
     },
-    /// The shell's: this reader exists already. The existing one is not touched.
+    /// The driver reused a reader's id. The existing reader is not affected.
     #[error("the reader is subscribed already")]
     Duplicate,
     /// The shard serves no readers here any more.
     #[error("the shard is closed here: {reason:?}")]
     Closed {
-        /// Why.
+        /// Why it closed.
         reason: CloseReason,
     },
 }
@@ -144,21 +144,21 @@ pub enum SubscribeRefused {
 /// Why a subscription ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReaderEnd {
-    /// Retention removed what the reader was to get next.
+    /// Retention removed the reader's next record.
     TooOld {
         /// The first offset that was not delivered.
         position: Offset,
         /// The first offset that is still there: where to resume.
         oldest: Offset,
     },
-    /// The journal cannot read what the reader was to get next.
+    /// The journal cannot read the reader's next record.
     Unreadable {
         /// The first offset that was not delivered.
         position: Offset,
     },
     /// The shard closed.
     Closed {
-        /// Why.
+        /// Why it closed.
         reason: CloseReason,
         /// The first offset that was not delivered: where to resume.
         resume: Offset,

@@ -128,8 +128,8 @@ impl Outage {
         }
     }
 
-    /// Whether a request may wait longer. The limit counts from the start of the outage, so that pipelined requests do not
-    /// each wait it out in turn. After as long without a request, a new outage begins.
+    /// Whether a request may wait longer. The limit counts from the start of the outage, so that pipelined requests do
+    /// not each wait the full time. A request after a pause longer than the limit begins a new outage.
     pub fn may_hold(&mut self, now: TimeMs, limit_ms: u64) -> bool {
         if now.since(std::mem::replace(&mut self.last_seen, now)) > limit_ms {
             self.began = now;

@@ -1,4 +1,4 @@
-//! The shard: its state, and the one way in.
+//! A shard's state, and the dispatch of its inputs.
 
 mod append;
 mod commit;
@@ -36,11 +36,11 @@ pub struct Shard {
     is_full: bool,
     /// The first offset the log still holds.
     start: Offset,
-    /// The next offset to be given away. Exclusive end of everything admitted.
+    /// The next offset to assign.
     end: Offset,
-    /// Exclusive end of what readers may see and acknowledgements may promise.
+    /// Records below this offset may be read and acknowledged.
     committed: Offset,
-    /// Where the last committed batch that is for readers ends. Control batches may follow.
+    /// The end of the last committed data batch. Control batches may follow.
     visible_end: Offset,
     /// The start records with which the recovered log ended.
     start_records: Range<Offset>,
@@ -51,7 +51,7 @@ pub struct Shard {
     producers: ProducerTable,
     /// Committed batches up to `committed`.
     window: Window,
-    /// Batches that left the window and are still owed to a slow reader (`overflow: drop_new`).
+    /// Batches that left the window but that a slow reader still needs (`overflow: drop_new`).
     kept: Kept,
     /// Appends that wait for slow readers (`overflow: block`).
     held: BlockedAppends,
@@ -70,10 +70,10 @@ enum Status {
 }
 
 impl Shard {
-    /// Opens a shard over what recovery found, with what it found out about producers.
+    /// Opens a shard with the offsets and producers that recovery found.
     pub fn new(options: ShardOptions, producers: ProducerTable) -> Self {
         let ShardOptions { start, end, .. } = options;
-        debug_assert!(start <= end, "a log does not end before it starts");
+        debug_assert!(start <= end, "the log ends before it starts");
         Self {
             options,
             status: Status::Open,
@@ -145,8 +145,8 @@ impl Shard {
         self.held.deadline()
     }
 
-    /// How many appends the shell should hand in before it takes care of completions again. At 0
-    /// it should leave requests where they are: in QUIC's flow control.
+    /// How many appends the driver may pass in before it handles completions again. At 0 it should stop reading
+    /// requests, so that flow control slows the clients.
     pub fn room(&self) -> usize {
         if self.in_flight_bytes >= self.options.limits.in_flight_bytes_max {
             return 0;
@@ -154,12 +154,12 @@ impl Shard {
         commit::ANSWERS_MAX.saturating_sub(self.answers.len())
     }
 
-    /// What the shard was opened with.
+    /// The options that the shard was opened with.
     pub fn options(&self) -> &ShardOptions {
         &self.options
     }
 
-    /// The first offset the log still holds. In memory: the oldest a new reader can get.
+    /// The first offset that the log holds. For an in-memory stream, the oldest that a new reader can get.
     pub fn start(&self) -> Offset {
         match self.options.storage {
             Storage::Durable { .. } => self.start,
@@ -167,12 +167,12 @@ impl Shard {
         }
     }
 
-    /// The next offset to be given away, exclusive end of everything admitted.
+    /// The next offset to assign.
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// Exclusive end of what is committed: what readers see.
+    /// The committed mark. Readers see the records below it.
     pub fn committed(&self) -> Offset {
         self.committed
     }
@@ -182,30 +182,30 @@ impl Shard {
         self.in_flight_bytes
     }
 
-    /// The journal failed and the shard must be opened anew.
+    /// Whether the journal failed, so that the shard must be reopened.
     pub fn is_poisoned(&self) -> bool {
         self.status == Status::Poisoned
     }
 
-    /// What the shard remembers about idempotent producers.
+    /// The shard's table of idempotent producers.
     pub fn producers(&self) -> &ProducerTable {
         &self.producers
     }
 
-    /// What stands in the generation field of batches appended from here on.
+    /// The generation that new batches get.
     pub fn generation(&self) -> Generation {
         self.options.generation
     }
 
-    /// Committed batches from the one holding `from` on, of those in memory, until `max_bytes`, one at least if there
-    /// is one. `None` when they are not in memory any more, or `from` is above the committed mark.
+    /// Committed batches in memory, starting with the one that holds `from`. Returns up to `max_bytes`, but at least
+    /// one batch if there is any. `None` if `from` is no longer in memory or is above the committed mark.
     pub fn recent(&self, from: Offset, max_bytes: u64) -> Option<Vec<Arc<Batch>>> {
         (self.window.start()..=self.committed)
             .contains(&from)
             .then(|| self.window.from(from, max_bytes))
     }
 
-    /// What it counted.
+    /// The shard's counters and gauges.
     pub fn stats(&self) -> Stats {
         Stats {
             lost_records: self.stats.lost_records + self.lost_so_far(),
@@ -230,7 +230,7 @@ impl Shard {
 
     fn timeout(&mut self, now: TimeMs, effects: &mut Vec<Effect>) {
         self.refuse_overdue(now);
-        // Behind a large batch that was refused there may be smaller ones for which there is room.
+        // A smaller batch may fit now that a large one ahead of it was refused.
         self.decide_held(effects);
     }
 
@@ -275,7 +275,7 @@ impl Shard {
         debug_assert_eq!(
             self.in_flight.front().map_or(self.end, |batch| batch.base),
             self.committed,
-            "in flight is what is admitted and not committed"
+            "the batches in flight must begin at the committed mark"
         );
     }
 }

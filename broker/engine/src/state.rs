@@ -1,8 +1,8 @@
-//! The state of entities: a stream's log, read as what its commits left.
+//! Derives the state of entities from the commits in a stream's log.
 //!
-//! A commit is one record, the event and the changes of one entity's state in it, so no reader ever has
-//! one without the other. [`StateView`] stands beside the [`Shard`] of a stream that has commits: it
-//! judges them before they are appended and folds them once they are committed.
+//! A commit is one record that holds both an event and the changes to one entity's state, so no reader sees one without
+//! the other. A [`StateView`] runs beside the [`Shard`] of a stream that has commits. It checks them before they are
+//! appended, and applies them once they are committed.
 //!
 //! ```text
 //!                  preconditions are judged here
@@ -12,8 +12,8 @@
 //!       reads answer from here
 //! ```
 //!
-//! What was judged by commits in flight is answered once these are committed, and taken back with them
-//! when a write fails. A stream without commits has no view and pays nothing.
+//! An answer that depends on a commit in flight waits for that commit, and fails if its write fails. A stream without
+//! commits has no view and pays nothing.
 
 mod decide;
 mod fold;
@@ -49,32 +49,32 @@ pub const PRECONDITIONS_MAX: usize = 1_000;
 /// Most rows of one page of a list.
 pub const LIST_MAX: usize = 1_000;
 
-/// What the shell decides about a view.
+/// The options of a [`StateView`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateOptions {
     /// Largest commit: entity, event and changes together, in bytes.
     pub commit_bytes_max: u64,
-    /// How much of the values may be in memory, in bytes.
+    /// The most bytes of values to keep in memory.
     pub value_bytes: u64,
-    /// How much is remembered of commits with an idempotency key.
+    /// The limits on remembered idempotency keys.
     pub once: OnceBounds,
 }
 
-/// What a key of the entity must hold for a commit to be applied.
+/// A version that a state key must have for a commit to be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Precondition {
-    /// Of the state.
+    /// The state key.
     pub key: Bytes,
-    /// Offset of the commit that wrote it; `None`: it must hold nothing.
+    /// The offset of the commit that last wrote the key, or `None` if the key must be absent.
     pub version: Option<Offset>,
 }
 
-/// A commit as it is asked for.
+/// A request to append a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitOp {
-    /// What to append.
+    /// The commit to append.
     pub commit: Commit,
-    /// All must hold.
+    /// The conditions, all of which must hold.
     pub preconditions: Vec<Precondition>,
     /// The offset the record must get, appends in flight included.
     pub expected: Option<Offset>,
@@ -83,76 +83,76 @@ pub struct CommitOp {
 /// The commit is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Of its record; the version of what it wrote.
+    /// The offset of its record, which is also the version of the keys that it wrote.
     pub offset: Offset,
     /// It was sent before, under the same idempotency key; nothing was appended now.
     pub repeated: bool,
 }
 
-/// Why a commit was refused. Nothing changed, but after [`AppendRefused::OutcomeUnknown`].
+/// Why a commit was refused. Nothing changed, except possibly after [`AppendRefused::OutcomeUnknown`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommitRefused {
-    /// The caller's.
-    #[error("an entity key of {bytes} bytes: it may have at most {limit}")]
+    /// The entity key is too long.
+    #[error("the entity key has {bytes} bytes; the limit is {limit}")]
     EntityLength {
-        /// Of the entity key.
+        /// The entity key's length.
         bytes: usize,
         /// [`ENTITY_BYTES_MAX`].
         limit: usize,
     },
-    /// The caller's.
-    #[error("a state key of {bytes} bytes: it may have at most {limit}")]
+    /// A state key is too long.
+    #[error("a state key has {bytes} bytes; the limit is {limit}")]
     KeyLength {
-        /// Of the state key.
+        /// The state key's length.
         bytes: usize,
         /// [`STATE_KEY_BYTES_MAX`].
         limit: usize,
     },
-    /// The caller's.
-    #[error("a commit of {count} changes or preconditions: it may have at most {limit} of each")]
+    /// The commit has too many changes or preconditions.
+    #[error("the commit has {count} changes or preconditions; the limit is {limit} of each")]
     TooMany {
-        /// How many.
+        /// How many it has.
         count: usize,
         /// [`CHANGES_MAX`], [`PRECONDITIONS_MAX`].
         limit: usize,
     },
-    /// The caller's: entity, event and changes together are larger than the stream takes.
+    /// The entity, event and changes together exceed the stream's limit.
     #[error("a commit of {bytes} bytes is over the stream's limit of {limit}")]
     TooLarge {
-        /// Of the commit.
+        /// The commit's size.
         bytes: u64,
         /// [`StateOptions::commit_bytes_max`].
         limit: u64,
     },
-    /// The caller's.
-    #[error("an idempotency key of {bytes} bytes: it must have 1 to {limit}")]
+    /// The idempotency key is empty or too long.
+    #[error("the idempotency key has {bytes} bytes; it must have 1 to {limit}")]
     IdLength {
-        /// Of the idempotency key.
+        /// The idempotency key's length.
         bytes: usize,
         /// [`felix_model::forms::IDEMPOTENCY_KEY_BYTES_MAX`].
         limit: usize,
     },
-    /// The caller's: another commit was sent under this idempotency key.
+    /// A different commit was sent under this idempotency key.
     #[error("the idempotency key was used for another commit, at offset {offset}")]
     IdReused {
-        /// Where that is.
+        /// That commit's offset.
         offset: Offset,
     },
-    /// Try again later: too many idempotency keys are too young to be forgotten.
+    /// The table of idempotency keys is full, and none is old enough to drop. Try again later.
     #[error("{keys} idempotency keys are remembered, which is the limit")]
     IdsFull {
-        /// How many.
+        /// How many keys it holds.
         keys: usize,
     },
-    /// The caller's: a precondition does not hold.
+    /// A precondition does not hold.
     #[error("precondition {index} does not hold: the key is at {}", shown(*current))]
     VersionMismatch {
-        /// Which precondition, from 0; the first that does not hold.
+        /// The index of the first precondition that failed.
         index: usize,
-        /// What the key is at; `None`: it holds nothing.
+        /// The key's current version, or `None` if it is absent.
         current: Option<Offset>,
     },
-    /// The log did not take it.
+    /// The shard refused the append.
     #[error(transparent)]
     Append(#[from] AppendRefused),
 }
@@ -164,45 +164,43 @@ fn shown(version: Option<Offset>) -> String {
     )
 }
 
-/// A value of a state as it was found.
+/// The result of looking up a state key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateFound {
     /// Offset of the commit that wrote it.
     pub version: Offset,
     /// Its length in bytes.
     pub length: u32,
-    /// The value; `None`: it is not in memory, read the record at `version` and say
-    /// [`StateView::learn`].
+    /// The value. If it is `None`, read the record at `version` and pass it to [`StateView::learn`].
     pub value: Option<Bytes>,
 }
 
 /// The answer to a commit that was not appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateAnswer {
-    /// To which.
+    /// The request.
     pub ticket: Ticket,
-    /// What came of it.
+    /// Its result.
     pub outcome: Result<Committed, CommitRefused>,
 }
 
-/// What the commits of one shard left.
+/// The entity state of one shard.
 ///
-/// Invariant: `index` is the fold over exactly the commits below the committed mark; `overlay` is what
-/// those in flight add to it.
+/// Invariant: `index` reflects exactly the commits below the committed mark, and `overlay` adds those in flight.
 #[derive(Debug)]
 pub struct StateView {
     options: StateOptions,
     index: Index,
-    /// The values of some commits, packed, by the offsets of these.
+    /// Cached values of commits, by the commit's offset.
     values: Values,
     once: Once<i64>,
-    /// Of the newest committed commit.
+    /// The offset of the newest commit below the committed mark.
     as_of: Option<Offset>,
     /// Commits that were appended and are not committed, in order.
     flights: VecDeque<Flight>,
     /// The newest change in flight of each key; `None` after a delete.
     overlay: HashMap<Key, (Offset, Option<Offset>)>,
-    /// Answers that wait for what they saw to be committed.
+    /// Answers that wait for the commit they depend on, with that commit's offset.
     waiting: Vec<(Offset, StateAnswer)>,
 }
 
@@ -213,7 +211,7 @@ struct Flight {
 }
 
 impl StateView {
-    /// The state that a log was found to hold.
+    /// Creates a view from the state that recovery found.
     #[must_use]
     pub fn new(options: StateOptions, fold: StateFold) -> Self {
         Self {
@@ -228,15 +226,15 @@ impl StateView {
         }
     }
 
-    /// What one key of an entity's state holds.
+    /// Looks up one key of an entity's state.
     pub fn get(&mut self, entity: &[u8], key: &[u8]) -> Option<StateFound> {
         let Self { index, values, .. } = self;
         let entry = index.get(&index_key(entity, key))?;
         Some(found(values, entry, key))
     }
 
-    /// The keys of an entity's state that begin with `prefix`, those above `after` only, in order; and
-    /// whether there are more. At most [`LIST_MAX`].
+    /// Lists, in order, an entity's keys that begin with `prefix` and sort after `after`. Returns at most [`LIST_MAX`]
+    /// rows, and whether there are more.
     pub fn list(
         &mut self,
         entity: &[u8],
@@ -266,7 +264,7 @@ impl StateView {
         self.as_of
     }
 
-    /// Takes the values of a commit that was read from the log.
+    /// Caches the values of a commit that was read from the log.
     pub fn learn(&mut self, offset: Offset, commit: &Commit) {
         if !self.values.holds(offset) {
             self.hold(offset, commit);
@@ -284,25 +282,26 @@ impl StateView {
                 let newest = self.index.get(&index_key(&commit.entity, change.key()));
                 match change {
                     Change::Put { .. } => newest.is_some_and(|entry| entry.offset == offset),
-                    // Any later put makes up for it; a later deletion is as good, but not known.
+                    // A later put makes the deletion unnecessary. So would a later deletion, but the index does not
+                    // record those.
                     Change::Delete { .. } => newest.is_none_or(|entry| entry.offset <= offset),
                 }
             })
     }
 
-    /// Whether the log has a commit, or is about to: one that was refused leaves none.
+    /// Whether the log has a commit, or one is in flight. Refused commits do not count.
     #[must_use]
     pub fn has_commits(&self) -> bool {
         self.as_of.is_some() || !self.flights.is_empty()
     }
 
-    /// Keys that hold something, over all entities.
+    /// The number of state keys of all entities.
     #[must_use]
     pub fn len(&self) -> usize {
         self.index.len()
     }
 
-    /// No key holds anything.
+    /// Whether there are no state keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.index.is_empty()
@@ -315,12 +314,12 @@ impl StateView {
         }
     }
 
-    /// Takes note of where the shard has come to: folds what was committed, takes back what failed, and
-    /// pushes the answers that can leave. Call it after everything the shard handled.
+    /// Catches up with the shard: applies what was committed, rolls back what failed, and pushes the answers that are
+    /// ready. Call it after every input to the shard.
     pub fn follow(&mut self, shard: &Shard, answers: &mut Vec<StateAnswer>) {
         let (committed, end) = (shard.committed(), shard.end());
         if self.flights.back().is_some_and(|last| last.offset >= end) {
-            self.take_back(end);
+            self.roll_back(end);
         }
         while let Some(flight) = self.flights.pop_front_if(|next| next.offset < committed) {
             self.apply(flight);
@@ -354,7 +353,7 @@ impl StateView {
         self.as_of = Some(offset);
     }
 
-    fn take_back(&mut self, end: Offset) {
+    fn roll_back(&mut self, end: Offset) {
         while self
             .flights
             .pop_back_if(|last| last.offset >= end)
@@ -387,14 +386,14 @@ fn found(values: &mut Values, entry: Entry, key: &[u8]) -> StateFound {
     }
 }
 
-/// State keys belong to their entity: the same key of two entities is two keys. The length in front
-/// keeps every entity's keys together and apart from all others'.
+/// Combines an entity and a state key. The length prefix keeps each entity's keys together and apart from those of
+/// other entities.
 fn index_key(entity: &[u8], key: &[u8]) -> Key {
     let length = u32::try_from(entity.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes(), entity, key].concat().into()
 }
 
-/// The time of a record as it stands in its batch.
+/// Converts a record's timestamp. A negative one becomes 0.
 fn record_time(at: i64) -> TimeMs {
     TimeMs(u64::try_from(at).unwrap_or(0))
 }

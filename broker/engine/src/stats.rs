@@ -1,7 +1,6 @@
-//! What a shard counts.
+//! A shard's counters and gauges.
 
-/// Sums since the shard was opened, and sizes as they are now. Plain integers; the shell makes
-/// metrics of them.
+/// Totals since the shard was opened, and current sizes. The driver turns them into metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Batches admitted.
@@ -14,7 +13,7 @@ pub struct Stats {
     pub committed_records: u64,
     /// Appends refused, for whatever reason.
     pub refused_batches: u64,
-    /// Repeated sendings of idempotent producers, answered with the first offset.
+    /// Batches that an idempotent producer sent again, and that were answered with the original offset.
     pub duplicate_batches: u64,
     /// Batches that were answered `Accepted`, or not at all, and then failed to be written.
     pub unacknowledged_lost_batches: u64,
@@ -22,25 +21,25 @@ pub struct Stats {
     pub delivered_batches: u64,
     /// Bytes handed to readers, counted once for each.
     pub delivered_bytes: u64,
-    /// Pages of history asked of the journal.
+    /// Pages read from the journal.
     pub reads: u64,
-    /// Records lost to slow readers of an in-memory stream, counted once for each reader, those
-    /// already lost to readers that have not come back for more included.
+    /// Records that slow readers of an in-memory stream lost, counted once for each reader. It includes losses that a
+    /// reader has not been told of yet.
     pub lost_records: u64,
     /// Readers that ended because retention overtook them.
     pub overtaken_readers: u64,
-    /// Now: readers.
+    /// The current number of readers.
     pub readers: u64,
-    /// Now: readers that wait for the next commit.
+    /// Readers that are waiting for the next commit.
     pub parked_readers: u64,
-    /// Now: bytes admitted and not committed.
+    /// Bytes that are admitted and not yet committed.
     pub in_flight_bytes: u64,
-    /// Now: batches admitted and not committed.
+    /// Batches that are admitted and not yet committed.
     pub in_flight_batches: u64,
-    /// Now: batches that wait for slow readers (`overflow: block`).
+    /// Batches that are waiting for slow readers (`overflow: block`).
     pub held_batches: u64,
-    /// Now: bytes of committed batches in memory.
+    /// Bytes of committed batches that are in memory.
     pub window_bytes: u64,
-    /// Now: idempotent producers remembered.
+    /// Idempotent producers that are currently remembered.
     pub producers: u64,
 }

@@ -16,7 +16,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Nothing yet; the first batch begins at `end`.
+    /// Creates an empty window. Its first batch will begin at `end`.
     pub(crate) fn new(end: Offset) -> Self {
         Self {
             batches: VecDeque::new(),
@@ -25,7 +25,7 @@ impl Window {
         }
     }
 
-    /// Where the oldest batch begins; the end, when there is none.
+    /// The base of the oldest batch, or the end if the window is empty.
     pub(crate) fn start(&self) -> Offset {
         self.batches.front().map_or(self.end, |batch| batch.base)
     }
@@ -57,7 +57,7 @@ impl Window {
         self.pop()
     }
 
-    /// Forgets what ends at or below `start`.
+    /// Drops the batches that end at or below `start`.
     pub(crate) fn trim(&mut self, start: Offset) {
         while self.batches.front().is_some_and(|batch| batch.end <= start) {
             self.pop();
@@ -70,7 +70,8 @@ impl Window {
         Some(batch)
     }
 
-    /// Whole batches from the one holding `from` on, control batches with the others, at most `max_bytes` of log or one.
+    /// Whole batches, including control batches, starting with the one that holds `from`. Only the first may exceed
+    /// `max_bytes`.
     pub(crate) fn from(&self, from: Offset, max_bytes: u64) -> Vec<Arc<Batch>> {
         let first = self.batches.partition_point(|batch| batch.end <= from);
         let mut bytes = 0;
@@ -85,7 +86,7 @@ impl Window {
         found
     }
 
-    /// What a reader at `position`, which is not below the start, gets next.
+    /// The next run for a reader. Its position must not be below the window's start.
     pub(crate) fn next_run(&self, want: &Want) -> NextRun {
         let first = self
             .batches
@@ -94,32 +95,31 @@ impl Window {
     }
 }
 
-/// What a reader asks for.
+/// A reader's position and the limits of its pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Want {
     pub(crate) position: Offset,
     pub(crate) max_bytes: u32,
-    /// Nothing that begins at or beyond it.
+    /// Batches that begin at or beyond this offset are left out.
     pub(crate) until: Offset,
 }
 
-/// What it gets.
+/// The next batches for a reader.
 #[derive(Clone, Debug)]
 pub(crate) struct NextRun {
-    /// Where the run begins: the position, or behind the control batches that stood there and what
-    /// was compacted away.
+    /// The run's first offset: the reader's position, moved past any control batches and compacted offsets.
     pub(crate) from: Offset,
-    /// `None`: nothing but control batches, or nothing at all.
+    /// `None` if there are no data batches.
     pub(crate) run: Option<Run>,
     pub(crate) bytes: u64,
-    /// The position afterwards.
+    /// The reader's position after the run.
     pub(crate) next: Offset,
-    /// It ends where it does because of `max_bytes`.
+    /// `max_bytes` ended the run.
     is_cut_short: bool,
 }
 
 impl NextRun {
-    /// It was made for `made_for`; would the same be made for `want`?
+    /// Whether this run, which was built for `made_for`, is also right for `want`.
     pub(crate) fn answers(&self, made_for: &Want, want: &Want) -> bool {
         let same_batches = made_for.position == want.position && made_for.until == want.until;
         let fits = !self.is_cut_short
@@ -129,8 +129,8 @@ impl NextRun {
     }
 }
 
-/// Takes the control batches at the position out of the way, and then the data batches up
-/// to the next control batch or the bounds of `want`, one at least.
+/// Skips the control batches at the position, then takes data batches up to the next control batch or the limits of
+/// `want`. The first data batch may exceed `max_bytes`.
 pub(crate) fn next_run<'a>(batches: impl Iterator<Item = &'a Arc<Batch>>, want: &Want) -> NextRun {
     let mut from = want.position;
     let mut next = want.position;
@@ -146,7 +146,7 @@ pub(crate) fn next_run<'a>(batches: impl Iterator<Item = &'a Arc<Batch>>, want: 
             BatchKind::Control => break,
             BatchKind::Data => {
                 if run.is_empty() {
-                    // What lies before it was compacted away.
+                    // Any gap before this batch was compacted away.
                     from = from.max(batch.base);
                 }
                 if !run.is_empty() && bytes + batch.bytes_len > u64::from(want.max_bytes) {
@@ -168,9 +168,9 @@ pub(crate) fn next_run<'a>(batches: impl Iterator<Item = &'a Arc<Batch>>, want: 
     }
 }
 
-/// Is it what was asked for: whole batches without holes, the first holding the position?
+/// Whether a page is valid: its batches are contiguous and committed, and the first holds `position`.
 ///
-/// A hole would be lost data passed off as a skip, so the reader is ended instead.
+/// Accepting a gap would report lost data as a skip, so the reader is ended instead.
 pub(crate) fn is_page_at(batches: &[Arc<Batch>], position: Offset, committed: Offset) -> bool {
     let Some(first) = batches.first() else {
         return false;
@@ -183,7 +183,7 @@ pub(crate) fn is_page_at(batches: &[Arc<Batch>], position: Offset, committed: Of
         && batches.last().is_some_and(|last| last.end <= committed)
 }
 
-/// Is it what can be left of what was asked for, and does it lead on?
+/// Whether a compacted page is valid: its batches are in order and in range, and `next` advances the reader.
 pub(crate) fn is_sparse_page(
     batches: &[Arc<Batch>],
     next: Offset,

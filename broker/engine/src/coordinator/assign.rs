@@ -1,4 +1,4 @@
-//! Sharing partitions out among members: by the broker, for groups that leave it to it.
+//! Divides partitions among the members of a group that leaves assignment to the broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,13 @@ pub struct Partition {
     pub shard: u32,
 }
 
-/// Who shares out, and how.
+/// A strategy for assigning partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Assignor {
-    /// As even as can be, moving as little as can be.
+    /// Balances the members as evenly as possible while moving as few partitions as possible.
     #[default]
     Uniform,
-    /// Of every stream, a run of neighbouring shards for each of its readers: the same runs for streams of the same width.
+    /// Gives each member a contiguous range of each stream's shards. Streams of equal width get the same ranges.
     Range,
 }
 
@@ -30,7 +30,7 @@ impl Assignor {
         }
     }
 
-    /// The one of a name.
+    /// Finds an assignor by its protocol name.
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range]
             .into_iter()
@@ -38,17 +38,17 @@ impl Assignor {
     }
 }
 
-/// What one member reads and has.
+/// One member's subscription and previous assignment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
     /// Numbers of the streams it reads.
     pub reads: BTreeSet<u64>,
-    /// What it was to have so far.
+    /// Its previous target assignment.
     pub had: BTreeSet<Partition>,
 }
 
-/// Shares every partition of `topics` (number and width) out among the members that read it; one of a stream that
-/// nobody reads is nobody's. The answer has one set for each wish, in their order, and they do not overlap.
+/// Assigns every partition of `topics` (stream number and width) to one member that reads it. Partitions of a stream
+/// without readers stay unassigned. Returns disjoint sets, one for each of `wishes` in the same order.
 pub fn share_out(
     assignor: Assignor,
     topics: &BTreeMap<u64, u32>,
@@ -69,7 +69,7 @@ fn partitions(topics: &BTreeMap<u64, u32>) -> impl Iterator<Item = Partition> + 
 fn uniform(topics: &BTreeMap<u64, u32>, wishes: &[Wish]) -> Vec<BTreeSet<Partition>> {
     let mut shares: Vec<BTreeSet<Partition>> = vec![BTreeSet::new(); wishes.len()];
     let mut free = Vec::new();
-    // Whoever had a partition and reads it still keeps it, for the time being.
+    // First, a member keeps each partition that it had and still reads.
     for partition in partitions(topics) {
         let reads = |wish: &Wish| wish.reads.contains(&partition.number);
         let before = wishes
@@ -98,7 +98,8 @@ fn uniform(topics: &BTreeMap<u64, u32>, wishes: &[Wish]) -> Vec<BTreeSet<Partiti
             share.insert(partition);
         }
     }
-    // Then partitions move from who has most to who has two less, until nobody has. Each move evens out, so it ends.
+    // Then move partitions from the fullest member to one with at least two fewer. Each move improves the balance, so
+    // the loop ends.
     while let Some((partition, from, to)) = uneven(wishes, &shares) {
         if let Some(share) = shares.get_mut(from) {
             share.remove(&partition);
@@ -110,7 +111,7 @@ fn uniform(topics: &BTreeMap<u64, u32>, wishes: &[Wish]) -> Vec<BTreeSet<Partiti
     shares
 }
 
-/// A partition whose move makes the shares more even.
+/// Finds a move that improves the balance: the partition, its current member and its new member.
 fn uneven(wishes: &[Wish], shares: &[BTreeSet<Partition>]) -> Option<(Partition, usize, usize)> {
     let mut by_size: Vec<usize> = (0..shares.len()).collect();
     by_size.sort_by_key(|&place| shares.get(place).map_or(0, BTreeSet::len));
@@ -121,7 +122,7 @@ fn uneven(wishes: &[Wish], shares: &[BTreeSet<Partition>]) -> Option<(Partition,
                 break;
             }
             let reads = &wishes.get(to)?.reads;
-            // The last of them, so that those at the front stay together.
+            // Move the last partition, so that the first ones stay together.
             let moved = share
                 .iter()
                 .rev()
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uniform_share_is_even_and_moves_little() {
+    fn the_uniform_assignor_balances_with_few_moves() {
         let wishes = [
             wish(&[1], &[(1, 0), (1, 1), (1, 2), (1, 3)]),
             wish(&[1], &[]),
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_gives_neighbours_and_the_first_readers_one_more() {
+    fn the_range_assignor_gives_extra_shards_to_the_first_members() {
         let wishes = [wish(&[1, 2], &[]), wish(&[1], &[])];
         assert_eq!(
             shares(Assignor::Range, &[(1, 3), (2, 2)], &wishes),

@@ -1,5 +1,5 @@
-//! What the log of the groups holds: one record for each position, one for each group, and one for each member of a group in
-//! which the broker shares out.
+//! Encodes the records of the `_groups` log: one for each committed offset, each group, and each member of a KIP-848 or
+//! native group.
 //!
 //! ```text
 //! key:   tenant_len u16, tenant, group_len u16, group, then nothing for the group itself,
@@ -10,7 +10,7 @@
 //!        member:   version u8 (1), and what `member_record.rs` says
 //! ```
 //!
-//! A record without a value deletes what its key names. The newest record of a key is what stands.
+//! The newest record of a key wins. A record without a value deletes its key.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_model::TimeMs;
@@ -23,62 +23,63 @@ use crate::membership::{ClassicSnapshot, MemberId};
 
 const VERSION: u8 = 1;
 
-/// What stands before a member's id, where positions have a partition that no stream has.
+/// Precedes a member's id in a key. Read as a partition it names no real stream, so it cannot clash with a position's
+/// key.
 const MEMBER: [u8; 12] = [0xff; 12];
 
-/// What is known of a group beside its positions.
+/// The stored state of a group, apart from its positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// Who shares out.
+    /// Whether a member or the broker assigns partitions.
     pub kind: Kind,
-    /// No generation or epoch above it was given out.
+    /// The highest generation or epoch that was given out.
     pub generation: u32,
-    /// What kind of members it has.
+    /// The protocol type of its members, such as `consumer`.
     pub protocol_type: String,
     /// The members of a classic group.
     pub classic: Option<ClassicSnapshot>,
 }
 
-/// One change of what is known of a group.
+/// One change to a group's stored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// What is known of the group; `None` when it was deleted. Its positions are deleted one by one.
+    /// Writes or deletes the group's own record. Its positions are deleted one by one.
     Group {
-        /// Which group.
+        /// The group.
         group_id: GroupId,
-        /// What stands from here on.
+        /// The new record, or `None` to delete it.
         kept: Option<GroupRecord>,
     },
-    /// A position.
+    /// Writes or deletes a committed offset.
     Position {
-        /// Which group.
+        /// The group.
         group_id: GroupId,
-        /// Of what.
+        /// The partition.
         partition: Partition,
-        /// What stands from here on.
+        /// The new position, or `None` to delete it.
         position: Option<Position>,
     },
-    /// A member of a group in which the broker shares out.
+    /// Writes or deletes a member of a KIP-848 or native group.
     Member {
-        /// Which group.
+        /// The group.
         group_id: GroupId,
-        /// Which member.
+        /// The member.
         member: MemberId,
-        /// What stands from here on; `None` when it is a member no more.
+        /// The new record, or `None` if the member has left.
         kept: Option<MemberRecord>,
     },
 }
 
-/// A record that is no change of a group.
+/// A record that cannot be decoded as a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a record of the groups' log cannot be read: {what}")]
+#[error("cannot decode {what} in a record of the groups' log")]
 pub struct BadChange {
-    /// What is wrong with it.
+    /// The part that is malformed.
     pub what: &'static str,
 }
 
 impl Change {
-    /// The group that it is about.
+    /// The group that it changes.
     pub fn group_id(&self) -> &GroupId {
         match self {
             Self::Group { group_id, .. }
@@ -141,7 +142,7 @@ impl Change {
     /// Reads a record.
     ///
     /// # Errors
-    /// When it is none of ours, or of a version that is newer than this.
+    /// The record is malformed or has a newer version than this build knows.
     pub fn read(key: &[u8], value: Option<&[u8]>) -> Result<Self, BadChange> {
         let mut key = key;
         let tenant = text(&mut key)?;
@@ -165,7 +166,7 @@ impl Change {
                 member: member(key)?,
                 kept: value.map(kept_member).transpose()?,
             }),
-            _ => Err(BadChange { what: "its key" }),
+            _ => Err(BadChange { what: "the key" }),
         }
     }
 }
@@ -197,7 +198,7 @@ fn version(value: &mut &[u8]) -> Result<(), BadChange> {
     match value.try_get_u8() {
         Ok(VERSION) => Ok(()),
         Ok(_) | Err(_) => Err(BadChange {
-            what: "its version",
+            what: "the version",
         }),
     }
 }
@@ -208,7 +209,7 @@ fn group_record(mut value: &[u8]) -> Result<GroupRecord, BadChange> {
     let kind = match value.try_get_u8().map_err(bad)? {
         0 => Kind::Classic,
         1 => Kind::Consumer,
-        _ => return Err(BadChange { what: "its kind" }),
+        _ => return Err(BadChange { what: "the kind" }),
     };
     Ok(GroupRecord {
         kind,

@@ -1,13 +1,13 @@
 //! Assigns partitions to the members of a KIP-848 or native group.
 //!
-//! Three epochs: the group's grows when members or what they read change; the target's is that of the group when the shares
-//! were last decided; a member's is that of the target once it has given back everything that is not in its share. A
-//! partition is given to a member only when no other has it, or has to give it back and did not say that it did. So each has
-//! one owner, and an epoch that a member does not have gets it nothing.
+//! There are three epochs. The group epoch grows when the members or their subscriptions change. The target epoch is
+//! the group epoch at which the assignment was last computed. A member reaches the target epoch once it has given up
+//! every partition outside its target. A partition goes to a new member only after its previous owner has given it up,
+//! so it never has two owners. A member that names a wrong epoch gets nothing.
 //!
-//! What is decided about members is written ([`MemberRecord`]): one that does not hear of a restart goes on working on what it
-//! has, so the group must not have forgotten that it does. Whoever runs this takes what was [`Consumer::touched`] into the log
-//! before a member hears of it.
+//! Every change to a member is stored as a [`MemberRecord`], because a member that does not notice a broker's restart
+//! keeps working on its partitions. The caller must write the members that [`Consumer::touched`] returns to the log
+//! before it answers them.
 
 mod classic;
 mod member;
@@ -29,7 +29,7 @@ pub use self::types::{
 use super::assign::{Assignor, Partition, Wish, share_out};
 use crate::membership::{MemberId, MembershipRefused, Who};
 
-/// One group in which the broker shares out.
+/// A group whose partitions the broker assigns.
 #[derive(Debug)]
 pub struct Consumer {
     options: ConsumerOptions,
@@ -37,14 +37,14 @@ pub struct Consumer {
     target_epoch: u32,
     members: BTreeMap<MemberId, Member>,
     instances: BTreeMap<MemberId, MemberId>,
-    /// Members that are not as they were when they were last taken.
+    /// Members that changed since the last call of [`Self::touched`].
     touched: BTreeSet<MemberId>,
     /// Native members get no shards before this time, because others may be about to join.
     assign_from: TimeMs,
 }
 
 impl Consumer {
-    /// A group without members whose epoch was `epoch`.
+    /// Creates an empty group at `epoch`.
     pub fn new(options: ConsumerOptions, epoch: u32) -> Self {
         Self {
             options,
@@ -62,17 +62,17 @@ impl Consumer {
         self.epoch
     }
 
-    /// The epoch of the shares.
+    /// The epoch of the target assignment.
     pub fn target_epoch(&self) -> u32 {
         self.target_epoch
     }
 
-    /// Nobody is in it.
+    /// Whether the group has no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Where the group stands.
+    /// The group's state.
     pub fn state(&self) -> ConsumerState {
         let settled = |member: &Member| {
             member.kept.epoch == self.target_epoch && member.kept.assigned == member.kept.target
@@ -86,7 +86,7 @@ impl Consumer {
         }
     }
 
-    /// Who shares out: what most members want.
+    /// The assignor that most members ask for.
     pub fn assignor(&self) -> Assignor {
         let wanted = self.members.values();
         let wanted = wanted.filter_map(|member| member.kept.assignor);
@@ -122,7 +122,7 @@ impl Consumer {
             .min()
     }
 
-    /// Takes out who was silent for too long, or takes too long to give back.
+    /// Removes members whose session has expired or that are late in giving up partitions.
     pub fn pass(&mut self, now: TimeMs) {
         self.end_native_revocations(now);
         let late = |member: &Member| {
@@ -142,10 +142,10 @@ impl Consumer {
         }
     }
 
-    /// Hears a member. `find` says what a stream's name stands for.
+    /// Handles a heartbeat. `find` resolves stream names.
     ///
     /// # Errors
-    /// Why the member was told nothing.
+    /// Why the heartbeat is refused.
     pub fn beat(
         &mut self,
         now: TimeMs,
@@ -162,7 +162,7 @@ impl Consumer {
         let changed = if is_full {
             self.join(now, beat, find)?
         } else {
-            self.go_on(now, beat, find)?
+            self.renew(now, beat, find)?
         };
         if changed {
             self.epoch += 1;
@@ -175,8 +175,8 @@ impl Consumer {
         held
     }
 
-    /// Whether a member may commit. Of an epoch it did not hear the end of yet, too: what it has to give back it commits
-    /// first.
+    /// Checks that a member may commit offsets. Its previous epoch is accepted too, because it commits before it gives
+    /// up partitions and may not know its new epoch yet.
     pub fn may_commit(&self, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         if epoch < 0 && who.member.is_empty() {
             return match self.members.is_empty() {
@@ -200,7 +200,7 @@ impl Consumer {
         Err(NotCommitted::StaleEpoch { current })
     }
 
-    /// Whether somebody new, or somebody who starts again, changes the shares.
+    /// Adds a new or restarted member. Returns whether the assignment must be recomputed.
     fn join(
         &mut self,
         now: TimeMs,
@@ -226,7 +226,7 @@ impl Consumer {
             .and_then(|instance| self.instances.get(instance))
             .cloned();
         let away = before.filter(|before| *before != who.member);
-        // A classic instance does not say that it stops.
+        // A static member of the classic protocol sends no leave when it stops.
         let is_released = |it: &MemberRecord| it.is_away || it.classic.is_some();
         if let Some(before) = &away
             && !self.kept(before).is_some_and(is_released)
@@ -239,13 +239,14 @@ impl Consumer {
             return Err(MembershipRefused::Full { limit }.into());
         }
         if let Some(own) = &own {
-            self.give_up_name(&who.member, &own.kept, who.instance.as_ref());
+            self.release_instance(&who.member, &own.kept, who.instance.as_ref());
         }
-        // Who has two shares, one from before and one of its name, keeps that of the name; the other is for all.
+        // If the member id and the instance id each have an assignment, the instance's is kept and the other is
+        // redistributed.
         let gives_up = away.is_some() && own.is_some();
         let known = match away {
             Some(before) => {
-                // It has its share back, under its new id, without anybody else noticing.
+                // The instance gets its assignment back under its new member id, without a rebalance.
                 self.touched.insert(before.clone());
                 self.members.remove(&before)
             }
@@ -275,12 +276,12 @@ impl Consumer {
                     is_away: false,
                     native: None,
                     classic: None,
-                    // It holds nothing: what it had is free.
+                    // A joining member owns nothing, so its earlier partitions are free.
                     assigned: BTreeSet::new(),
                     revoking: BTreeSet::new(),
                     target: target.unwrap_or_default(),
                 },
-                owes_news: true,
+                needs_assignment: true,
                 knows_epoch: false,
                 expires: now.plus(self.options.session_ms),
                 revoke_until: None,
@@ -290,8 +291,8 @@ impl Consumer {
         Ok(!same)
     }
 
-    /// Whether what a member says changes the shares.
-    fn go_on(
+    /// Handles the heartbeat of a current member. Returns whether the assignment must be recomputed.
+    fn renew(
         &mut self,
         now: TimeMs,
         beat: Beat,
@@ -310,10 +311,10 @@ impl Consumer {
             .get_mut(&beat.who.member)
             .filter(|member| member.kept.classic.is_none())
             .ok_or(MembershipRefused::UnknownMember)?;
-        member.hear_epoch(beat.epoch, beat.held.as_ref())?;
+        member.check_epoch(beat.epoch, beat.held.as_ref())?;
         member.expires = now.plus(session_ms);
         if let Some(held) = beat.held {
-            member.hear_held(&held);
+            member.update_owned(&held);
         }
         let kept = &mut member.kept;
         kept.rebalance_ms = beat.rebalance_ms.unwrap_or(kept.rebalance_ms);
@@ -358,12 +359,12 @@ impl Consumer {
             return;
         };
         self.touched.insert(id.clone());
-        self.give_up_name(id, &member.kept, None);
+        self.release_instance(id, &member.kept, None);
         self.epoch += 1;
     }
 
-    /// A member that was `old` has no name, or another one, from here on.
-    fn give_up_name(&mut self, id: &MemberId, old: &MemberRecord, next: Option<&MemberId>) {
+    /// Frees the instance id in `old`, unless the member keeps it as `next`.
+    fn release_instance(&mut self, id: &MemberId, old: &MemberRecord, next: Option<&MemberId>) {
         if let Some(instance) = &old.instance
             && next != Some(instance)
             && self.instances.get(instance) == Some(id)
@@ -372,9 +373,9 @@ impl Consumer {
         }
     }
 
-    /// Decides the shares anew; whether they are others than before.
+    /// Recomputes the target assignment. Returns whether it changed.
     fn share_out(&mut self) -> bool {
-        // One that was told of a stream before another takes it for as wide as that one.
+        // Members may have seen a stream at different widths. Use the largest.
         let mut widths: BTreeMap<u64, u32> = BTreeMap::new();
         for topic in self.topics() {
             let width = widths.entry(topic.number).or_default();
@@ -394,7 +395,7 @@ impl Consumer {
         changed
     }
 
-    /// Brings a member nearer to its share, and says what it may hold.
+    /// Moves a member towards its target, and returns the partitions that it may own.
     fn reconcile(
         &mut self,
         now: TimeMs,
@@ -407,7 +408,7 @@ impl Consumer {
             .members
             .get_mut(id)
             .ok_or(MembershipRefused::UnknownMember)?;
-        let mut news = is_full || std::mem::take(&mut member.owes_news);
+        let mut news = is_full || std::mem::take(&mut member.needs_assignment);
         news |= member.approach(now, target_epoch, &taken);
         Ok(MemberAssignment {
             epoch: member.kept.epoch.into(),
@@ -422,24 +423,24 @@ impl Consumer {
             .collect()
     }
 
-    /// What the log is to have of a member, if it is one.
+    /// The record to store for a member, or `None` if it is not in the group.
     pub(super) fn kept(&self, id: &MemberId) -> Option<&MemberRecord> {
         self.members.get(id).map(|member| &member.kept)
     }
 
-    /// Takes the ids of those who are not as they were, or are members no more.
+    /// Takes the ids of the members that changed or left since the last call.
     pub fn touched(&mut self) -> BTreeSet<MemberId> {
         std::mem::take(&mut self.touched)
     }
 
-    /// The log has a member as it was, or that it was one no more.
+    /// Replays a member's record. `None` removes the member.
     ///
-    /// Who has a partition or an instance by a later record has it: it got it when nobody had it any more, and that the one
-    /// before gave it up is in a record that the log did not get.
+    /// If two members' records claim a partition or an instance id, the later record wins. The earlier owner must have
+    /// given it up, in a record that never reached the log.
     pub(super) fn restore(&mut self, id: &MemberId, kept: Option<MemberRecord>) {
         let Some(kept) = kept else {
             if let Some(gone) = self.members.remove(id) {
-                self.give_up_name(id, &gone.kept, None);
+                self.release_instance(id, &gone.kept, None);
             }
             return;
         };
@@ -448,7 +449,7 @@ impl Consumer {
             other.lose(&kept.revoking);
         }
         if let Some(old) = self.members.remove(id) {
-            self.give_up_name(id, &old.kept, kept.instance.as_ref());
+            self.release_instance(id, &old.kept, kept.instance.as_ref());
         }
         if let Some(instance) = &kept.instance
             && let Some(before) = self.instances.insert(instance.clone(), id.clone())
@@ -460,25 +461,26 @@ impl Consumer {
         self.members.insert(id.clone(), Member::restored(kept));
     }
 
-    /// The log has an epoch that may have been given out.
+    /// Replays an epoch that may have been given out.
     pub(super) fn restore_epoch(&mut self, epoch: u32) {
         self.epoch = self.epoch.max(epoch);
         self.target_epoch = self.epoch;
     }
 
-    /// The group is served from here on. Members have their session anew: while nobody served it, they could not be heard.
+    /// Starts serving the group. Every session starts afresh, because members could not send heartbeats in the
+    /// meantime.
     pub(super) fn resume(&mut self, now: TimeMs) {
         for member in self.members.values_mut() {
             member.resume(now, self.options.session_ms);
         }
-        // They fit as they are, unless the log did not get some.
+        // The assignment changes only if some records never reached the log.
         if self.share_out() {
             self.epoch += 1;
             self.target_epoch = self.epoch;
         }
     }
 
-    /// Who holds what, for whoever checks that nothing is held twice.
+    /// Each owned partition with its owner, so that tests can check that none has two.
     pub fn owners(&self) -> impl Iterator<Item = (&MemberId, Partition)> {
         self.members.iter().flat_map(|(id, member)| {
             let held = member.kept.assigned.union(&member.kept.revoking);
@@ -487,7 +489,7 @@ impl Consumer {
     }
 }
 
-/// What streams stand for, by name.
+/// Resolves stream names with `find`.
 fn found<'a>(
     names: impl IntoIterator<Item = &'a TopicName>,
     find: &dyn Fn(&TopicName) -> Option<Topic>,

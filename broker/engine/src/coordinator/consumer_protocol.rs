@@ -23,7 +23,7 @@ pub(super) const CONSUMERS: &str = "consumer";
 /// Finds the stream that Kafka clients know by a topic's name.
 pub type FindTopic<'a> = &'a dyn Fn(&str) -> Option<(TopicName, Topic)>;
 
-/// What a member reads and owns. Topics that do not exist are left out.
+/// A member's topics and owned partitions. Topics that do not exist are left out.
 #[derive(Debug)]
 pub(super) struct Subscription {
     topics: BTreeMap<String, (TopicName, Topic)>,
@@ -82,7 +82,7 @@ impl Subscription {
     }
 }
 
-/// What the leader of a classic group gave a member.
+/// A member's assignment, as the leader of a classic group encoded it.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
     pub(super) partitions: BTreeSet<Partition>,

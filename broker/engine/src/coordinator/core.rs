@@ -21,14 +21,14 @@ use crate::membership::{
 pub struct Coordinator {
     options: GroupOptions,
     pub(super) groups: BTreeMap<GroupId, Group>,
-    /// How many of them each tenant has.
+    /// The number of groups of each tenant.
     tenants: BTreeMap<String, usize>,
-    /// When groups have to be looked at next.
+    /// Each group's next deadline.
     deadlines: BTreeSet<(TimeMs, GroupId)>,
 }
 
 impl Coordinator {
-    /// No group at all.
+    /// Creates a coordinator without groups.
     pub fn new(options: GroupOptions) -> Self {
         Self {
             options,
@@ -38,7 +38,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes over what the log has now, in the order of the log. Members are ahead of it.
+    /// Applies a change that has reached the log. Call it in log order. The members in memory are already up to date.
     pub fn apply(&mut self, change: Change) {
         match change {
             Change::Group {
@@ -50,14 +50,14 @@ impl Coordinator {
                 known.protocol_type.clone_from(&kept.protocol_type);
                 let version = Version::of(&kept);
                 known.durable = Some(version);
-                // A newer one may be on its way behind it.
+                // A newer version may still be in flight.
                 if !known
                     .written
                     .is_some_and(|written| written.is_after(version))
                 {
                     known.written = known.durable;
                 }
-                // A group with members is ahead of its log.
+                // A group with members is newer in memory than in the log.
                 if known.members.is_empty() && known.members.generation() < kept.generation {
                     known.members = Members::after(&options, kept.kind, kept.generation);
                 }
@@ -152,7 +152,7 @@ impl Coordinator {
         })
     }
 
-    /// Whether a tenant may have one group more. One alone does not take the room of all.
+    /// Checks that a tenant may create another group. The limit per tenant keeps one tenant from filling the shard.
     pub(super) fn has_room(&self, tenant: &str) -> Result<(), MembershipRefused> {
         let limit = self.options.groups_of_tenant_max;
         if self.tenants.get(tenant).is_some_and(|has| *has >= limit) {
@@ -218,10 +218,10 @@ impl Coordinator {
         let classic = match &mut known.members {
             Members::Classic(classic) => classic,
             Members::Consumer(consumer) => {
-                let told = Told::caller(&input);
+                let told = Recipients::caller(&input);
                 let answer = consumer.classic(now, options.classic, input, find);
                 effects.extend(ticket.map(|ticket| GroupEffect::Answer { ticket, answer }));
-                return self.follow(now, id, &told, effects);
+                return self.after_call(now, id, &told, effects);
             }
         };
         let mut answers = Vec::new();
@@ -230,8 +230,8 @@ impl Coordinator {
         if let Some(protocol_type) = classic.protocol_type() {
             known.protocol_type = protocol_type.as_str().to_owned();
         }
-        let told = Told::of(effects);
-        self.follow(now, id, &told, effects);
+        let told = Recipients::of(effects);
+        self.after_call(now, id, &told, effects);
     }
 
     /// Converts a classic group of consumers to KIP-848 if `beat` is a join. Call it before [`Self::beat`].
@@ -258,14 +258,14 @@ impl Coordinator {
                 answer: Err(MembershipRefused::RebalanceInProgress),
             }));
             known.members = Members::Consumer(consumer);
-            self.follow(now, id, &Told::Nobody, effects);
+            self.after_call(now, id, &Recipients::Nobody, effects);
         }
     }
 
-    /// A member of a group in which the broker shares out is heard. One that joins makes a group that is not there.
+    /// Handles a KIP-848 heartbeat. A join creates the group. The answer must wait for the write that this may push.
     ///
     /// # Errors
-    /// Why the member was told nothing. What it is told waits until the log has what is to be written, if anything is.
+    /// Why the heartbeat is refused.
     pub fn beat(
         &mut self,
         now: TimeMs,
@@ -279,7 +279,7 @@ impl Coordinator {
             .ok_or(HeartbeatRefused::OtherKind)?;
         let member = beat.who.member.clone();
         let held = consumer.beat(now, beat, find);
-        self.follow(now, id, &Told::Member(member), effects);
+        self.after_call(now, id, &Recipients::Member(member), effects);
         held
     }
 
@@ -296,7 +296,7 @@ impl Coordinator {
             .consumer(id, joins)?
             .ok_or(MembershipRefused::InconsistentProtocol)?
             .native(now, call);
-        self.follow(now, id, &Told::Member(call.member.clone()), effects);
+        self.after_call(now, id, &Recipients::Member(call.member.clone()), effects);
         assignment
     }
 
@@ -311,7 +311,7 @@ impl Coordinator {
             }
         }
         for id in changed {
-            self.follow(now, &id, &Told::Nobody, effects);
+            self.after_call(now, &id, &Recipients::Nobody, effects);
         }
     }
 
@@ -341,7 +341,7 @@ impl Coordinator {
         })
     }
 
-    /// Lets time pass for every group whose time has come.
+    /// Handles the timeouts of every group whose deadline has passed.
     pub fn tick(&mut self, now: TimeMs, effects: &mut Vec<GroupEffect>) {
         while let Some((_, id)) = self
             .deadlines
@@ -361,8 +361,8 @@ impl Coordinator {
                 }
                 Members::Consumer(consumer) => consumer.pass(now),
             }
-            let told = Told::of(effects);
-            self.follow(now, &id, &told, effects);
+            let told = Recipients::of(effects);
+            self.after_call(now, &id, &told, effects);
         }
     }
 
@@ -371,8 +371,14 @@ impl Coordinator {
         self.deadlines.first().map(|(due, _)| *due)
     }
 
-    /// After members of a group were heard: its deadline, and what the log has to have.
-    fn follow(&mut self, now: TimeMs, id: &GroupId, told: &Told, effects: &mut Vec<GroupEffect>) {
+    /// Runs after each call to a group: updates its deadline and pushes the changes to write.
+    fn after_call(
+        &mut self,
+        now: TimeMs,
+        id: &GroupId,
+        told: &Recipients,
+        effects: &mut Vec<GroupEffect>,
+    ) {
         let Some(known) = self.groups.get_mut(id) else {
             return;
         };
@@ -380,7 +386,7 @@ impl Coordinator {
         if let Some(before) = known.deadline.take() {
             self.deadlines.remove(&(before, id.clone()));
         }
-        // Never now again: whatever is due was just looked at.
+        // Keep the deadline in the future. Everything due now was just handled.
         known.deadline = known
             .members
             .next_deadline()
@@ -405,7 +411,7 @@ impl Coordinator {
             && known.members.generation() == 0
             && known.positions.is_empty()
         {
-            // Nobody came in, and nothing is kept of it.
+            // The group never had a member and has nothing stored.
             if known.members.next_deadline().is_none() {
                 self.forget(id);
             }
@@ -425,23 +431,23 @@ impl Coordinator {
             .map(|(id, group)| (&*id.group, &*group.protocol_type, group.view()))
     }
 
-    /// One group, and what kind of members it has.
+    /// A group's protocol type and state.
     pub fn view(&self, id: &GroupId) -> Option<(&str, GroupView<'_>)> {
         let group = self.groups.get(id)?;
         Some((&group.protocol_type, group.view()))
     }
 }
 
-/// Who is about to hear something.
-enum Told {
+/// The members that are about to get an answer.
+enum Recipients {
     Nobody,
     /// Members of a classic group, who learn a generation or an assignment.
-    Somebody,
-    /// A member of another.
+    ClassicMembers,
+    /// A member of a KIP-848 or native group.
     Member(MemberId),
 }
 
-impl Told {
+impl Recipients {
     /// The classic member of a KIP-848 group that makes a call.
     fn caller(input: &ClassicInput) -> Self {
         match input {
@@ -465,19 +471,19 @@ impl Told {
                 }
             )
         }) {
-            true => Self::Somebody,
+            true => Self::ClassicMembers,
             false => Self::Nobody,
         }
     }
 }
 
-/// What the log has to have before anybody is told. What is on its way there is written once more if somebody is to hear of
-/// it: then the log has it when it has this.
-fn to_write(id: &GroupId, known: &mut Group, told: &Told) -> Vec<Change> {
+/// The changes that must be in the log before members are answered. A change that is still in flight is written again
+/// if an answer depends on it, so that the answer only has to wait for this write.
+fn to_write(id: &GroupId, known: &mut Group, told: &Recipients) -> Vec<Change> {
     let mut changes = Vec::new();
     let stands = known.version();
     let is_new = known.written != Some(stands);
-    let is_awaited = !matches!(told, Told::Nobody) && known.durable != Some(stands);
+    let is_awaited = !matches!(told, Recipients::Nobody) && known.durable != Some(stands);
     if known.members.generation() > 0 && (is_new || is_awaited) {
         known.written = Some(stands);
         changes.push(Change::Group {
@@ -486,8 +492,8 @@ fn to_write(id: &GroupId, known: &mut Group, told: &Told) -> Vec<Change> {
         });
     }
     let member = match told {
-        Told::Member(member) => Some(member),
-        Told::Nobody | Told::Somebody => None,
+        Recipients::Member(member) => Some(member),
+        Recipients::Nobody | Recipients::ClassicMembers => None,
     };
     let members = known.members_to_write(member);
     changes.extend(members.into_iter().map(|(member, kept)| Change::Member {

@@ -1,4 +1,4 @@
-//! One group, and what is said of it.
+//! One group's state, and the types that describe it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use crate::membership::{
     ClassicAnswer, ClassicGroup, ClassicOptions, ClassicState, MemberId, MembershipRefused,
 };
 
-/// Where a group is in a shard.
+/// A group's committed offset in one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The next offset to read.
     pub offset: u64,
     /// The generation of the last record read; -1 when that is not known.
     pub generation: i64,
-    /// Whatever the group keeps beside it.
+    /// The client's own metadata.
     pub metadata: Arc<str>,
     /// When it was committed.
     pub committed_at: TimeMs,
 }
 
-/// A group: a tenant's, by its name.
+/// Identifies a group by tenant and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
     /// The tenant.
@@ -46,67 +46,67 @@ impl GroupId {
     }
 }
 
-/// Who shares out in a group.
+/// Whether a member or the broker assigns a group's partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One of its members.
+    /// The member that leads the group assigns.
     Classic,
-    /// The broker.
+    /// The broker assigns.
     Consumer,
 }
 
-/// The bounds of groups.
+/// The limits of groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOptions {
-    /// Of those whose members share out.
+    /// The limits of classic groups.
     pub classic: ClassicOptions,
-    /// Of those in which the broker does.
+    /// The limits of groups whose partitions the broker assigns.
     pub consumer: ConsumerOptions,
     /// How long positions of a group without members are kept, in milliseconds.
     pub retention_ms: u64,
-    /// Groups that one shard may have.
+    /// The most groups in one shard.
     pub groups_max: usize,
-    /// Groups of them that one tenant may have.
+    /// The most groups of one tenant in one shard.
     pub groups_of_tenant_max: usize,
 }
 
-/// Where a group stands, whatever its kind.
+/// The state of a group of either kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {
-    /// A classic group's.
+    /// The state of a classic group.
     Classic(ClassicState),
-    /// Another's.
+    /// The state of a KIP-848 or native group.
     Consumer(ConsumerState),
 }
 
 /// A group as an operator sees it.
 #[derive(Debug)]
 pub enum GroupView<'a> {
-    /// One whose members share out.
+    /// A classic group.
     Classic(&'a ClassicGroup),
-    /// One in which the broker does.
+    /// A KIP-848 or native group.
     Consumer(&'a Consumer),
 }
 
 /// The answer to a parked call.
 pub type GroupAnswer = Result<ClassicAnswer, MembershipRefused>;
 
-/// What follows from a call.
+/// An action that the coordinator asks its caller to carry out.
 #[derive(Debug)]
 pub enum GroupEffect {
-    /// Answer a call about members.
+    /// Answer a membership call.
     Answer {
-        /// Which call.
+        /// The call.
         ticket: Ticket,
-        /// What became of it.
+        /// The answer.
         answer: GroupAnswer,
     },
-    /// Append these to the log. When it has them, apply them and then answer these calls: a generation that a member was
-    /// told of is never given out again, also not after a restart.
+    /// Append the changes to the log. Once they are committed, apply them and then answer the calls. This order ensures
+    /// that a generation is never given out twice, even across a restart.
     Write {
-        /// What the log is to have.
+        /// The changes to append.
         changes: Vec<Change>,
-        /// Whom it concerns.
+        /// The calls to answer afterwards.
         then: Vec<(Ticket, GroupAnswer)>,
     },
 }
@@ -116,13 +116,13 @@ pub(super) struct Group {
     pub(super) members: Members,
     pub(super) protocol_type: String,
     pub(super) positions: BTreeMap<Partition, Position>,
-    /// Members of whom it is not known that the log has them as they are.
+    /// Members whose current state may not be in the log yet.
     pub(super) unsure: BTreeSet<MemberId>,
     /// The version that the log has, or is about to have.
     pub(super) written: Option<Version>,
     /// The version that the log has.
     pub(super) durable: Option<Version>,
-    /// Since when it has no members.
+    /// When its last member left.
     pub(super) empty_since: TimeMs,
     pub(super) deadline: Option<TimeMs>,
 }
@@ -159,7 +159,7 @@ pub(super) enum Members {
 }
 
 impl Members {
-    /// Nobody, in a group of a kind that gave out generations up to `generation`.
+    /// An empty group of `kind` that has given out generations up to `generation`.
     pub(super) fn after(options: &GroupOptions, kind: Kind, generation: u32) -> Self {
         match kind {
             Kind::Classic => Self::Classic(ClassicGroup::after(options.classic, generation)),
@@ -235,8 +235,7 @@ impl Group {
         }
     }
 
-    /// What the log is to have of members: of those who changed, and of the one that is about to be told something, if it is
-    /// not known to have that.
+    /// The member records to write: those that changed, and the record of `told` if it may not be in the log yet.
     pub(super) fn members_to_write(
         &mut self,
         told: Option<&MemberId>,
@@ -259,13 +258,13 @@ impl Group {
         kept.collect()
     }
 
-    /// The log has a member like this.
+    /// Notes that a member's record has reached the log.
     pub(super) fn member_written(&mut self, id: &MemberId, kept: Option<&MemberRecord>) {
         let stands = match &self.members {
             Members::Consumer(consumer) => consumer.kept(id),
             Members::Classic(_) => None,
         };
-        // If not, a newer one is on its way, or did not get there.
+        // If they differ, a newer record is in flight or was lost.
         if stands == kept {
             self.unsure.remove(id);
         }
@@ -280,7 +279,7 @@ impl Group {
 }
 
 impl GroupView<'_> {
-    /// Where it stands.
+    /// The group's state.
     pub fn state(&self) -> GroupState {
         match self {
             Self::Classic(classic) => GroupState::Classic(classic.state()),

@@ -11,7 +11,7 @@
 //! text: length u16, UTF-8
 //! ```
 //!
-//! Texts of flags that are not set are not there.
+//! A text field is present only if its flag is set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +111,7 @@ pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
     })
 }
 
-/// Of a name too long for its length there is as much as fits: such names are refused where they come in.
+/// Truncates a text that is too long for its length field. Such names are refused on arrival.
 pub(super) fn put_text(to: &mut BytesMut, text: &str) {
     let end = text.floor_char_boundary(usize::from(u16::MAX));
     let text = text.get(..end).unwrap_or_default();
@@ -142,7 +142,7 @@ pub(super) fn number(from: &mut &[u8]) -> Result<u32, BadChange> {
 }
 
 fn reads(from: &mut &[u8]) -> Result<BTreeMap<TopicName, Option<Topic>>, BadChange> {
-    // Counts are not believed: what is not there ends the loop.
+    // Nothing is allocated from a count, so a false one only runs into the end of the input.
     let mut reads = BTreeMap::new();
     for _ in 0..number(from)? {
         let name = TopicName {
@@ -242,7 +242,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_member_comes_back_from_the_log_as_it_was_and_a_cut_one_is_refused(
+        fn a_member_record_round_trips_and_is_refused_if_truncated(
             kept in members(),
             cut: prop::sample::Index,
         ) {

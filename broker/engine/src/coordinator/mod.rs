@@ -1,8 +1,8 @@
 //! Assigns shards to the members of native and Kafka groups, and keeps the committed offsets of Kafka groups.
 //!
-//! One [`Coordinator`] has the groups of one shard of the stream `_groups`. It decides about a call with a time and answers
-//! it, parks it, or says what is to be written; what was written is applied when the log has it. [`Replay`] makes a
-//! coordinator from the log when the shard is opened. So nothing is answered that a restart would forget.
+//! One [`Coordinator`] keeps the groups of one shard of the stream `_groups`. For each call it answers, parks the call,
+//! or returns changes to write. The caller applies those once they are in the log. [`Replay`] rebuilds a coordinator
+//! from the log when the shard opens. So a restart never forgets anything that a member was told.
 //!
 //! Members and assignments are written before a member learns of them, so members carry on after a restart.
 

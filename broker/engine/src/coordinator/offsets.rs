@@ -11,7 +11,7 @@ use super::core::Coordinator;
 use super::group::{Group, GroupId, Members, Position};
 use crate::membership::{MembershipRefused, Who};
 
-/// Bytes of what a group may keep beside a position.
+/// The largest metadata of a committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
 
 /// How long a group without members and offsets is kept. Kafka removes such groups at this interval.
@@ -20,11 +20,11 @@ const UNUSED_GROUP_MS: u64 = 10 * 60_000;
 /// A request to commit offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetCommit {
-    /// Who; the member id is empty for somebody who is in no group and only uses its name.
+    /// The member. Its id is empty for a client that commits without joining the group.
     pub who: Who,
-    /// Of the classic assignment, or the member's epoch; negative for somebody who is in no group.
+    /// The classic generation or the member's epoch. Negative for a client that has not joined.
     pub generation: i64,
-    /// What is committed.
+    /// The offsets to commit.
     pub positions: Vec<(Partition, Position)>,
 }
 
@@ -61,12 +61,12 @@ impl Coordinator {
         Ok(changes.collect())
     }
 
-    /// The positions of a group; none of one that is not there.
+    /// The positions of a group, or `None` if it does not exist.
     pub fn positions(&self, id: &GroupId) -> Option<&BTreeMap<Partition, Position>> {
         self.groups.get(id).map(|group| &group.positions)
     }
 
-    /// Whether a member may ask for positions as one.
+    /// Checks the member and epoch of a request to fetch offsets.
     pub fn may_ask(&self, id: &GroupId, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         match self.groups.get(id).map(|group| &group.members) {
             Some(Members::Consumer(consumer)) if epoch >= 0 => consumer.may_commit(who, epoch),
@@ -74,7 +74,7 @@ impl Coordinator {
         }
     }
 
-    /// What forgetting positions changes.
+    /// The changes that delete a group's positions in `partitions`.
     pub fn forget_positions(
         &self,
         id: &GroupId,
@@ -87,19 +87,19 @@ impl Coordinator {
         Ok(there.map(|partition| deleted(id, *partition)).collect())
     }
 
-    /// What deleting a group changes.
+    /// The changes that delete a group.
     ///
     /// # Errors
-    /// [`NotCommitted::NoGroup`], or that it has members.
+    /// [`NotCommitted::NoGroup`], or the group still has members.
     pub fn delete(&self, id: &GroupId) -> Result<Vec<Change>, NotCommitted> {
         let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
         if !known.members.is_empty() {
             return Err(MembershipRefused::RebalanceInProgress.into());
         }
-        Ok(everything(id, known))
+        Ok(delete_group(id, known))
     }
 
-    /// What is to be forgotten because nobody has used it for long, or because its stream is gone.
+    /// The changes that delete expired groups, and positions in streams that no longer exist.
     pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
         let mut changes = Vec::new();
         for (id, known) in &self.groups {
@@ -108,7 +108,7 @@ impl Coordinator {
                 keep_ms = keep_ms.min(UNUSED_GROUP_MS);
             }
             if known.members.is_empty() && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
-                changes.extend(everything(id, known));
+                changes.extend(delete_group(id, known));
                 continue;
             }
             let gone = known.positions.keys();
@@ -127,9 +127,9 @@ fn deleted(group_id: &GroupId, partition: Partition) -> Change {
     }
 }
 
-/// Deletes the positions first: a group is there until nothing of it is. Members are gone before it is; the log may not have
-/// that yet.
-fn everything(id: &GroupId, known: &Group) -> Vec<Change> {
+/// The changes that delete a group. Its own record goes last, so that nothing outlives it. Members are deleted again if
+/// their removal may not have reached the log.
+fn delete_group(id: &GroupId, known: &Group) -> Vec<Change> {
     let positions = known.positions.keys();
     let mut changes: Vec<Change> = positions.map(|partition| deleted(id, *partition)).collect();
     let members = known.unsure.iter().cloned();

@@ -1,4 +1,4 @@
-//! A coordinator as its log says.
+//! Rebuilds a coordinator from its log.
 
 use felix_model::TimeMs;
 
@@ -8,21 +8,21 @@ use super::core::Coordinator;
 use super::group::{GroupId, GroupOptions, Kind, Members};
 use crate::membership::{ClassicGroup, MemberId};
 
-/// A coordinator that reads its log, and serves nobody yet.
+/// A coordinator that is replaying its log and serves no calls yet.
 #[derive(Debug)]
 pub struct Replay {
     core: Coordinator,
 }
 
 impl Replay {
-    /// Nothing was read.
+    /// Starts with no groups.
     pub fn new(options: GroupOptions) -> Self {
         Self {
             core: Coordinator::new(options),
         }
     }
 
-    /// The next change of the log.
+    /// Applies the next change of the log.
     pub fn take(&mut self, change: Change) {
         match change {
             Change::Group {
@@ -56,7 +56,7 @@ impl Replay {
         }
     }
 
-    /// Everything was read, and it serves from `now` on.
+    /// Ends the replay and returns the coordinator. Sessions start at `now`.
     pub fn done(self, now: TimeMs) -> Coordinator {
         let mut core = self.core;
         core.resume(now);
@@ -79,7 +79,7 @@ impl Replay {
                 saved,
             ));
         } else {
-            // It begins anew, or is of another kind from here on: its members had left, or their records follow.
+            // The group is new or has changed its kind. Either its members have left, or their records follow.
             *members = Members::after(&options, kept.kind, kept.generation);
         }
     }

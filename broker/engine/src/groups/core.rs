@@ -1,4 +1,4 @@
-//! What the groups of a shard share: the group log, the claims, the clockwork, and answers on their way out.
+//! State shared by all groups of a shard: the group log, claims, timers and pending answers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,7 +12,7 @@ use super::log::GroupLogWriter;
 use super::request::{Answer, Holder, Outcome, Poll, SettleRefused, Ticket};
 use crate::options::CommitWhen;
 
-/// Names a group in memory. Never used twice, so that what is meant for a deleted group reaches no other.
+/// Identifies a group in memory. Never reused, so a late event for a deleted group cannot reach another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupId(pub(super) u64);
 
@@ -26,13 +26,13 @@ pub(super) struct Lease {
     pub(super) group: GroupId,
     pub(super) holder: Holder,
     pub(super) deadline: TimeMs,
-    /// What it covered at first. A record that is not claimed under this lease any more does not count.
+    /// The offsets of the delivery. Some may since have left this lease.
     pub(super) offsets: Vec<u64>,
-    /// How many still count.
+    /// How many of them are still claimed under it.
     left: usize,
 }
 
-/// Something that is due.
+/// The action to take when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Lapse(LeaseId),
@@ -50,7 +50,7 @@ pub(super) enum Mode {
     Claim,
     /// Those, and the records that follow them in their keys.
     ClaimSequence,
-    /// None. It waits until one is available.
+    /// No records. It only waits until one is available.
     Wait,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Waiting {
     pub(super) deadline: TimeMs,
 }
 
-/// What a read is for.
+/// The purpose of a read.
 #[derive(Debug)]
 pub(super) enum Reading {
     /// Owed records for a poll.
@@ -79,12 +79,12 @@ pub(super) enum Reading {
         /// In the order in which they are handed out.
         offsets: Vec<u64>,
     },
-    /// Records to be set aside.
+    /// Records to copy into dead letters.
     Bury {
         group: GroupId,
         burials: Vec<Burial>,
     },
-    /// Records that were set aside, for a listing.
+    /// Dead letters, for a listing.
     DeadLetters {
         ticket: Ticket,
         letters: Vec<(super::request::DeadLetterView, Want)>,
@@ -100,7 +100,7 @@ pub(super) enum Reading {
     Schedule(super::request::ScheduleId),
 }
 
-/// One record to be set aside, and who wants to hear of it.
+/// A record to turn into a dead letter, and the settlement that waits for it.
 #[derive(Clone, Debug)]
 pub(super) struct Burial {
     pub(super) offset: u64,
@@ -122,13 +122,13 @@ struct Settling {
 /// An answer that waits for the group log.
 #[derive(Debug)]
 struct PendingAnswer {
-    /// It leaves when everything below is committed.
+    /// It is sent once the group log is committed up to this offset.
     needs: u64,
     ticket: Ticket,
     answer: Answer,
 }
 
-/// Everything that is not one group's own.
+/// The state that the groups of a shard share.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) options: super::GroupOptions,
@@ -141,19 +141,19 @@ pub(super) struct Core {
     pub(super) claims: usize,
     /// Open records of all groups.
     pub(super) open: usize,
-    /// A poll waits for what another group has: from then on room is given out group by group.
+    /// A poll is waiting because the shard is at a limit. While this is set, groups are served in turn.
     pub(super) crowded: bool,
     /// The disk has no room for dead letters, which are copies of records.
     pub(super) are_dead_letters_paused: bool,
     /// Offsets of the stream that are known to hold no record.
     pub(super) skipped: Vec<Range<Offset>>,
-    /// The group that got something last.
+    /// The group that was served last.
     pub(super) last: GroupId,
     /// Polls that wait, of all groups.
     pub(super) polls: BTreeMap<Ticket, GroupId>,
     timers: BTreeSet<(TimeMs, Timer)>,
     pub(super) reads: BTreeMap<ReadId, Reading>,
-    /// Reads of what the group log does not have yet, with how far it must be.
+    /// Reads that wait for the group log to commit, each with the offset that it needs.
     early_reads: Vec<(u64, ReadId, Vec<Want>)>,
     settling: BTreeMap<SettlingId, Settling>,
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
@@ -188,7 +188,7 @@ impl Core {
         }
     }
 
-    /// A number that was never used for anything.
+    /// Returns a fresh id.
     pub(super) fn name(&mut self) -> u64 {
         self.names += 1;
         self.names
@@ -208,8 +208,8 @@ impl Core {
         self.moment = Moment { now, ..moment };
     }
 
-    /// Answers once everything decided so far is committed: also what changes nothing may have been decided by what
-    /// is still on its way.
+    /// Answers once every earlier change is committed. Even a read-only answer may depend on a change that is in
+    /// flight.
     pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
         let needs = self.group_log.end();
         if self.held.is_empty() && needs <= self.committed {
@@ -250,12 +250,12 @@ impl Core {
         }
     }
 
-    /// End of what the group log has as the stream promises it, exclusive.
+    /// The committed mark of the group log.
     pub(super) fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// Everybody who waits is refused, in order.
+    /// Refuses every pending answer and settlement, in order.
     pub(super) fn refuse_held(&mut self, refused: super::request::GroupRefused) {
         for held in std::mem::take(&mut self.held) {
             self.effects.push(Effect::Answer {
@@ -300,7 +300,7 @@ impl Core {
         self.leases.get(&id).map(|lease| &lease.holder)
     }
 
-    /// One record of a lease is not claimed under it any more.
+    /// Removes one record from a lease, and drops the lease when it is empty.
     pub(super) fn release(&mut self, id: LeaseId) {
         self.claims = self.claims.saturating_sub(1);
         let Some(lease) = self.leases.get_mut(&id) else {
@@ -314,7 +314,7 @@ impl Core {
         }
     }
 
-    /// A lease whose time has come. Its records are released one by one by whoever takes it.
+    /// Takes the offsets of an expired lease. The caller must release each of them.
     pub(super) fn lapsed(&mut self, id: LeaseId) -> Option<(GroupId, Vec<u64>)> {
         let lease = self.leases.get_mut(&id)?;
         Some((lease.group, std::mem::take(&mut lease.offsets)))
@@ -366,7 +366,7 @@ impl Core {
         });
     }
 
-    /// Answers a settlement, now or when the last of its burials is done.
+    /// Answers a settlement, now or once its last dead letter is written.
     pub(super) fn settled(&mut self, ticket: Ticket, settled: Settled) {
         let Settled { id, results, left } = settled;
         if left == 0 {
@@ -386,7 +386,7 @@ impl Core {
         SettlingId(self.name())
     }
 
-    /// One burial of a settlement is done.
+    /// Records the result for one dead letter of a settlement.
     pub(super) fn tell(
         &mut self,
         told: Option<(SettlingId, usize)>,
@@ -408,11 +408,11 @@ impl Core {
     }
 }
 
-/// A settlement as far as it was decided at once.
+/// The results of a settlement that are known at once.
 #[derive(Debug)]
 pub(super) struct Settled {
     pub(super) id: SettlingId,
     pub(super) results: Vec<Result<Outcome, SettleRefused>>,
-    /// Burials still to come.
+    /// How many dead letters are still to be written.
     pub(super) left: usize,
 }

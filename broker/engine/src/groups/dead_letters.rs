@@ -1,4 +1,4 @@
-//! Dead letters: listing them, and making them owed again or dropping them.
+//! Lists, redrives and discards dead letters.
 
 use std::ops::Bound;
 
@@ -69,7 +69,7 @@ impl Group {
         core.read(reading, wants);
     }
 
-    /// Makes dead letters owed again, from the first attempt on.
+    /// Queues dead letters for redelivery, with their attempts reset.
     pub(super) fn redrive(&mut self, core: &mut Core, ticket: Ticket, which: &Which) {
         let (runs, missing) = self.choose(core, which);
         if !runs.is_empty() {
@@ -108,7 +108,7 @@ impl Group {
         );
     }
 
-    /// Those that are there, as runs, and those that are not.
+    /// Splits `which` into runs of existing dead letters and the offsets that have none.
     fn choose(&mut self, core: &Core, which: &Which) -> (Vec<Run>, Vec<Offset>) {
         self.used = core.now();
         let (mut runs, mut missing) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! New records on their way from the stream's shard to the polls of a group.
+//! Buffers new records between the stream's shard and a group's polls.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,20 +8,20 @@ use felix_model::{Record, Records};
 use super::io::FeedId;
 use crate::batch::Batch;
 
-/// A cursor of a group in the stream's shard, with what it delivered and nobody took yet.
+/// A group's cursor in the stream's shard, with the records that no poll has taken yet.
 #[derive(Debug)]
 pub(super) struct Feed {
     pub(super) id: FeedId,
     /// The offset after the last record that was taken.
     pub(super) position: u64,
     pub(super) asked: Demand,
-    /// Where what was delivered ends.
+    /// The offset after the last buffered record.
     end: u64,
-    /// Bytes of what nobody took yet.
+    /// The size of the buffered batches.
     bytes: u64,
     batches: VecDeque<Arc<Batch>>,
     current: Option<Records>,
-    /// Taken out, and handed back because there was no room for it.
+    /// A record that was taken and put back because it did not fit.
     peeked: Option<Record>,
 }
 
@@ -57,8 +57,7 @@ impl Feed {
         self.batches.extend(batches);
     }
 
-    /// Whether a poll for so many records should wait for another delivery, because there are more and fewer than it
-    /// asks for are at hand.
+    /// Whether a poll for `most` records should wait for another pull: too few are buffered, and the stream has more.
     pub(super) fn is_short(&self, most: usize, bytes_max: u64, tail: u64) -> bool {
         let at_hand = self.end.saturating_sub(self.position);
         self.asked != Demand::Parked
@@ -81,7 +80,7 @@ impl Feed {
             if self.current.is_none() {
                 let batch = self.batches.pop_front()?;
                 self.bytes = self.bytes.saturating_sub(batch.bytes_len);
-                // A batch that cannot be read holds nothing for anybody: readers are not given it either.
+                // Skip a batch that cannot be decoded. Subscribers do not get it either.
                 self.current = batch.log().and_then(|log| Records::new(log).ok());
             }
             match self.current.as_mut().and_then(Iterator::next) {

@@ -1,14 +1,14 @@
-//! What is remembered of a group, and how each change changes it. Replaying the group log and deciding live go through
-//! the same [`Fold::apply`], so that a restart knows what was known before.
+//! A group's durable state, and how each change updates it. Live requests and replay both go through [`Fold::apply`],
+//! so a restart arrives at the same state.
 //!
 //! ```text
 //!   0         position                    next                     tail
-//!   |  finished  |  finished, but for what  |  never handed out       |
-//!   |            |  is open: owed, resting, |  (acks of an earlier    |
-//!   |            |  claimed                 |   state may lie ahead)  |
+//!   |  finished  |  finished, except the    |  never handed out       |
+//!   |            |  open records: owed,     |  (acks of an earlier    |
+//!   |            |  resting or claimed      |   state may lie ahead)  |
 //! ```
 //!
-//! What is finished is not remembered: it is what was handed out and is not open any more.
+//! Finished records are not stored. A record is finished if it was handed out and is no longer open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,16 +30,16 @@ pub(super) struct Fold {
     pub(super) persisted: bool,
     /// The first offset never handed out.
     pub(super) next: u64,
-    /// Handed out, or redriven, and not finished.
+    /// Records that were handed out or redriven, and are not finished.
     pub(super) open: BTreeMap<u64, Open>,
-    /// Finished at or above `next`.
+    /// Finished offsets at or above `next`.
     pub(super) ahead: Ranges,
-    /// Set aside.
+    /// Dead letters, by offset.
     pub(super) dead_letters: BTreeMap<u64, DeadLetter>,
-    /// Bytes kept of those.
+    /// The total size of the dead letters' stored records.
     pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
-    /// `None` until the group is used. A retry policy alone does not use it.
+    /// `None` until the group is first used. Setting a retry policy does not count as use.
     pub(super) settings: Option<ShardSettings>,
     /// The open records that claims took, by key.
     pub(super) order: KeyOrder,
@@ -51,12 +51,12 @@ pub(super) struct Fold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Open {
     pub(super) attempts: u32,
-    /// Where the group log keeps its bytes, for one that was redriven.
+    /// For a redriven record, the offset of its copy in the group log.
     pub(super) kept: Option<u64>,
     pub(super) state: State,
 }
 
-/// Where an open record is. Only `Resting` outlives the process; everything else is owed at once after it.
+/// The state of an open record. Only `Resting` survives a restart; the others become `Owed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Owed,
@@ -64,19 +64,19 @@ pub(super) enum State {
     /// It is being read for a poll.
     Fetching(ReadId),
     Claimed(LeaseId),
-    /// It is being read to be set aside.
+    /// It is being read to become a dead letter.
     Burying,
 }
 
-/// One record that was set aside.
+/// A record that the group has given up on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DeadLetter {
     pub(super) attempts: u32,
     pub(super) at: TimeMs,
     pub(super) reason: Arc<str>,
-    /// Bytes kept; 0 when nothing was.
+    /// The size of the stored copy, or 0 if there is none.
     pub(super) bytes: u64,
-    /// Where in the group log.
+    /// The offset of the copy in the group log.
     pub(super) group_log: u64,
 }
 
@@ -91,7 +91,7 @@ impl Open {
 }
 
 impl Fold {
-    /// Everything below is finished.
+    /// The offset below which every record is finished.
     pub(super) fn position(&self) -> u64 {
         let next = self.ahead.end_of(self.next).unwrap_or(self.next);
         match self.open.first_key_value() {
@@ -100,7 +100,7 @@ impl Fold {
         }
     }
 
-    /// Takes note of a change that the group log has, or is about to have, at `group_log`.
+    /// Applies a change that is, or will be, at offset `group_log` of the group log.
     pub(super) fn apply(&mut self, change: &Change, group_log: u64) {
         self.persisted = true;
         self.order.unblocked.clear();
@@ -187,7 +187,7 @@ impl Fold {
         }
     }
 
-    /// Everything below `next` was handed out or was not there.
+    /// Moves the first offset never handed out forward to `next`.
     fn pass(&mut self, next: u64) {
         self.next = self.next.max(next);
         self.ahead.remove_below(self.next);
@@ -226,7 +226,7 @@ impl Fold {
         );
     }
 
-    /// One that is open already, because the group was moved back, only stops being set aside.
+    /// A record may be open already after a seek backwards. It then keeps its attempts.
     fn redrive(&mut self, offset: u64) {
         let Some(letter) = self.take_dead_letter(offset) else {
             return;
@@ -242,8 +242,8 @@ impl Fold {
         Some(letter)
     }
 
-    /// What is below `below` is gone from the stream. Claimed records are with their holders; those whose bytes the
-    /// group log has are not lost.
+    /// Drops the records below `below`, which retention removed. Claimed records stay, because their workers have them,
+    /// and so do those with a copy in the group log.
     fn skip(&mut self, below: u64) {
         let lost: Vec<u64> = self.lost_below(below).collect();
         for offset in lost {
@@ -262,7 +262,7 @@ impl Fold {
             .map(|(&offset, _)| offset)
     }
 
-    /// Where the group log keeps bytes that this group needs.
+    /// Collects the offsets of the record copies in the group log that this group still needs.
     pub(super) fn group_log_refs(&self, refs: &mut BTreeSet<u64>) {
         let letters = self.dead_letters.values().filter(|letter| letter.bytes > 0);
         refs.extend(letters.map(|letter| letter.group_log));
@@ -305,7 +305,7 @@ impl Fold {
         out
     }
 
-    /// `None`: it is malformed.
+    /// Returns `None` if the record is malformed.
     pub(super) fn decode(mut fields: Fields) -> Option<Self> {
         let mut fold = Self {
             persisted: true,
@@ -365,7 +365,7 @@ impl Fold {
         Some(fold)
     }
 
-    /// The same as after a restart: whoever held something is gone.
+    /// Drops all claims, as a restart does.
     pub(super) fn forget_holders(&mut self) {
         for open in self.open.values_mut() {
             if !matches!(open.state, State::Resting(_)) {
@@ -375,7 +375,7 @@ impl Fold {
     }
 }
 
-/// Whether a group log record of a group may hold this many bytes beside the record it keeps.
+/// The copy to store with a dead letter: `batch`, or nothing if that would take `held` over `limit`.
 pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
     if held.saturating_add(batch.len() as u64) > limit {
         Bytes::new()

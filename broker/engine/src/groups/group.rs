@@ -1,4 +1,4 @@
-//! One group as it is served: what is remembered of it, and what is in memory beside that.
+//! One running group: its durable state, and the state that lives only in memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,21 +24,22 @@ pub(super) struct Group {
     pub(super) owed: BTreeSet<u64>,
     /// Open records that wait for an earlier record of their key.
     pub(super) blocked: BTreeSet<u64>,
-    /// Open records on a claim.
+    /// How many open records are claimed.
     pub(super) claimed: usize,
-    /// Acks below it are taken even of what this state did not hand out: an earlier one may have.
+    /// Acks below this offset are accepted even for records not handed out yet, because they may have been handed out
+    /// before a restart.
     pub(super) inherited: u64,
-    /// Owed records that retention took.
+    /// How many unfinished records retention removed.
     pub(super) trimmed: u64,
-    /// Offsets that retention took before anybody got them, to be told with the next record handed out first.
+    /// How many offsets retention removed before they were delivered. Reported with the next first delivery.
     pub(super) skipped: u64,
-    /// Below it the stream's log is known to hold nothing.
+    /// The stream's start when the group was last trimmed.
     trimmed_below: u64,
     pub(super) waiting: VecDeque<Waiting>,
     pub(super) feed: Option<Feed>,
-    /// The newest connection on which a member took over his earlier claims.
+    /// For each member, the newest connection on which it reclaimed its earlier claims.
     pub(super) reclaimed: BTreeMap<Arc<[u8]>, u64>,
-    /// When somebody last asked.
+    /// The time of the last request.
     pub(super) used: TimeMs,
 }
 
@@ -62,13 +63,14 @@ impl Group {
         }
     }
 
-    /// After a restart: everything open is owed, rests, or is kept for the worker that may be running it.
+    /// Restores the open records after a restart. Each is redelivered, keeps its delay, or stays claimed for the worker
+    /// that may be running it.
     pub(super) fn restore(&mut self, core: &mut Core) {
         core.open += self.fold.open.len();
         let settings = self.settings();
         let keeps_claims = settings.shared || settings.max_running.is_some();
         let (mut owed, mut running) = (Vec::new(), Vec::new());
-        // By a clock that was ahead when it was written it would rest longer than anybody can ask for.
+        // A delay written by a clock that ran ahead could exceed the longest one allowed.
         let latest = core.now().plus(limits::DELAY_MS_MAX);
         for (&offset, open) in &mut self.fold.open {
             match &mut open.state {
@@ -103,8 +105,8 @@ impl Group {
         }
     }
 
-    /// Decides a change: it goes into the group log and is what holds from here on. Whatever is in memory about the records
-    /// that it takes away must be undone before, with [`Self::leave`].
+    /// Writes a change to the group log and applies it. First call [`Self::leave`] for every open record that the
+    /// change removes.
     pub(super) fn commit(&mut self, core: &mut Core, change: &Change) {
         let before = self.fold.open.len();
         let now = core.now();
@@ -121,7 +123,7 @@ impl Group {
         core.open = (core.open + self.fold.open.len()).saturating_sub(before);
     }
 
-    /// Takes an open record out of whatever it is in: what is owed, what rests, or a claim.
+    /// Removes an open record from the redelivery queue, its delay timer or its claim.
     pub(super) fn leave(&mut self, core: &mut Core, offset: u64) {
         let Some(open) = self.fold.open.get_mut(&offset) else {
             return;
@@ -142,7 +144,7 @@ impl Group {
         core.release(lease);
     }
 
-    /// Makes open records owed; poison among them is set aside.
+    /// Queues open records for redelivery. Those without attempts left become dead letters.
     pub(super) fn owe(&mut self, core: &mut Core, offsets: impl IntoIterator<Item = u64>) {
         let limit = self.attempts_max(core);
         let is_full = self.no_room_for_letter(core).is_some();
@@ -169,14 +171,14 @@ impl Group {
             }
         }
         self.bury(core, burials);
-        // There is no room to set them aside, so there is no use in reading them.
+        // There is no room for their dead letters, so do not read them yet.
         let due = core.now().plus(limits::BURY_AGAIN_MS);
         for offset in later {
             self.rest(core, offset, due);
         }
     }
 
-    /// Lets an open record rest until `due`.
+    /// Delays an open record until `due`.
     pub(super) fn rest(&mut self, core: &mut Core, offset: u64, due: TimeMs) {
         if let Some(open) = self.fold.open.get_mut(&offset) {
             open.state = State::Resting(due);
@@ -184,7 +186,7 @@ impl Group {
         }
     }
 
-    /// A record has rested.
+    /// Queues a record whose delay has ended.
     pub(super) fn rested(&mut self, core: &mut Core, offset: u64) {
         let open = self.fold.open.get(&offset);
         if open.is_some_and(|open| matches!(open.state, State::Resting(_))) {
@@ -193,7 +195,7 @@ impl Group {
         }
     }
 
-    /// The claims of a delivery have lapsed.
+    /// Queues the records of an expired lease for redelivery.
     pub(super) fn lapse(&mut self, core: &mut Core, lease: LeaseId, offsets: Vec<u64>) {
         let mut lapsed = Vec::with_capacity(offsets.len());
         for offset in offsets {
@@ -207,7 +209,7 @@ impl Group {
         self.serve(core);
     }
 
-    /// Finishes open records, ascending.
+    /// Marks open records as finished. `runs` must ascend.
     pub(super) fn finish(&mut self, core: &mut Core, runs: Vec<Run>) {
         if runs.is_empty() {
             return;
@@ -218,7 +220,7 @@ impl Group {
         self.commit(core, &Change::Finished(runs));
     }
 
-    /// Takes note of what retention took away.
+    /// Drops the records that retention removed, and counts them.
     pub(super) fn trim(&mut self, core: &mut Core) {
         let below = core.moment.start.0;
         if below <= self.trimmed_below {
@@ -233,7 +235,7 @@ impl Group {
         for offset in lost {
             self.leave(core, offset);
         }
-        // A group that never was anywhere begins at the start, and has lost nothing.
+        // A group without a stored position begins at the stream's start, so it has lost nothing.
         if self.fold.persisted {
             let never = self.never_handed_out(below);
             self.trimmed += never;
@@ -257,7 +259,7 @@ impl Group {
         below.saturating_sub(next).saturating_sub(ahead.sum())
     }
 
-    /// Forgets every claim and everything that is owed. Polls that were being served wait again, first in line.
+    /// Drops every claim and pending redelivery. Polls that were being served return to the front of the queue.
     pub(super) fn void(&mut self, core: &mut Core) {
         let open: Vec<u64> = self.fold.open.keys().copied().collect();
         for offset in open {
@@ -276,7 +278,7 @@ impl Group {
             .collect();
         for read in reads.into_iter().rev() {
             match core.reads.remove(&read) {
-                // Its timer may have come and gone.
+                // Its timer may have fired during the read.
                 Some(Reading::Poll { waiting, .. }) if waiting.deadline <= core.now() => {
                     self.answer_empty(core, &waiting);
                 }
@@ -331,7 +333,7 @@ impl Group {
         }
     }
 
-    /// Nothing would be lost if it were forgotten.
+    /// Whether the group can be dropped from memory without loss.
     pub(super) fn is_empty(&self) -> bool {
         !self.fold.persisted && self.fold.open.is_empty() && self.waiting.is_empty()
     }

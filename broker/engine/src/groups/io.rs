@@ -1,4 +1,4 @@
-//! Everything that can happen to the groups of a shard, and everything they want done.
+//! The inputs and effects of a shard's groups.
 
 use std::sync::Arc;
 
@@ -17,45 +17,45 @@ pub struct FeedId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What the shell knows when it hands in an input.
+/// The clocks and the stream's offsets, which the driver passes with every input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// The time by a clock that only goes forward: leases, waits and rests go by it.
+    /// The monotonic time, used for claims, waits and delays.
     pub now: TimeMs,
-    /// The time of day. It may be set, also back: schedules go by it.
+    /// The wall-clock time, used for schedules. It may jump in either direction.
     pub wall: TimeMs,
     /// Oldest offset the stream's log holds.
     pub start: Offset,
     /// Committed mark of the stream's log. Exclusive.
     pub tail: Offset,
-    /// Where the last record for readers ends. Only control batches lie between it and `tail`.
+    /// The end of the last record that readers see. Only control batches lie between it and `tail`.
     pub visible_end: Offset,
 }
 
-/// Where a record is.
+/// The log that holds a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogKind {
-    /// In the log of the stream.
+    /// The stream's log.
     Data,
-    /// In the group log, among what the groups keep.
+    /// The group log.
     Group,
 }
 
 /// One record that must be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Want {
-    /// Which log.
+    /// The log.
     pub place: LogKind,
-    /// Where in it.
+    /// The offset in that log.
     pub at: Offset,
 }
 
-/// What reading one record came to.
+/// The result of reading one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     /// The record.
     Record(Record),
-    /// There is none at that offset (any more).
+    /// The log has no record at that offset.
     Nothing,
     /// The log could not be read there.
     Unreadable,
@@ -64,141 +64,141 @@ pub enum Found {
 /// Why a cursor ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedEnd {
-    /// Retention took what was to come next.
+    /// Retention removed the next record.
     TooOld {
         /// Oldest offset held.
         oldest: Offset,
     },
     /// The log cannot be read there.
     Unreadable {
-        /// Where.
+        /// The offset that cannot be read.
         position: Offset,
     },
     /// The shard takes no more readers, or is closing.
     Closed,
 }
 
-/// One thing that happened.
+/// An event that drives the groups.
 #[derive(Debug)]
 pub enum Input {
-    /// Somebody asks. Answered by [`Effect::Answer`], sooner or later.
+    /// A client's request. [`Effect::Answer`] answers it, possibly in a later turn.
     Ask {
         /// Comes back with the answer.
         ticket: Ticket,
-        /// What.
+        /// The request.
         ask: GroupRequest,
     },
-    /// Nobody waits for an answer any more. A poll that still waits takes nothing.
+    /// The client has stopped waiting. If the request is a waiting poll, it claims nothing.
     Forget {
-        /// Which.
+        /// The request.
         ticket: Ticket,
     },
     /// The stream's shard delivers to a cursor.
     Fed {
-        /// Which.
+        /// The cursor.
         feed: FeedId,
         /// The batches, ascending; the first may begin below what was asked for.
         batches: Vec<Arc<Batch>>,
     },
     /// A cursor that was pulled has nothing, and delivers with the next commit.
     FeedParked {
-        /// Which.
+        /// The cursor.
         feed: FeedId,
     },
     /// A cursor ended.
     FeedEnded {
-        /// Which.
+        /// The cursor.
         feed: FeedId,
-        /// Why.
+        /// The reason.
         why: FeedEnd,
     },
-    /// Answers [`Effect::Read`]. Wants that are left out were not read for want of room.
+    /// Answers [`Effect::Read`]. Records beyond the read's size limit are left out.
     Read {
-        /// Which.
+        /// The read.
         read: ReadId,
-        /// In the order of the wants.
+        /// The results, in the order requested.
         found: Vec<(Want, Found)>,
     },
     /// The group log wrote everything below `end`.
     LaneWritten {
-        /// Exclusive.
+        /// The offset after the last written record.
         end: Offset,
     },
-    /// The group log made everything below `end` survive power loss; it is written, too.
+    /// The group log wrote and flushed everything below `end`.
     LaneFlushed {
-        /// Exclusive.
+        /// The offset after the last flushed record.
         end: Offset,
     },
-    /// The group log failed. The groups stop and must be opened anew from it.
+    /// A write to the group log failed. The groups stop and must be reopened from the log.
     LaneFailed {
-        /// How.
+        /// The failure.
         why: WriteFailure,
     },
     /// Answers [`Effect::Append`].
     Appended {
-        /// Which.
+        /// The schedule.
         id: ScheduleId,
-        /// What became of it.
+        /// The result of the append.
         outcome: Result<(), AppendRefused>,
     },
-    /// [`Groups::next_timeout`](super::Groups::next_timeout) has come.
+    /// The time given by [`Groups::next_timeout`](super::Groups::next_timeout) has passed.
     Timeout,
-    /// Write the whole state into the group log, so that what is older can go.
+    /// Write the whole state to the group log, so that compaction can drop older records.
     Checkpoint,
-    /// Stop: whoever waits is refused.
+    /// Stop, and refuse the pending requests.
     Close,
 }
 
-/// One thing to do. Carry them out in the order in which they were pushed.
+/// An action for the driver. Carry effects out in the order in which they were pushed.
 #[derive(Debug)]
 pub enum Effect {
     /// Hand a batch to the group log, which writes in this order.
     Write {
-        /// Patched with its base offset and generation.
+        /// The batch, patched with its base offset and generation.
         batch: Bytes,
-        /// Where the group log ends with it, exclusive.
+        /// The offset after the batch.
         end: Offset,
     },
-    /// Answer a question.
+    /// Answer a request.
     Answer {
-        /// Which.
+        /// The request.
         ticket: Ticket,
         /// The answer.
         answer: Answer,
     },
     /// Attach a cursor to the stream's shard. Answered by [`Input::Fed`] after pulls, or by [`Input::FeedEnded`].
     Feed {
-        /// Its name.
+        /// The cursor's id.
         feed: FeedId,
-        /// Where it begins.
+        /// Its first offset.
         from: Offset,
     },
     /// Let a cursor deliver once.
     Pull {
-        /// Which.
+        /// The cursor.
         feed: FeedId,
     },
-    /// Take a cursor away. Nothing is expected of it any more.
+    /// Detach a cursor. No answer is expected.
     Unfeed {
-        /// Which.
+        /// The cursor.
         feed: FeedId,
     },
     /// Read records. Answered by [`Input::Read`].
     Read {
-        /// Its name.
+        /// The read's id.
         read: ReadId,
         /// Which records, ascending within each log.
         wants: Vec<Want>,
-        /// Stop when so many bytes were read; one record is read even when it is larger.
+        /// Stop after this many bytes. The first record is read even if it is larger.
         max_bytes: usize,
     },
     /// Append a scheduled record to the stream. Answered by [`Input::Appended`].
     Append {
-        /// Which.
+        /// The schedule.
         id: ScheduleId,
         /// A record batch v2 of one record, marked internal.
         batch: BytesMut,
     },
-    /// The groups were told to close, and everybody has heard.
+    /// The groups have closed, and every request is answered.
     Closed,
 }

@@ -1,7 +1,7 @@
 //! The record format of the group log.
 //!
-//! A group log is a log like the stream's. Every record of it says one change; its key is the group's name, or nothing when
-//! it is about the shard. A value begins with a version and a kind; numbers are varints (LEB128, unsigned).
+//! The group log is an ordinary log in which each record holds one change. The key is the group's name, or empty for a
+//! change to the whole shard. A value begins with a version and a kind. Numbers are unsigned LEB128 varints.
 //!
 //! ```text
 //! 1  delivered    next, runs            first deliveries: attempts 1
@@ -49,10 +49,10 @@ use super::{Cron, Retained, ShardSettings};
 
 const VERSION: u8 = 1;
 
-/// A batch is closed at this size, so that it stays well below the limit of batches whatever comes last.
+/// A batch is closed at this size, so that it stays well below the batch size limit even with a large last record.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// What happened to one group, as it is remembered.
+/// A stored change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Delivered {
@@ -88,7 +88,7 @@ pub(super) enum Change {
     },
 }
 
-/// A record that is set aside.
+/// A dead letter as it is written to the group log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NewDeadLetter {
     pub(super) offset: u64,
@@ -99,7 +99,7 @@ pub(super) struct NewDeadLetter {
     pub(super) batch: Bytes,
 }
 
-/// What happened to one scheduled record.
+/// A stored change to one schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Planned {
     Scheduled {
@@ -119,7 +119,7 @@ pub(super) enum Planned {
     Cancelled,
 }
 
-/// One record of the group log, read.
+/// A decoded record of the group log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
     Group(Bytes, Change),
@@ -131,13 +131,13 @@ pub(super) enum Entry {
     RetentionState(Retained),
 }
 
-/// Why a record of the group log cannot be understood.
+/// Why a record of the group log cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupLogRefused {
     /// It ends too early, or a field of it is out of bounds.
     #[error("the record at offset {at} of the group log is malformed")]
     Malformed {
-        /// Where.
+        /// The record's offset.
         at: Offset,
     },
     /// A newer build wrote it.
@@ -145,7 +145,7 @@ pub enum GroupLogRefused {
         "the record at offset {at} of the group log is of version {version}, kind {kind}: start the newer build"
     )]
     Newer {
-        /// Where.
+        /// The record's offset.
         at: Offset,
         /// Its version.
         version: u8,
@@ -157,12 +157,12 @@ pub enum GroupLogRefused {
     Batch(#[from] felix_model::BatchRefused),
 }
 
-/// The group log as it is written.
+/// Collects records for the group log into batches.
 #[derive(Debug)]
 pub(super) struct GroupLogWriter {
     generation: Generation,
     builder: Option<BatchBuilder>,
-    /// Of the first record in the builder.
+    /// The offset of the first record in the builder.
     base: u64,
     /// The offset the next record gets.
     next: u64,
@@ -212,7 +212,7 @@ impl GroupLogWriter {
         self.push(now, None, &value.0, effects);
     }
 
-    /// Writes everything into one batch, whatever its size, so that it is there as a whole or not at all.
+    /// Writes a checkpoint as one batch, whatever its size, so that it is atomic.
     pub(super) fn push_checkpoint(
         &mut self,
         now: TimeMs,
@@ -233,7 +233,7 @@ impl GroupLogWriter {
         Ok(at)
     }
 
-    /// Says where the record was put. A record that a batch cannot hold cannot come here: every part of it is bounded.
+    /// Adds a record and returns its offset. Every field is bounded, so the record always fits a batch.
     fn push(
         &mut self,
         now: TimeMs,
@@ -254,14 +254,14 @@ impl GroupLogWriter {
         let pushed = builder.push(millis(now), key, Some(value), &[]);
         debug_assert!(
             pushed.is_ok(),
-            "a group log record fits a batch: {pushed:?}"
+            "a group log record does not fit a batch: {pushed:?}"
         );
         let at = self.next;
         self.next += u64::from(pushed.is_ok());
         at
     }
 
-    /// Hands over what was pushed since the last time.
+    /// Pushes a write for the records added since the last call.
     pub(super) fn finish(&mut self, effects: &mut Vec<Effect>) {
         let Some(builder) = self.builder.take() else {
             return;
@@ -276,7 +276,7 @@ impl GroupLogWriter {
                     end: Offset(self.next),
                 });
             }
-            Err(error) => debug_assert!(false, "a group log batch can be built: {error}"),
+            Err(error) => debug_assert!(false, "cannot build a group log batch: {error}"),
         }
     }
 }
@@ -292,7 +292,7 @@ fn millis(now: TimeMs) -> i64 {
     i64::try_from(now.0).unwrap_or(i64::MAX)
 }
 
-/// A record as a batch of its own, so that its key, headers and time stay with it.
+/// Encodes a record as a batch of its own, which preserves its key, headers and time.
 pub(super) fn alone(record: &Record) -> Result<Bytes, BuildRefused> {
     let internal = !record.internal.is_empty();
     let headers = if internal {
@@ -325,7 +325,7 @@ pub(super) fn only(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
-/// The record that was kept in a group log record, if one was.
+/// The copy of a dead letter's or schedule's record inside a group log record, if it has one.
 pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
         Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),
@@ -568,7 +568,7 @@ impl Entry {
     }
 }
 
-/// The value of a group log record as it grows.
+/// Encodes the value of a group log record.
 #[derive(Clone, Debug)]
 pub(super) struct Writer(pub(super) BytesMut);
 
@@ -637,7 +637,7 @@ impl Writer {
     }
 }
 
-/// The value of a group log record as it is read. Nothing is reserved for what is not there.
+/// Decodes the value of a group log record. It never allocates for more than the input can hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fields(Bytes);
 
@@ -711,7 +711,7 @@ impl Fields {
         mut one: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
         let count = self.number()?;
-        // Each takes two bytes at least, so a false count runs into the end before it costs anything.
+        // Each item takes at least two bytes, so the input's length caps the allocation for a false count.
         let mut list = Vec::with_capacity(usize::try_from(count).ok()?.min(self.0.len() / 2));
         for _ in 0..count {
             list.push(one(self)?);
@@ -797,7 +797,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn every_kind_of_change_round_trips() {
         let records = written(|group_log, effects| {
             for change in changes() {
                 group_log.push_change(TimeMs(1), b"g", &change, effects);
@@ -822,7 +822,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_cut_anywhere_is_malformed_and_nothing_worse() {
+    fn a_truncated_record_is_malformed() {
         let records = written(|group_log, effects| {
             for change in changes() {
                 group_log.push_change(TimeMs(1), b"g", &change, effects);

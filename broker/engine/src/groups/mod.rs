@@ -1,21 +1,24 @@
 //! The consumer groups of one shard, and the records scheduled for it, as a state machine.
 //!
-//! A group is a position that several workers share. It hands out records, remembers who has which until when, and
-//! moves on as they are finished. What a restart must not forget is written to the *group log*, a log beside the stream's,
-//! before anybody is answered: what was handed out and how often, what was finished, what was set aside with its
-//! bytes. Claims live in memory: after a restart their records are owed at once, with the attempts they had.
-//! Shared groups and those with a limit on running jobs first give their workers time to renew.
+//! A group is a position that several workers share. It hands out records, tracks their claims, and advances as they
+//! are finished. Deliveries, attempts, acks and dead letters are written to the *group log*, a second log beside the
+//! stream's, before the client is answered. Claims live only in memory, so after a restart their records are
+//! redelivered at once and keep their attempts. Shared groups and those with a limit on running jobs first give their
+//! workers time to renew.
 //!
-//! [`Groups::handle`] takes one [`Input`] and pushes the [`Effect`]s that follow; [`Groups::finish`] ends a turn and
-//! hands over what the turn has for the group log as one batch. Answers leave when everything decided before them is
-//! committed there. `fold.rs` is what is remembered and how changes change it, live and in replay alike; `serve.rs`
-//! hands out, `settle.rs` takes back, `retry.rs` retries, `select.rs` chooses by key, `settings.rs` limits,
-//! `log.rs` draws what is written, `schedule.rs` appends records at their time.
+//! [`Groups::handle`] takes one [`Input`] and pushes the resulting [`Effect`]s. [`Groups::finish`] ends a turn and
+//! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
 //!
-//! The promises: what was acknowledged is never handed out again; what was not always is, or is set aside; nobody
-//! gets a record more often than the attempts allow; first deliveries come in the order of offsets (for claims, within each key);
-//! a record that
-//! nobody can process does not hold up those behind it; nothing is skipped but what retention took, with a count.
+//! `fold.rs` holds the durable state, `log.rs` its format, `serve.rs` polls, `settle.rs` acks, `retry.rs` retries,
+//! `select.rs` ordering by key, `settings.rs` a group's limits, and `schedule.rs` scheduled records.
+//!
+//! The guarantees:
+//!
+//! - An acknowledged record is never handed out again.
+//! - Any other record is redelivered until it runs out of attempts, and then becomes a dead letter.
+//! - First deliveries come in offset order (for claims, within each key).
+//! - A record that no worker can process does not block later ones.
+//! - Only records that retention removed are skipped, and they are counted.
 
 mod core;
 mod cron;
@@ -67,24 +70,24 @@ use self::schedule::Schedules;
 use crate::options::CommitWhen;
 use crate::refused::WriteFailure;
 
-/// What the groups of a shard are opened with.
+/// The options of a shard's groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOptions {
-    /// What commits a batch of the group log: as the stream has it.
+    /// When a batch of the group log is committed. It matches the stream's setting.
     pub commit: CommitWhen,
-    /// What must have happened to a schedule's mark before its record is appended. `Flushed`, unless the stream never
-    /// flushes: only then is the record there once also after a power cut.
+    /// How durable a schedule's `firing` mark must be before its record is appended. Use `Flushed` unless the stream
+    /// never flushes, because only that prevents a duplicate after a power cut.
     pub fire: CommitWhen,
     /// Written into every batch of the group log.
     pub generation: Generation,
-    /// How often a record is handed out before it is set aside.
+    /// How often a record is handed out before it becomes a dead letter.
     pub attempts_max: u32,
-    /// How long a claim lasts when nothing else is said, in milliseconds.
+    /// The default duration of a claim, in milliseconds.
     pub visibility_ms: u64,
 }
 
 impl GroupOptions {
-    /// The usual, for a stream that commits so.
+    /// The defaults for a stream with this commit mode.
     pub fn new(commit: CommitWhen) -> Self {
         Self {
             commit,
@@ -99,19 +102,19 @@ impl GroupOptions {
 /// Sums over the groups of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Groups.
+    /// The number of groups.
     pub groups: u64,
     /// Offsets up to the tail that are not finished, of all groups together.
     pub lag: u64,
-    /// Records out on a claim.
+    /// Claimed records.
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
-    /// Records set aside.
+    /// Dead letters.
     pub dead_letters: u64,
     /// Polls that wait.
     pub waiting: u64,
-    /// Owed records that retention took away.
+    /// Unfinished records that retention removed.
     pub trimmed: u64,
     /// Records scheduled.
     pub schedules: u64,
@@ -125,9 +128,9 @@ pub struct Groups {
     names: BTreeMap<GroupName, GroupId>,
     schedules: Schedules,
     retained: Retained,
-    /// Where the newest checkpoint is in the group log.
+    /// The offset of the newest checkpoint in the group log.
     checkpoint: u64,
-    /// When cursors that nobody uses are looked for next.
+    /// When to check for idle cursors next.
     idle_at: TimeMs,
     stopped: Option<GroupRefused>,
 }
@@ -135,7 +138,7 @@ pub struct Groups {
 impl Groups {
     /// Advances by one input and pushes what must be done. Call [`Self::finish`] before the effects are carried out.
     pub fn handle(&mut self, moment: Moment, input: Input, effects: &mut Vec<Effect>) {
-        // What recovery decided comes first.
+        // The effects of recovery come first.
         effects.append(&mut self.core.effects);
         self.core.effects = std::mem::take(effects);
         self.core.observe(moment);
@@ -146,7 +149,7 @@ impl Groups {
         *effects = std::mem::take(&mut self.core.effects);
     }
 
-    /// Ends a turn: what its inputs have for the group log becomes one batch.
+    /// Ends a turn, and writes its changes to the group log as one batch.
     pub fn finish(&mut self, effects: &mut Vec<Effect>) {
         if self.stopped.is_none() {
             self.core.group_log.finish(effects);
@@ -176,7 +179,7 @@ impl Groups {
         self.schedules.is_paused = is_paused;
     }
 
-    /// Lets the records rest that would become dead letters, so that acknowledgements get the last of the disk.
+    /// Postpones new dead letters, so that the remaining disk space is left for acks.
     pub fn pause_dead_letters(&mut self, is_paused: bool) {
         self.core.are_dead_letters_paused = is_paused;
     }
@@ -186,17 +189,17 @@ impl Groups {
         self.core.skipped = skipped;
     }
 
-    /// Whether the group log failed, and the groups must be opened anew from it.
+    /// Whether the groups have closed or their log has failed. They must then be reopened from the log.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()
     }
 
-    /// The end of what the group log has, or is about to have. Exclusive.
+    /// The end of the group log, including records that are not written yet.
     pub fn group_log_end(&self) -> Offset {
         Offset(self.core.group_log.end())
     }
 
-    /// What the group log says about the shard's retention, including changes that are not committed yet.
+    /// The shard's retention state, including changes that are not committed yet.
     pub fn retained(&self) -> &Retained {
         &self.retained
     }
@@ -284,7 +287,7 @@ impl Groups {
         }
     }
 
-    /// Nothing is decided any more; whoever asks is refused.
+    /// Handles an input after the groups have stopped. Every request is refused.
     fn advance_stopped(&mut self, input: &Input, refused: GroupRefused) {
         match input {
             Input::Ask { ticket, .. } => {
@@ -306,8 +309,8 @@ impl Groups {
         }
     }
 
-    /// The shard is full, and polls of some group wait for what another has: each group has its turn, from the one after
-    /// that which was served last, so that none takes back what it finishes before the others were asked.
+    /// Serves the waiting groups in turn while the shard is at a limit. It starts after the group served last, so that
+    /// no group can keep the capacity that it frees.
     fn share(&mut self) {
         self.core.crowded = false;
         let waiting = |(id, group): (&GroupId, &Group)| (!group.waiting.is_empty()).then_some(*id);
@@ -336,11 +339,11 @@ impl Groups {
         for group in self.groups.values_mut() {
             group.drop_feed(&mut self.core);
         }
-        // What is in the group log's inbox may still be written; whoever waits for it cannot be told that it was.
+        // Queued writes may still reach the group log, but they can no longer be confirmed.
         self.core.refuse_held(refused);
         let refused = refused.untouched();
         for (ticket, _) in std::mem::take(&mut self.core.polls) {
-            // A poll that waited when the shard closed was in vain: whoever asks again hears where the shard is.
+            // On close, a waiting poll gets an empty answer. The client's next poll finds the shard's new leader.
             let answer = if refused == GroupRefused::Closed {
                 Answer::Records(Vec::new())
             } else {
@@ -488,7 +491,7 @@ impl Groups {
         Some((group, &mut self.core))
     }
 
-    /// Carries something out with a group, which is made if it is not there.
+    /// Runs `act` on a group, and creates the group if it is new.
     fn with_group(
         &mut self,
         ticket: Ticket,
@@ -619,7 +622,7 @@ impl Groups {
     }
 
     fn was_read(&mut self, read: ReadId, found: Vec<(Want, Found)>) {
-        // A read that nobody remembers was for claims that were voided.
+        // An unknown read belongs to a group that was moved or deleted meanwhile.
         match self.core.reads.remove(&read) {
             Some(Reading::Poll {
                 group,
@@ -701,12 +704,12 @@ impl Groups {
         let now = self.core.now();
         if now >= self.idle_at {
             self.idle_at = now.plus(limits::IDLE_MS / 10);
-            self.let_go(now);
+            self.drop_idle(now);
         }
     }
 
-    /// Takes away the cursors that nobody used for long, and groups that never were anything.
-    fn let_go(&mut self, now: TimeMs) {
+    /// Detaches idle cursors, and drops idle groups that have nothing stored.
+    fn drop_idle(&mut self, now: TimeMs) {
         for group in self.groups.values_mut() {
             let idle = now.since(group.used) >= limits::IDLE_MS && group.waiting.is_empty();
             if idle {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-/// A set of offsets. Ranges that touch are one.
+/// A set of offsets. Adjacent ranges are merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges {
-    /// First offset to the one after the last.
+    /// Maps the start of each range to its exclusive end.
     ranges: BTreeMap<u64, u64>,
 }
 
@@ -22,7 +22,7 @@ impl Ranges {
         self.end_of(offset).is_some()
     }
 
-    /// Where the range that holds `offset` ends, exclusive.
+    /// The exclusive end of the range that holds `offset`.
     pub(super) fn end_of(&self, offset: u64) -> Option<u64> {
         let (_, end) = self.ranges.range(..=offset).next_back()?;
         (*end > offset).then_some(*end)
@@ -47,7 +47,7 @@ impl Ranges {
         self.ranges.insert(start, end);
     }
 
-    /// Forgets what lies below `offset`.
+    /// Removes the offsets below `offset`.
     pub(super) fn remove_below(&mut self, offset: u64) {
         while let Some((&start, &end)) = self.ranges.first_key_value()
             && start < offset
@@ -60,7 +60,7 @@ impl Ranges {
         }
     }
 
-    /// Forgets what lies at or above `offset`.
+    /// Removes the offsets at or above `offset`.
     pub(super) fn remove_from(&mut self, offset: u64) {
         let _ = self.ranges.split_off(&offset);
         if let Some((&start, &end)) = self.ranges.last_key_value()
@@ -90,7 +90,7 @@ impl Run {
         self.start..self.start.saturating_add(self.count)
     }
 
-    /// Adds an offset to the runs, which it joins if it follows the last of them.
+    /// Adds an offset, extending the last run if it is adjacent.
     pub(super) fn add(runs: &mut Vec<Self>, offset: u64) {
         match runs.last_mut() {
             Some(run) if run.start.saturating_add(run.count) == offset => run.count += 1,
@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_hold_what_a_set_would_hold(
+        fn ranges_behave_like_a_set(
             steps in proptest::collection::vec((0_u8..4, 0_u64..40, 0_u64..6), 0..60)
         ) {
             let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());

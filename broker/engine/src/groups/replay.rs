@@ -1,4 +1,4 @@
-//! From the group log to the groups and back: replay, checkpoints, and what compaction may drop.
+//! Replays the group log, writes checkpoints, and decides what compaction may drop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Nothing read yet.
+    /// Starts with no groups.
     pub fn new(options: GroupOptions) -> Self {
         Self {
             options,
@@ -38,8 +38,8 @@ impl Replay {
         }
     }
 
-    /// Says that the stream's log ended at `end` (exclusive) when it was recovered, and was appended to since. Without
-    /// this it ends at the moment's tail. The lowest cut counts.
+    /// Notes that the stream's log ended at `end` when it was recovered, and has grown since. The lowest such end
+    /// applies. The default is [`Moment::tail`].
     pub fn cut(&mut self, end: Offset) {
         self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
     }
@@ -47,7 +47,7 @@ impl Replay {
     /// Reads the next batch. Compaction may have left out records, and batches.
     ///
     /// # Errors
-    /// [`GroupLogRefused`]: the group log is not what groups write, or is newer than this build.
+    /// [`GroupLogRefused`]: a record is malformed, or a newer build wrote it.
     pub fn batch(&mut self, batch: &Bytes) -> Result<(), GroupLogRefused> {
         // Replication writes control batches. They say nothing about groups.
         if BatchHeader::parse(batch)?.is_control() {
@@ -96,16 +96,17 @@ impl Replay {
         Ok(())
     }
 
-    /// Scheduled records that may be in the stream already. Look for each, and say which are not there.
+    /// Scheduled records that may already be in the stream. The caller looks for each and passes those it finds to
+    /// [`Self::finish`].
     pub fn in_doubt(&self) -> Vec<InDoubt> {
         self.schedules.in_doubt()
     }
 
-    /// The groups, once everything was read. `group_log_end` is where the group log ends; `appended` are those of
-    /// [`Self::in_doubt`] that the stream has.
+    /// Ends the replay and returns the groups. `appended` lists the records of [`Self::in_doubt`] that are in the
+    /// stream.
     ///
-    /// What lies at or above the end of the stream's log, see [`Self::cut`], was lost with the power: it is forgotten here, so that what
-    /// is appended there next is handed out.
+    /// Records at or above the stream's recovered end (see [`Self::cut`]) were lost in a power cut. The groups forget
+    /// those offsets, so that new records there are delivered.
     pub fn finish(self, moment: Moment, group_log_end: Offset, appended: &[ScheduleId]) -> Groups {
         let mut groups = Groups {
             core: Core::new(self.options, moment, group_log_end),
@@ -144,7 +145,7 @@ impl Replay {
                     .any(|run| run.start + run.count > end);
             if beyond {
                 group.commit(core, &Change::Cut { end });
-                // The change was counted as if these had been open in memory before.
+                // `commit` adjusted the count for open records that were never added to it.
                 core.open = 0;
             }
             groups.names.insert(name, id);
@@ -162,10 +163,10 @@ fn group(name: &[u8]) -> Option<GroupName> {
     GroupName::new(std::str::from_utf8(name).ok()?).ok()
 }
 
-/// What compaction of the group log keeps.
+/// The records that compaction of the group log must keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keeping {
-    /// Everything from here on is needed: the newest checkpoint.
+    /// The offset of the newest checkpoint. Every record from there on is needed.
     pub from: Offset,
     refs: BTreeSet<u64>,
 }
@@ -184,8 +185,8 @@ impl Keeping {
 }
 
 impl Groups {
-    /// What of the group log is needed, as of the newest checkpoint. Before anything is dropped by it, the group log must be
-    /// durable up to [`Groups::group_log_end`] as it was when this was asked.
+    /// The records of the group log that are still needed. Before dropping the others, flush the log up to the
+    /// [`Groups::group_log_end`] at the time of this call.
     pub fn keeping(&self) -> Keeping {
         let mut refs = BTreeSet::new();
         for group in self.groups.values() {
@@ -232,7 +233,7 @@ impl Groups {
         }
         let now = self.core.now();
         let core = &mut self.core;
-        // One too large for a batch is left out; the group log grows until there is less to say.
+        // Skip a checkpoint that is too large for a batch. The group log grows until the state shrinks.
         if let Ok(at) = core
             .group_log
             .push_checkpoint(now, &states, &mut core.effects)
@@ -241,7 +242,7 @@ impl Groups {
         }
     }
 
-    /// The record that a group log record keeps: of a dead letter, or of a schedule.
+    /// The copy of a dead letter's or schedule's record inside a group log record.
     pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         log::kept(at, group_log)
     }

@@ -19,22 +19,22 @@ pub struct GroupName(Arc<str>);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ScheduleId(Arc<[u8]>);
 
-/// Names one question until it is answered. Chosen by the shell, never interpreted here.
+/// Identifies a request until it is answered. The driver chooses it, and the groups never interpret it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Who takes records: a connection, and the member it speaks for if it says so.
+/// The worker that holds a claim: a connection and, if it gives one, a member's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     /// Later connections have larger numbers.
     pub connection: u64,
-    /// The consumer's name together with its principal, as the shell composes them.
+    /// The consumer's name combined with its principal, as the driver encodes them.
     pub member: Option<Arc<[u8]>>,
 }
 
-/// Why a name is none.
+/// A name that is empty or too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a name has 1 to {limit} bytes, not {bytes}")]
+#[error("a name must have 1 to {limit} bytes, not {bytes}")]
 pub struct BadGroupName {
     /// How long it is.
     pub bytes: usize,
@@ -54,7 +54,7 @@ impl BadGroupName {
 }
 
 impl GroupName {
-    /// A name, if it is one.
+    /// Checks the length of a name.
     pub fn new(name: &str) -> Result<Self, BadGroupName> {
         BadGroupName::check(name.len())?;
         Ok(Self(name.into()))
@@ -73,7 +73,7 @@ impl fmt::Display for GroupName {
 }
 
 impl ScheduleId {
-    /// An id, if it is one.
+    /// Checks the length of an id.
     pub fn new(id: &[u8]) -> Result<Self, BadGroupName> {
         BadGroupName::check(id.len())?;
         Ok(Self(id.into()))
@@ -85,16 +85,16 @@ impl ScheduleId {
     }
 }
 
-/// One question.
+/// A request to the groups of a shard.
 #[derive(Clone, Debug)]
 pub enum GroupRequest {
-    /// Records to work on. Answered by [`Answer::Records`].
+    /// Claims records to work on. Answered by [`Answer::Records`].
     Poll(Poll),
     /// Waits until this poll would find a record, and claims nothing. Answered by empty [`Answer::Records`].
     Wait(Poll),
     /// Like a poll, but only records whose keys have no earlier unfinished record. An unused group becomes shared.
     Claim {
-        /// What to claim.
+        /// The poll's parameters.
         poll: Poll,
         /// The worker processes the answer in order, so it may hold several records of a key.
         sequential: bool,
@@ -123,65 +123,64 @@ pub enum GroupRequest {
         /// `None` removes the policy.
         policy: Option<RetryPolicy>,
     },
-    /// What became of records. Answered by [`Answer::Settled`], one result for each.
+    /// Reports on delivered records. Answered by [`Answer::Settled`], with one result for each.
     Settle(Settle),
-    /// Which records were set aside. Answered by [`Answer::Letters`].
+    /// Lists dead letters. Answered by [`Answer::Letters`].
     Letters {
         /// The group.
         group: GroupName,
-        /// Only those above it.
+        /// List only dead letters above this offset.
         after: Option<Offset>,
-        /// At most so many; at most [`limits::PAGE_MAX`] whatever it says, or
-        /// [`limits::DEAD_LETTERS_MAX`] without bytes.
+        /// The page size, capped at [`limits::PAGE_MAX`] with payloads and [`limits::DEAD_LETTERS_MAX`] without.
         limit: u32,
-        /// With the bytes that were kept.
+        /// Whether to include the stored records.
         payloads: bool,
     },
-    /// Makes records that were set aside owed again. Answered by [`Answer::Moved`].
+    /// Queues dead letters for redelivery. Answered by [`Answer::Moved`].
     Redrive {
         /// The group.
         group: GroupName,
-        /// Which.
+        /// The dead letters.
         which: Which,
     },
-    /// Drops records that were set aside. Answered by [`Answer::Moved`].
+    /// Deletes dead letters. Answered by [`Answer::Moved`].
     Discard {
         /// The group.
         group: GroupName,
-        /// Which.
+        /// The dead letters.
         which: Which,
     },
     /// Moves a group and voids its claims. Answered by [`Answer::Position`].
     Seek {
         /// The group.
         group: GroupName,
-        /// Where to.
+        /// The new position.
         to: SeekTo,
-        /// Only a group that has no position and handed out nothing.
+        /// Move the group only if it has no position and has handed out nothing.
         if_new: bool,
     },
-    /// How a group is doing. Answered by [`Answer::Description`].
+    /// Reads a group's position and counts. Answered by [`Answer::Description`].
     Describe {
         /// The group.
         group: GroupName,
     },
-    /// Forgets a group. Answered by [`Answer::Deleted`].
+    /// Deletes a group. Answered by [`Answer::Deleted`].
     Delete {
         /// The group.
         group: GroupName,
     },
-    /// The groups of the shard. Answered by [`Answer::Listed`].
+    /// Lists the groups of the shard. Answered by [`Answer::Listed`].
     List {
-        /// Only those that come after this one.
+        /// List only groups whose names sort after this one.
         after: Option<GroupName>,
-        /// At most so many; at most [`limits::PAGE_MAX`] whatever it says.
+        /// The page size, capped at [`limits::PAGE_MAX`].
         limit: u32,
     },
     /// Appends a record later. Answered by [`Answer::Scheduled`].
     Schedule {
-        /// Who schedules twice under one id has scheduled once.
+        /// The schedule's id. A second request with the same id has no effect.
         id: ScheduleId,
-        /// When, Unix milliseconds. What is in the past is due at once.
+        /// The due time in Unix milliseconds. A time in the past is due at once.
         due: TimeMs,
         /// A record batch v2 with one record; the caller has verified it.
         batch: Bytes,
@@ -199,18 +198,18 @@ pub enum GroupRequest {
     Recurrences,
     /// Adds to what the shard knows about its retention. Answered by [`Answer::Position`], with the shard's start.
     Retain(Box<super::Retained>),
-    /// Takes a scheduled record back. Answered by [`Answer::Cancelled`].
+    /// Cancels a schedule. Answered by [`Answer::Cancelled`].
     Cancel {
-        /// Which.
+        /// The schedule.
         id: ScheduleId,
     },
-    /// The records that wait for their time, soonest first. Answered by [`Answer::Schedules`].
+    /// Lists the scheduled records, soonest first. Answered by [`Answer::Schedules`].
     Schedules {
-        /// Only those that come after this place: [`ScheduleView::due`] and [`ScheduleView::order`] of one listed.
+        /// The [`ScheduleView::due`] and [`ScheduleView::order`] of the previous page's last entry.
         after: Option<(TimeMs, u64)>,
-        /// At most so many; at most [`limits::PAGE_MAX`] whatever it says.
+        /// The page size, capped at [`limits::PAGE_MAX`].
         limit: u32,
-        /// With the records themselves.
+        /// Whether to include the records.
         records: bool,
     },
 }
@@ -220,44 +219,44 @@ pub enum GroupRequest {
 pub struct Poll {
     /// The group.
     pub group: GroupName,
-    /// Who asks.
+    /// The worker.
     pub holder: Holder,
-    /// At most so many; at most [`limits::POLL_RECORDS_MAX`] whatever it says.
+    /// The most records to return, capped at [`limits::POLL_RECORDS_MAX`].
     pub max_records: u32,
-    /// How long to wait for the first one; at most [`limits::WAIT_MS_MAX`] whatever it says.
+    /// How long to wait for the first record, capped at [`limits::WAIT_MS_MAX`].
     pub wait_ms: u64,
     /// How long the claims last; 0 for [`limits::VISIBILITY_MS`].
     pub visibility_ms: u64,
-    /// Hands over, first, what this member holds on older connections.
+    /// Whether to first take over the claims that this member holds on older connections.
     pub reclaim: bool,
-    /// At most so many bytes of records, but for the first; at most [`limits::POLL_BYTES_MAX`] whatever it says, and
-    /// 0 for that.
+    /// The size limit of the answer, which the first record may exceed. Capped at [`limits::POLL_BYTES_MAX`]; 0 means
+    /// that cap.
     pub bytes_max: usize,
-    /// The largest record this holder can be given; larger ones are set aside.
+    /// The largest record that this worker can receive. Larger ones become dead letters.
     pub record_bytes_max: usize,
 }
 
-/// What became of some records.
+/// A worker's report on delivered records.
 #[derive(Clone, Debug)]
 pub struct Settle {
     /// The group.
     pub group: GroupName,
-    /// What to do with them.
+    /// The action to take.
     pub verb: Verb,
-    /// Which.
+    /// The records.
     pub items: Vec<Item>,
-    /// Who must hold the claims and name the attempts of each; `None`: anybody may.
+    /// If set, this worker must hold each claim and name its attempt. With `None`, any client may settle.
     pub holder: Option<Holder>,
 }
 
-/// What to do with records that were handed out.
+/// The action that a worker takes on delivered records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// They are finished.
     Ack,
-    /// They are given back and owed again after this many milliseconds.
+    /// They are redelivered after a delay.
     Nack {
-        /// 0: at once. At most [`limits::DELAY_MS_MAX`] counts.
+        /// The delay, capped at [`limits::DELAY_MS_MAX`]. 0 redelivers at once.
         delay_ms: u64,
     },
     /// Their attempts failed. They are retried, or become dead letters after the last attempt.
@@ -271,17 +270,17 @@ pub enum Verb {
     Release,
     /// Their claims last this much longer from now.
     Extend {
-        /// More than 0. At most [`limits::VISIBILITY_MS_MAX`] is granted.
+        /// The new duration, above 0 and capped at [`limits::VISIBILITY_MS_MAX`].
         ms: u64,
     },
-    /// They are set aside.
+    /// They become dead letters.
     Bury {
-        /// What the consumer says about it; cut to [`limits::REASON_BYTES_MAX`].
+        /// The worker's reason, cut to [`limits::REASON_BYTES_MAX`].
         reason: Option<Arc<str>>,
     },
 }
 
-/// What settling did to one record.
+/// The result of settling one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was acknowledged or released, or there was nothing left to do.
@@ -299,61 +298,61 @@ pub enum Outcome {
 pub struct Item {
     /// The record.
     pub offset: Offset,
-    /// Which delivery of it; 0 for whichever stands.
+    /// The attempt to settle, or 0 for the current one.
     pub attempts: u32,
 }
 
-/// Which records that were set aside.
+/// A selection of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// These.
+    /// The dead letters at these offsets.
     These(Vec<Offset>),
-    /// Every one.
+    /// All dead letters.
     All,
 }
 
-/// Where a group is moved.
+/// The target of a seek.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeekTo {
     /// To the oldest record that is still there.
     Earliest,
-    /// Behind the newest.
+    /// To the offset after the newest record.
     Latest,
     /// To this offset, which must not lie below the oldest nor above the committed mark.
     Offset(Offset),
 }
 
-/// One answer.
+/// The answer to a [`GroupRequest`].
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// To a poll; none when the wait was in vain.
+    /// The records of a poll. Empty if none arrived in time.
     Records(Vec<Delivery>),
-    /// To a settlement, in the order of its items.
+    /// The results of a settlement, in the order of its items.
     Settled(Vec<Result<Outcome, SettleRefused>>),
-    /// A page of the records that were set aside, ascending.
+    /// A page of dead letters, in offset order.
     Letters {
         /// The page.
         letters: Vec<DeadLetterView>,
-        /// There are more above.
+        /// Whether another page follows.
         more: bool,
     },
-    /// To a redrive or discard.
+    /// The result of a redrive or discard.
     Moved {
-        /// How many.
+        /// How many dead letters it affected.
         count: u64,
         /// How many are left.
         left: u64,
-        /// Those asked for that are not there.
+        /// The requested offsets that have no dead letter.
         missing: Vec<Offset>,
     },
-    /// To a seek.
+    /// The result of a seek.
     Position {
-        /// Everything below is finished.
+        /// The offset below which every record is finished.
         offset: Offset,
         /// Whether the seek moved it.
         moved: bool,
     },
-    /// To a description.
+    /// A group's position and counts.
     Description(Description),
     /// The retry policy; `None` when the defaults apply.
     Policy(Option<RetryPolicy>),
@@ -361,38 +360,38 @@ pub enum Answer {
     Settings(Option<GroupSettings>),
     /// The recurring schedules, by name.
     Recurrences(Vec<(ScheduleId, Recurrence)>),
-    /// To a deletion: whether there was something.
+    /// The result of deleting a group.
     Deleted {
-        /// It existed.
+        /// Whether the group existed.
         existed: bool,
     },
     /// A page of groups, by name.
     Listed {
         /// The page.
         groups: Vec<Description>,
-        /// There are more.
+        /// Whether another page follows.
         more: bool,
     },
-    /// The schedule stands, durable.
+    /// The schedule is stored.
     Scheduled {
-        /// When it is due, which a repetition does not change.
+        /// When it is due. A repeated request does not change this.
         due: TimeMs,
-        /// It was new. `false`: it stood already, or was appended a short time ago.
+        /// `false` if the schedule already existed or its record was appended recently.
         created: bool,
     },
-    /// To a cancellation: whether it was still to come.
+    /// The result of cancelling a schedule.
     Cancelled {
-        /// It was taken back.
+        /// Whether the schedule was still pending.
         existed: bool,
     },
     /// A page of scheduled records.
     Schedules {
         /// The page.
         schedules: Vec<ScheduleView>,
-        /// There are more.
+        /// Whether another page follows.
         more: bool,
     },
-    /// Nothing was done.
+    /// The request was refused.
     Refused(GroupRefused),
 }
 
@@ -403,45 +402,45 @@ pub struct Delivery {
     pub record: Record,
     /// How often it was handed out; 1 is the first time.
     pub attempts: u32,
-    /// How many offsets directly below hold nothing; told with the first delivery.
+    /// How many offsets directly below hold no record. Set only on the first delivery.
     pub skipped_before: u64,
 }
 
-/// One record that was set aside.
+/// A dead letter in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterView {
-    /// The record.
+    /// The record's offset.
     pub offset: Offset,
     /// How often it had been handed out.
     pub attempts: u32,
-    /// Why it was set aside.
+    /// Why it became a dead letter.
     pub reason: Arc<str>,
-    /// When.
+    /// When it became a dead letter.
     pub at: TimeMs,
-    /// The record as it was kept, when it was asked for and kept.
+    /// The stored copy of the record, if there is one and it was requested.
     pub record: Option<Record>,
 }
 
-/// How a group is doing.
+/// A group's position and counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// Which.
+    /// The group.
     pub group: GroupName,
-    /// Everything below is finished; `None` before the group wrote anything.
+    /// The offset below which every record is finished. `None` if the group has stored nothing yet.
     pub committed: Option<Offset>,
     /// The first offset never handed out.
     pub next: Offset,
     /// The committed mark of the shard.
     pub tail: Offset,
-    /// Records out on a claim.
+    /// Claimed records.
     pub in_flight: u64,
     /// Records waiting to be handed out again, at once or later.
     pub owed: u64,
-    /// Records set aside.
+    /// Dead letters.
     pub dead_letters: u64,
     /// Offsets up to the tail that are not finished.
     pub lag: u64,
-    /// Owed records that retention took away, since the shard was opened.
+    /// Unfinished records that retention removed since the shard was opened.
     pub trimmed: u64,
     /// Polls that wait.
     pub waiting: u64,
@@ -450,7 +449,7 @@ pub struct Description {
 /// One scheduled record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleView {
-    /// Which.
+    /// The schedule's id.
     pub id: ScheduleId,
     /// When it is due.
     pub due: TimeMs,
@@ -465,31 +464,31 @@ pub struct ScheduleView {
 /// Why one record was not settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleRefused {
-    /// The caller's: nothing was written there yet.
+    /// No record has that offset yet.
     #[error("offset is at or past the tail, {tail}")]
     PastTail {
         /// The committed mark.
         tail: Offset,
     },
-    /// Not handed out since the state was rebuilt or the group was moved. Polling again helps.
+    /// The record was not handed out since the group was last moved or rebuilt. Poll again.
     #[error("the record was not handed out since the group was last moved or rebuilt")]
     NotHandedOut,
-    /// The claim that was named does not stand.
-    #[error("the claim does not stand any more")]
+    /// The claim has expired or belongs to another delivery.
+    #[error("the claim is no longer valid")]
     Stale,
-    /// The caller's: it was set aside or finished before.
+    /// The record is already finished or a dead letter.
     #[error("the record is finished already")]
     Finished,
-    /// The caller's: a claim cannot be extended by nothing.
-    #[error("a claim is extended by more than 0 ms")]
+    /// The extension is 0 ms.
+    #[error("a claim must be extended by more than 0 ms")]
     ZeroExtension,
-    /// Try again later: as much is finished out of order as a group may remember.
-    #[error("{ranges} ranges are finished ahead of the position, the limit")]
+    /// Too many ranges are finished out of order. Try again later.
+    #[error("the limit of {ranges} ranges finished out of order is reached; try again later")]
     TooScattered {
         /// [`limits::AHEAD_RANGES_MAX`].
         ranges: usize,
     },
-    /// As many dead letters as a group may have. Redrive or discard some.
+    /// The group is at its limit of dead letters. Redrive or discard some.
     #[error("the group has {letters} dead letters, which is the limit")]
     TooManyLetters {
         /// [`limits::DEAD_LETTERS_MAX`].
@@ -500,44 +499,44 @@ pub enum SettleRefused {
     StorageFull,
 }
 
-/// Why a question was refused. Nothing was done, but for the last three.
+/// Why a request was refused. Nothing changed, unless the variant is [`Self::OutcomeUnknown`] or [`Self::Closed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupRefused {
-    /// The caller's: an offset outside of what is there.
+    /// The offset is outside the retained records.
     #[error("offset {offset} is outside of {oldest} to {tail}")]
     OutOfRange {
-        /// What was asked for.
+        /// The requested offset.
         offset: Offset,
         /// Oldest record held.
         oldest: Offset,
         /// The committed mark.
         tail: Offset,
     },
-    /// The caller's: a retry policy with an impossible value.
+    /// The retry policy has an invalid value.
     #[error("the retry policy is refused: {0}")]
     BadPolicy(BadRetryPolicy),
-    /// The caller's: settings with an impossible value.
+    /// The settings have an invalid value.
     #[error("{0}")]
     BadSettings(BadGroupSettings),
-    /// The caller's: a cron expression for a date that does not exist.
+    /// The cron expression names a date that does not exist.
     #[error("the cron expression matches no date; check its day and month")]
     NeverRuns,
     /// Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,
-    /// As many groups as a shard may have.
+    /// The shard is at its limit of groups.
     #[error("the shard has {limit} groups, which is the limit")]
     TooManyGroups {
         /// [`limits::GROUPS_MAX`].
         limit: usize,
     },
-    /// As many waiting polls as a shard may have.
-    #[error("{limit} polls wait, which is the limit")]
+    /// The shard is at its limit of waiting polls.
+    #[error("the shard has {limit} waiting polls, which is the limit")]
     TooManyPolls {
         /// [`limits::POLLS_MAX`].
         limit: usize,
     },
-    /// As many scheduled records, or bytes of them, as a shard may have.
+    /// The shard is at its limit of scheduled records, by count or by size.
     #[error("{count} records of {bytes} bytes are scheduled, which is the limit")]
     TooManySchedules {
         /// How many there are.
@@ -545,35 +544,35 @@ pub enum GroupRefused {
         /// Their bytes.
         bytes: u64,
     },
-    /// The caller's: too far ahead.
-    #[error("{ahead_ms} ms ahead is over the limit of {limit_ms}")]
+    /// The due time is too far in the future.
+    #[error("the due time is {ahead_ms} ms ahead; the limit is {limit_ms} ms")]
     TooFarAhead {
-        /// How far.
+        /// How far ahead it is.
         ahead_ms: u64,
         /// [`limits::SCHEDULE_MS_MAX`].
         limit_ms: u64,
     },
-    /// The caller's: more at once than is taken.
-    #[error("{count} at once is over the limit of {limit}")]
+    /// The request names too many offsets.
+    #[error("the request names {count} offsets; the limit is {limit}")]
     TooMany {
-        /// How many.
+        /// How many it names.
         count: usize,
-        /// How many are taken.
+        /// The limit.
         limit: usize,
     },
-    /// It is being appended at this moment, and can no longer be taken back.
+    /// The record is being appended and can no longer be cancelled.
     #[error("the scheduled record is being appended")]
     BeingAppended,
     /// A record of the stream, or of the group log, cannot be read.
     #[error("the log cannot be read at offset {offset}")]
     Unreadable {
-        /// Where.
+        /// The offset that cannot be read.
         offset: Offset,
     },
     /// Try again when there is space. Nothing was done.
     #[error("the disk is full")]
     StorageFull,
-    /// The group log failed; whether it was done is not known.
+    /// A write to the group log failed, so the request may or may not have taken effect.
     #[error("a write failed; whether it was done is not known")]
     OutcomeUnknown,
     /// The shard's groups are closed here.
@@ -582,7 +581,7 @@ pub enum GroupRefused {
 }
 
 impl GroupRefused {
-    /// The same for somebody of whose wish nothing was begun.
+    /// The refusal for a request that was never started, and whose outcome is therefore known.
     pub(super) fn untouched(self) -> Self {
         if self == Self::OutcomeUnknown {
             Self::Closed

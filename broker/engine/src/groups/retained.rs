@@ -1,4 +1,4 @@
-//! What a shard's next leader must know about retention.
+//! Stores the retention state that a shard's next leader needs.
 //!
 //! The group log carries it, because that log is replicated like the stream's, and its records use up none of the
 //! stream's offsets.
@@ -8,7 +8,7 @@ use felix_model::{Offset, TimeMs};
 use super::log::{Fields, Writer};
 use crate::keyed::{Key, Remembered};
 
-/// Idempotency keys of removed commits that are kept. So many of the longest fit a checkpoint four times.
+/// How many idempotency keys of removed commits are kept. At their longest they fill a quarter of a checkpoint.
 pub const RETAINED_KEYS_MAX: usize = 50_000;
 
 /// An append time may be late by this fraction of its age.
@@ -67,7 +67,7 @@ impl Retained {
         self.keys.drain(..forgotten.max(excess));
     }
 
-    /// Drops the times of removed records, and those whose neighbours are close for their age.
+    /// Drops the times of removed records, and thins out the rest: the older the times, the further apart they may be.
     fn thin_times(&mut self) {
         let now = self.times.last().map_or(TimeMs::ZERO, |(_, at)| *at);
         let mut kept: Vec<(Offset, TimeMs)> = Vec::new();
@@ -82,8 +82,8 @@ impl Retained {
         self.times = kept;
     }
 
-    /// Forgets what lies beyond the end of the stream's log, because new records take those offsets. Returns whether
-    /// there was anything.
+    /// Forgets offsets beyond the end of the stream's log, because new records will take them. Returns whether there
+    /// were any.
     pub(super) fn cut(&mut self, end: Offset) -> bool {
         let is_beyond = self.dated_to() > end;
         self.start = self.start.min(end);

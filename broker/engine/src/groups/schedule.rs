@@ -1,9 +1,13 @@
-//! Records that become visible at a given time.
+//! Appends scheduled records to the stream at their due time, exactly once.
 //!
-//! A schedule is durable before it is answered. When it is due, the group log says so (`firing`, with where the stream's log
-//! ended) and must have said it durably before the record is appended with the schedule's id in the header `s`; when
-//! the append is committed the group log says `fired`. After a crash in between, the record is looked for in the stream's
-//! log from that end on: found, it was appended; not found, it is appended now. So it is there exactly once.
+//! A schedule is durable before it is confirmed. When it falls due:
+//!
+//! 1. A `firing` mark with the stream's current end is made durable in the group log.
+//! 2. The record is appended, with the schedule's id in the header `s`.
+//! 3. Once that append is committed, `fired` is written to the group log.
+//!
+//! After a crash between the two marks, recovery searches the stream from the marked end, and appends the record only
+//! if it is not there.
 
 mod recurring;
 
@@ -24,7 +28,7 @@ use super::request::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
 use crate::options::CommitWhen;
 use crate::refused::AppendRefused;
 
-/// Header of a record that was scheduled: its schedule's id.
+/// The header that holds a scheduled record's schedule id.
 pub const SCHEDULE_HEADER: &[u8] = b"s";
 
 /// Every scheduled record of a shard.
@@ -33,13 +37,13 @@ pub(super) struct Schedules {
     /// The stream takes no records now.
     pub(super) is_paused: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
-    /// Those that wait for their time, in the order in which they are appended.
+    /// Pending schedules, in the order in which they will be appended.
     due: BTreeSet<(TimeMs, u64, ScheduleId)>,
-    /// Those that are being appended.
+    /// Schedules whose records are being appended.
     firing: BTreeSet<ScheduleId>,
     bytes: u64,
-    /// Ids of records that were appended a short time ago. They age by the steady clock, so that a jump of the wall
-    /// clock cannot make a repeated request look new.
+    /// Ids of recently appended records. They age by the monotonic clock, so that a jump of the wall clock cannot make
+    /// a repeated request look new.
     fired: BTreeMap<ScheduleId, TimeMs>,
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
     order: u64,
@@ -50,15 +54,15 @@ struct Schedule {
     due: TimeMs,
     order: u64,
     bytes: u64,
-    /// Where the group log has its record.
+    /// The offset of its record in the group log.
     group_log: u64,
-    /// Where the stream's log ended when it began to be appended.
+    /// The end of the stream's log when its append began.
     data_end: Option<u64>,
     progress: Progress,
     recurring: Option<Recurring>,
 }
 
-/// How far the append of a record is. Memory only.
+/// The progress of an append. It is not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Progress {
     /// The group log must be durable up to here before the append.
@@ -70,7 +74,7 @@ struct Progress {
 /// A schedule that was being appended when the broker stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InDoubt {
-    /// Which.
+    /// The schedule.
     pub id: ScheduleId,
     /// Its record, if it was appended, is at or above this offset of the stream.
     pub from: Offset,
@@ -89,7 +93,7 @@ impl Schedules {
         !self.firing.is_empty()
     }
 
-    /// When something must be done.
+    /// The next due time, or `None` while too many appends are in flight.
     pub(super) fn next_due(&self) -> Option<TimeMs> {
         if self.firing.len() >= limits::FIRING_MAX {
             return None;
@@ -241,7 +245,7 @@ impl Schedules {
         core.read(reading, wants);
     }
 
-    /// Begins to append what is due, in the order in which it is due.
+    /// Starts to append the schedules that are due, earliest first.
     pub(super) fn fire(&mut self, core: &mut Core) {
         while !self.is_paused
             && self.firing.len() < limits::FIRING_MAX
@@ -266,7 +270,7 @@ impl Schedules {
         }
     }
 
-    /// The record of a schedule that is due was read.
+    /// Handles the result of reading a due schedule's record.
     pub(super) fn was_read(&mut self, core: &mut Core, id: &ScheduleId, found: Option<Found>) {
         let Some(schedule) = self.by_id.get_mut(id) else {
             return;
@@ -284,7 +288,7 @@ impl Schedules {
         self.send(core);
     }
 
-    /// Appends what may be appended, in the order in which it is due. Whoever is first holds up those behind.
+    /// Appends the records that are ready, earliest first. One that is not ready blocks those after it.
     pub(super) fn send(&mut self, core: &mut Core) {
         let durable = match core.options.fire {
             CommitWhen::Flushed => core.flushed,
@@ -317,7 +321,7 @@ impl Schedules {
         }
     }
 
-    /// The stream answered an append.
+    /// Handles the result of an append.
     pub(super) fn appended(
         &mut self,
         core: &mut Core,
@@ -335,7 +339,7 @@ impl Schedules {
                 }
                 self.fire(core);
             }
-            // Whether it is in the log is found out when the groups are opened anew, as they are after this.
+            // The groups are reopened after this failure, and recovery then looks for the record.
             Err(AppendRefused::OutcomeUnknown) => {}
             Err(_) => self.again(core, &id),
         }
@@ -368,7 +372,7 @@ impl Schedules {
         self.due.insert((schedule.due, schedule.order, id.clone()));
     }
 
-    /// Takes note of what the group log has, or is about to have, at `group_log`.
+    /// Applies a change that is, or will be, at offset `group_log` of the group log.
     pub(super) fn apply(&mut self, id: ScheduleId, planned: &Planned, group_log: u64) {
         match planned {
             Planned::Advanced { due } => {
@@ -394,7 +398,7 @@ impl Schedules {
             }
             Planned::Firing { data_end } => {
                 if let Some(schedule) = self.by_id.get_mut(&id) {
-                    // The oldest counts: the record may be in the log from the first time it began to be appended.
+                    // Keep the lowest end, because the first attempt may already have appended the record.
                     let first = schedule.data_end.get_or_insert(*data_end);
                     *first = (*first).min(*data_end);
                     self.due.remove(&(schedule.due, schedule.order, id.clone()));
@@ -439,7 +443,7 @@ impl Schedules {
         }
     }
 
-    /// Those of which only the stream's log can tell whether they were appended.
+    /// The schedules whose append began but was not confirmed.
     pub(super) fn in_doubt(&self) -> Vec<InDoubt> {
         let firing = self.by_id.iter();
         firing
@@ -453,7 +457,7 @@ impl Schedules {
             .collect()
     }
 
-    /// The stream's log does not have it: it is due again.
+    /// Makes a schedule due again, because its record is not in the stream.
     pub(super) fn not_found(&mut self, id: &ScheduleId) {
         if let Some(schedule) = self.by_id.get_mut(id) {
             schedule.data_end = None;
@@ -490,7 +494,7 @@ impl Schedules {
         }
     }
 
-    /// `None`: it is malformed.
+    /// Returns `None` if the record is malformed.
     pub(super) fn decode(&mut self, id: ScheduleId, mut fields: Fields) -> Option<()> {
         let at = TimeMs(fields.number()?);
         if fields.is_empty() {
@@ -520,7 +524,7 @@ impl Schedules {
     }
 }
 
-/// The record as it is appended: with the time it has become visible at, and its schedule's id before its own headers.
+/// Builds the batch to append: the record with the current time, and the schedule's id as its first header.
 fn dated(
     record: &Record,
     id: &ScheduleId,

@@ -18,7 +18,7 @@ pub(super) struct Taken {
     pub(super) deliveries: Vec<Delivery>,
     pub(super) runs: Vec<Run>,
     pub(super) next: u64,
-    /// A poll that only waits could have taken a record.
+    /// For [`Mode::Wait`]: a record is available.
     pub(super) available: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Handing records out: what is owed first, lowest offset first, then what is new.
+//! Serves polls. Redeliveries come first, lowest offset first, and then new records.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ use super::request::{Answer, Delivery, GroupRefused, Ticket};
 use super::select::Taken;
 
 impl Group {
-    /// Takes a poll in. It is served at once if there is something for it.
+    /// Queues a poll, and serves it at once if records are available.
     pub(super) fn poll(&mut self, core: &mut Core, mut waiting: Waiting) {
         self.used = core.now();
         if waiting.mode.keeps_order() {
@@ -44,14 +44,14 @@ impl Group {
         }
         self.waiting.push_back(waiting);
         self.serve(core);
-        // While it is crowded, its group's turn is still to come.
+        // While the shard is at a limit, the poll must wait for its group's turn.
         if !core.crowded {
-            self.send_away(core, ticket);
+            self.end_if_no_wait(core, ticket);
         }
     }
 
-    /// Answers a poll that does not want to wait, unless records are on their way to it.
-    fn send_away(&mut self, core: &mut Core, ticket: Ticket) {
+    /// Gives a poll without a wait an empty answer, unless records are being fetched for it.
+    fn end_if_no_wait(&mut self, core: &mut Core, ticket: Ticket) {
         let coming = self.feed.as_ref().is_some_and(|feed| {
             feed.asked == Demand::Yes && feed.position < core.moment.visible_end.0
         });
@@ -66,7 +66,7 @@ impl Group {
         }
     }
 
-    /// Serves the polls that wait, first come first served, as far as there is something for them.
+    /// Serves the waiting polls in order, for as long as records are available.
     pub(super) fn serve(&mut self, core: &mut Core) {
         self.trim(core);
         while let Some(first) = self.waiting.front() {
@@ -118,7 +118,8 @@ impl Group {
         }
     }
 
-    /// Claims that the same member holds on older connections; each is another attempt. Once for a connection.
+    /// Takes over the claims that the same member holds on older connections. Each counts as another attempt. A
+    /// connection can do this only once.
     fn reclaim(
         &mut self,
         core: &mut Core,
@@ -159,8 +160,8 @@ impl Group {
         first
     }
 
-    /// Answers what the same member still asks on older connections, where nobody listens any more: what it would get
-    /// there would be gone until the claim lapses.
+    /// Ends the member's polls on older connections. Those are probably dead, so records sent there would be stuck
+    /// until their claims expired.
     fn dismiss_older(&mut self, core: &mut Core, holder: &super::request::Holder) {
         let is_older = |waiting: &Waiting| {
             let caller = &waiting.poll.holder;
@@ -202,7 +203,7 @@ impl Group {
         }
     }
 
-    /// Reads owed records for a poll.
+    /// Reads records for redelivery to a poll.
     fn fetch(&mut self, core: &mut Core, waiting: Waiting, offsets: Vec<u64>) {
         let read = ReadId(core.name());
         let mut wants = Vec::with_capacity(offsets.len());
@@ -226,7 +227,7 @@ impl Group {
         );
     }
 
-    /// Owed records were read for a poll.
+    /// Handles the records that were read for redelivery.
     pub(super) fn fetched(
         &mut self,
         core: &mut Core,
@@ -280,14 +281,14 @@ impl Group {
         self.lose(core, gone);
         let room = self.most(core, &waiting).saturating_sub(old.len());
 
-        // Others may be owed by now; they come first, in the next poll.
+        // Take new records only if no redeliveries have been queued meanwhile, because those come first.
         let taken = if room > 0 && self.owed.is_empty() {
             self.take_new(core, &waiting, room, bytes)
         } else {
             Taken::default()
         };
         if old.is_empty() && taken.deliveries.is_empty() {
-            // Its timer may have come and gone while the records were read.
+            // Its timer may have fired during the read.
             if waiting.deadline <= core.now() {
                 self.answer_empty(core, &waiting);
                 return self.serve(core);
@@ -296,7 +297,7 @@ impl Group {
             self.waiting.push_front(waiting);
             self.serve(core);
             if !core.crowded {
-                self.send_away(core, ticket);
+                self.end_if_no_wait(core, ticket);
             }
             return;
         }
@@ -304,7 +305,7 @@ impl Group {
         self.serve(core);
     }
 
-    /// Records that are not in the log any more.
+    /// Finishes records that are no longer in the log, and counts them as trimmed.
     fn lose(&mut self, core: &mut Core, mut gone: Vec<u64>) {
         gone.sort_unstable();
         self.trimmed += gone.len() as u64;
@@ -315,7 +316,7 @@ impl Group {
         self.finish(core, runs);
     }
 
-    /// Makes claims of records, and answers a poll with them once the group log has that they were handed out.
+    /// Claims the records, and answers the poll once their delivery is committed to the group log.
     fn hand_out(
         &mut self,
         core: &mut Core,
@@ -377,7 +378,7 @@ impl Group {
         room.min(share)
     }
 
-    /// Polls wait and nothing is at hand: lets the cursor deliver.
+    /// Pulls more records from the stream, attaching a cursor if needed.
     fn ask_for_more(&mut self, core: &mut Core) {
         if self.room(core) == 0 {
             core.crowded |= core.open >= limits::OPEN_MAX;
@@ -400,7 +401,7 @@ impl Group {
         }
     }
 
-    /// The cursor has nothing and waits: who does not want to wait is told.
+    /// The cursor has reached the tail, so polls without a wait get an empty answer.
     pub(super) fn parked(&mut self, core: &mut Core) {
         if let Some(feed) = &mut self.feed
             && feed.asked == Demand::Yes
@@ -410,7 +411,7 @@ impl Group {
         self.dismiss(core);
     }
 
-    /// Answers the polls that do not want to wait, unless records are on their way to them.
+    /// Gives every poll without a wait an empty answer, unless records are being fetched.
     pub(super) fn dismiss(&mut self, core: &mut Core) {
         let hasty: Vec<Ticket> = self
             .waiting
@@ -419,11 +420,11 @@ impl Group {
             .map(|waiting| waiting.ticket)
             .collect();
         for ticket in hasty {
-            self.send_away(core, ticket);
+            self.end_if_no_wait(core, ticket);
         }
     }
 
-    /// The cursor ended by itself.
+    /// Handles a cursor that the stream's shard has ended.
     pub(super) fn feed_ended(&mut self, core: &mut Core, why: FeedEnd) {
         if let Some(feed) = self.feed.take() {
             core.feeds.remove(&feed.id);
@@ -452,7 +453,7 @@ impl Group {
         }
     }
 
-    /// A poll waited long enough, or nobody waits for it any more.
+    /// Ends a poll that has timed out or whose client has gone.
     pub(super) fn stop_waiting(&mut self, core: &mut Core, ticket: Ticket) {
         let place = self
             .waiting
@@ -464,7 +465,7 @@ impl Group {
     }
 }
 
-/// How many bytes of records a poll may get, but for the first.
+/// The size limit of a poll's answer. The first record may exceed it.
 pub(super) fn bytes_max(waiting: &Waiting) -> usize {
     match waiting.poll.bytes_max {
         0 => limits::POLL_BYTES_MAX,
@@ -472,7 +473,7 @@ pub(super) fn bytes_max(waiting: &Waiting) -> usize {
     }
 }
 
-/// Where an open record is read.
+/// The location of an open record: its copy in the group log if it has one, or else the stream.
 pub(super) fn want(offset: u64, open: &Open) -> Want {
     match open.kept {
         Some(group_log) => Want {
@@ -486,7 +487,7 @@ pub(super) fn want(offset: u64, open: &Open) -> Want {
     }
 }
 
-/// What a record counts for against the bounds of an answer: at least what it takes there.
+/// An upper bound on a record's size in an answer.
 pub fn carried_bytes(record: &Record) -> usize {
     let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
     let headers: usize = record

@@ -136,7 +136,8 @@ impl Group {
         }
     }
 
-    /// When each step stops counting, and its starts. Steps over a period ahead came from a wrong clock.
+    /// Each recent step's expiry time and number of starts. Steps over a period ahead came from a wrong clock and are
+    /// ignored.
     fn recent_starts(&self, core: &Core) -> impl Iterator<Item = (TimeMs, u64)> {
         let (now, per_ms) = (
             core.now(),

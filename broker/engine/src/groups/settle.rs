@@ -1,4 +1,4 @@
-//! What became of records: finished, given back, prolonged, set aside.
+//! Settles delivered records: acks, nacks, extensions and dead letters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,21 +15,21 @@ use super::ranges::Run;
 use super::request::{Holder, Item, Outcome, Settle, SettleRefused, Ticket, Verb};
 use super::serve::want;
 
-/// How a record stands with a group.
+/// A record's state in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordState {
-    /// Out on this claim.
+    /// Claimed under this lease.
     Claimed(LeaseId),
     /// Handed out, and without a claim now.
     Open(State),
-    /// Finished, or never there.
+    /// Finished, or the offset never held a record.
     Done,
-    /// Not handed out by this state, but perhaps by one before it.
+    /// Not known to be handed out, but it may have been before a restart.
     Inherited,
 }
 
 impl Group {
-    /// Carries out one settlement; the answer tells for each record what came of it.
+    /// Carries out a settlement, and answers with one result for each record.
     pub(super) fn settle(&mut self, core: &mut Core, ticket: Ticket, settle: Settle) {
         self.used = core.now();
         let Settle {
@@ -93,7 +93,7 @@ impl Group {
             State::Owed if open.attempts == 0 && self.blocked.contains(&offset) => {
                 Err(SettleRefused::NotHandedOut)
             }
-            // Nobody got it since, so this is still the latest delivery: the claim went with a restart, or lapsed.
+            // The claim expired or was lost in a restart, but this is still the record's latest delivery.
             state @ (State::Owed | State::Resting(_) | State::Fetching(_))
                 if holder.is_some() && named && item.attempts == open.attempts =>
             {
@@ -160,7 +160,7 @@ impl Group {
             }
             let owner = match self.record_state(core, item, holder) {
                 Ok(RecordState::Claimed(lease)) => core.holder(lease),
-                // The claim lapsed or went with a restart, and nobody else has the record: its worker keeps it.
+                // The claim expired or was lost in a restart. No other worker has the record, so this one keeps it.
                 Ok(RecordState::Open(State::Owed)) => {
                     holder.filter(|holder| holder.member.is_some())
                 }
@@ -217,7 +217,7 @@ impl Group {
         Settled { id, results, left }
     }
 
-    /// Reads records so that they can be set aside with their bytes. None of them is in anything else by now.
+    /// Reads records to copy them into dead letters. The caller has called [`Self::leave`] for each.
     pub(super) fn bury(&mut self, core: &mut Core, burials: Vec<Burial>) {
         if burials.is_empty() {
             return;
@@ -233,7 +233,7 @@ impl Group {
         core.read(Reading::Bury { group, burials }, wants);
     }
 
-    /// Records that are to be set aside were read.
+    /// Writes the dead letters for records that have been read.
     pub(super) fn buried(
         &mut self,
         core: &mut Core,
@@ -255,8 +255,8 @@ impl Group {
                 None => again.push(burial),
                 Some(found) => match self.no_room_for_letter(core) {
                     Some(refused) => self.bury_later(core, &burial, refused),
-                    // What cannot be read any more must not hold up what can: it is set aside without its bytes.
-                    None => self.put_away(core, burial, open, found),
+                    // An unreadable record becomes a dead letter without a copy, so that it blocks no others.
+                    None => self.write_dead_letter(core, burial, open, found),
                 },
             }
         }
@@ -264,7 +264,7 @@ impl Group {
         self.serve(core);
     }
 
-    /// Why the group takes no dead letter now, if it does not.
+    /// The refusal for a new dead letter, or `None` if there is room.
     pub(super) fn no_room_for_letter(&self, core: &Core) -> Option<SettleRefused> {
         let letters = limits::DEAD_LETTERS_MAX;
         if self.fold.dead_letters.len() >= letters {
@@ -274,14 +274,15 @@ impl Group {
             .then_some(SettleRefused::StorageFull)
     }
 
-    /// There is no room for a dead letter. The record rests, so that it holds up no other, and is never handed out.
+    /// Postpones a dead letter for which there is no room. The record blocks no others and is not redelivered
+    /// meanwhile.
     fn bury_later(&mut self, core: &mut Core, burial: &Burial, refused: SettleRefused) {
         let due = core.now().plus(limits::BURY_AGAIN_MS);
         self.rest(core, burial.offset, due);
         core.tell(burial.told, Err(refused));
     }
 
-    fn put_away(&mut self, core: &mut Core, burial: Burial, open: Open, found: Found) {
+    fn write_dead_letter(&mut self, core: &mut Core, burial: Burial, open: Open, found: Found) {
         let batch = match found {
             Found::Record(record) => log::alone(&record).unwrap_or_default(),
             Found::Nothing | Found::Unreadable => bytes::Bytes::new(),
@@ -301,7 +302,7 @@ impl Group {
         core.tell(burial.told, Ok(Outcome::DeadLetter));
     }
 
-    /// Sets a record aside that is at hand.
+    /// Writes a dead letter for a record that is already in memory.
     pub(super) fn set_aside(
         &mut self,
         core: &mut Core,
@@ -335,7 +336,7 @@ pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefuse
     }
 }
 
-/// A member holds on whatever connection he is. What was polled without a name may be settled by anybody.
+/// A named member holds its claims on any connection. Any client may settle a claim that has no name.
 fn same(held: &Holder, caller: &Holder) -> bool {
     held.member.is_none() || held.member == caller.member
 }

@@ -8,12 +8,11 @@
 //!     └───────────────────┘      joins with something new ◀──────────────────────────────┘
 //! ```
 //!
-//! A join is answered when everybody has joined (`Preparing` is over); it names the generation and
-//! one member as the leader, which alone is told of the others. The leader sends everybody's
-//! assignment with its sync, and the syncs of all are answered with what it sent. What members say
-//! about themselves and what the leader assigns is never read here.
+//! Joins are answered once all members have joined, which ends `Preparing`. The answer names the generation and the
+//! leader, and only the leader gets the list of members. The leader sends all assignments with its sync, and each
+//! member's sync is answered with its own. This module never decodes subscriptions or assignments.
 //!
-//! A member with an instance id may come back under a new member id without the others noticing.
+//! A member with an instance id may return under a new member id without a rebalance.
 
 mod join;
 mod rounds;
@@ -37,7 +36,7 @@ pub use types::{
 
 type Answered = Result<ClassicAnswer, MembershipRefused>;
 
-/// One group whose shards one of its members shares out.
+/// A group in which one member, the leader, assigns the partitions.
 #[derive(Debug)]
 pub struct ClassicGroup {
     options: ClassicOptions,
@@ -51,11 +50,11 @@ pub struct ClassicGroup {
     leader: Option<MemberId>,
     members: BTreeMap<MemberId, Member>,
     instances: BTreeMap<MemberId, MemberId>,
-    /// Ids that were given out and did not join yet, and until when they may.
+    /// Member ids that were given out but have not joined yet, with their expiry times.
     promised: BTreeMap<MemberId, TimeMs>,
-    /// When `Preparing` or `Completing` ends whoever is missing.
+    /// The deadline of `Preparing` or `Completing`. The round then ends without the missing members.
     round_ends: Option<TimeMs>,
-    /// The first round waits for further members: until when at most. Not in later rounds.
+    /// While the first round waits for more members, the latest time at which it ends.
     gathering: Option<TimeMs>,
 }
 
@@ -154,12 +153,12 @@ impl ClassicGroup {
         expiries.chain(promises).fold(self.round_ends, earlier)
     }
 
-    /// Whether a member of this generation may store positions. `generation` is `None` for somebody
-    /// who is in no group and only uses its name, which an empty group allows.
+    /// Checks that a member may commit offsets. `generation` is `None` for a client that has not joined, which only an
+    /// empty group allows.
     ///
     /// # Errors
-    /// Why not. While a round is open a member may still store what it has done: it must, before
-    /// it gives a shard up.
+    /// Why the commit is refused. Members may still commit during `Preparing`, because they do so before they give up
+    /// partitions.
     pub fn may_commit(&self, who: &Who, generation: Option<u32>) -> Result<(), MembershipRefused> {
         let Some(generation) = generation else {
             return match self.state {
@@ -189,7 +188,7 @@ impl ClassicGroup {
         }
     }
 
-    /// What kind of members it has; absent while it has none.
+    /// The members' protocol type, or `None` while the group is empty.
     pub fn protocol_type(&self) -> Option<&MemberId> {
         self.protocol_type.as_ref()
     }
@@ -199,7 +198,7 @@ impl ClassicGroup {
         self.protocol.as_ref()
     }
 
-    /// The members: who, what each says about itself in the protocol of this generation, and its assignment.
+    /// Each member with its metadata for the current protocol, and its assignment.
     pub fn members(&self) -> impl Iterator<Item = (JoinedMember, &Bytes)> {
         self.members.iter().map(|(id, member)| {
             let who = Who {
@@ -211,32 +210,32 @@ impl ClassicGroup {
         })
     }
 
-    /// Where the group stands.
+    /// The group's state.
     pub fn state(&self) -> ClassicState {
         self.state
     }
 
-    /// How often the shards were shared out.
+    /// The current generation.
     pub fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// Who shares them out.
+    /// The member that assigns the partitions.
     pub fn leader(&self) -> Option<&MemberId> {
         self.leader.as_ref()
     }
 
-    /// Members.
+    /// The number of members.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Nobody is in it.
+    /// Whether the group has no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// What the leader assigned to a member in this generation.
+    /// A member's assignment in this generation.
     pub fn assignment(&self, member: &MemberId) -> Option<&Bytes> {
         self.members.get(member).map(|member| &member.assignment)
     }
@@ -246,7 +245,7 @@ impl ClassicGroup {
         self.members.get(member).map(|member| &member.client)
     }
 
-    /// The member an asker is, once it is one and nobody took its place.
+    /// Looks up the caller. Fails if it is unknown or another process has taken its instance id.
     fn member(&self, who: &Who) -> Result<&Member, MembershipRefused> {
         if self.state == ClassicState::Dead {
             return Err(MembershipRefused::NotCoordinator);

@@ -1,7 +1,7 @@
 //! Tracks the members of a classic Kafka group, in which one member assigns the partitions.
 //!
 //! [`ClassicGroup`] parks a request under its [`Ticket`](crate::Ticket) until a later input answers it. The
-//! [coordinator](crate::coordinator) runs it, and shares the names and refusals here among all kinds of groups.
+//! [coordinator](crate::coordinator) runs it. [`MemberId`] and [`MembershipRefused`] are used for every kind of group.
 
 mod classic;
 
@@ -55,43 +55,42 @@ impl fmt::Display for MemberId {
 /// Why a group refused a member. Nothing changed, except where a variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipRefused {
-    /// The group does not have this member (any more): it stops its work and joins anew. Kafka's
-    /// `UNKNOWN_MEMBER_ID`.
-    #[error("the group has no such member; it was never there, left, or was silent for too long")]
+    /// The member is not in the group. It must stop its work and join again. Kafka's `UNKNOWN_MEMBER_ID`.
+    #[error("the group has no such member; it never joined, has left, or its session expired")]
     UnknownMember,
     /// Another process joined under the same name and took its place: this one stops for good.
     /// Kafka's `FENCED_INSTANCE_ID`.
     #[error("another process joined as this member and took its place")]
     Fenced,
-    /// The caller acts on an assignment that is no more. Kafka's `ILLEGAL_GENERATION`.
+    /// The caller's generation is out of date. Kafka's `ILLEGAL_GENERATION`.
     #[error("the group is in generation {current}, not {named}")]
     IllegalGeneration {
-        /// The group's.
+        /// The group's generation.
         current: u32,
-        /// The caller's.
+        /// The caller's generation.
         named: u32,
     },
-    /// The group is being shared out anew: join again. Kafka's `REBALANCE_IN_PROGRESS`.
-    #[error("the group is being shared out anew")]
+    /// The group is rebalancing, and the member must join again. Kafka's `REBALANCE_IN_PROGRESS`.
+    #[error("the group is rebalancing; join again")]
     RebalanceInProgress,
-    /// The member speaks no assignment protocol that all others speak, or is of another kind of
-    /// group. Kafka's `INCONSISTENT_GROUP_PROTOCOL`.
+    /// The member has no assignment protocol in common with the others, or has another protocol type. Kafka's
+    /// `INCONSISTENT_GROUP_PROTOCOL`.
     #[error("the member has no protocol in common with the group")]
     InconsistentProtocol,
     /// The session timeout is out of bounds. Kafka's `INVALID_SESSION_TIMEOUT`.
     #[error("a session of {asked} ms is not within {min} to {max} ms")]
     InvalidSession {
-        /// What was asked for.
+        /// The requested timeout.
         asked: u64,
-        /// Inclusive.
+        /// The shortest timeout allowed.
         min: u64,
-        /// Inclusive.
+        /// The longest timeout allowed.
         max: u64,
     },
-    /// The group has as many members as it may. Kafka's `GROUP_MAX_SIZE_REACHED`.
+    /// The group is at its limit of members. Kafka's `GROUP_MAX_SIZE_REACHED`.
     #[error("the group has {limit} members, which is the limit")]
     Full {
-        /// How many it may have.
+        /// The limit.
         limit: usize,
     },
     /// The caller joins again under this id, which is kept for it for one session. Kafka's
@@ -101,7 +100,7 @@ pub enum MembershipRefused {
         /// The id.
         id: MemberId,
     },
-    /// The group is not here any more: ask who coordinates it. Kafka's `NOT_COORDINATOR`.
+    /// The group has moved, and the client must find its new coordinator. Kafka's `NOT_COORDINATOR`.
     #[error("the group is not coordinated here any more")]
     NotCoordinator,
 }

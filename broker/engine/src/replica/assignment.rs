@@ -1,4 +1,4 @@
-//! What the control plane tells a replica, and what the replica reports back.
+//! The assignments that a replica gets from the control plane, and the events that it reports back.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use felix_model::{Generation, Offset};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u32);
 
-/// The brokers that hold a log, and the one that shall lead it.
+/// The brokers that hold a log, and the one assigned to lead it.
 ///
 /// Within one generation only one change is allowed: after [`Event::Seated`], `joining` becomes `replicas`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// Given out once, to one leader. At least 1.
     pub generation: Generation,
-    /// The broker that shall lead.
+    /// The assigned leader.
     pub leader: MemberId,
     /// The current replica set.
     pub replicas: Vec<MemberId>,
@@ -86,7 +86,7 @@ pub enum Cause {
     Disk,
 }
 
-/// What a replica is doing.
+/// The phase of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     /// Its log is being opened, or its disk fails.
@@ -98,7 +98,7 @@ pub enum Phase {
     Waiting,
     /// It receives the leader's records.
     Following,
-    /// It waits for promises from enough replicas that have forgotten nothing.
+    /// It waits for promises from enough replicas that have lost no records.
     Fencing,
     /// It fetches the furthest log.
     Fetching,
@@ -111,7 +111,7 @@ pub enum Phase {
 /// A replica's state, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// What it is doing.
+    /// Its phase.
     pub phase: Phase,
     /// The highest generation it has promised.
     pub generation: Generation,

@@ -12,7 +12,7 @@ use super::start::{OFFSETS_SKIPPED, Shortfall};
 /// The state of one log, as one of its replicas knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// What the replica is doing.
+    /// The replica's phase.
     pub phase: Phase,
     /// The highest generation that it has promised.
     pub generation: Generation,
@@ -34,8 +34,8 @@ pub struct Follower {
     pub member: MemberId,
     /// Whether it keeps up.
     pub state: FollowerState,
-    /// Committed records that it is not known to hold. Of a replica that has not answered this leader, only the records
-    /// of this generation count.
+    /// Committed records that it is not known to hold. For a replica that has not answered this leader, only this
+    /// generation's records count.
     pub lag: u64,
     /// Whether it may lack records that it once acknowledged.
     pub may_have_forgotten: bool,

@@ -31,7 +31,7 @@ impl History {
         self.0.last().is_some_and(|(last, _)| *last == generation)
     }
 
-    /// The generations whose logs begin with a log that ends at `end`: that of its last record, and all later ones.
+    /// The generations whose logs include this log up to `end`: the generation of its last record, and all later ones.
     pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
         let later = self.0.iter().filter(|(_, start)| *start >= end);
         std::iter::once(self.tip(end).generation)
@@ -39,8 +39,8 @@ impl History {
             .collect()
     }
 
-    /// Where the records of `generation` and later ones begin in a log that ends at `end`. `None` if that was so long ago
-    /// that it is forgotten.
+    /// The offset at which `generation` or a later one begins, in a log that ends at `end`. `None` if the history no
+    /// longer reaches back that far.
     pub(super) fn start_of(&self, generation: Generation, end: Offset) -> Option<Offset> {
         let mut entries = self.0.iter().enumerate();
         match entries.find(|(_, (known, start))| *known >= generation && *start < end) {
@@ -60,8 +60,8 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
-    /// Whether it says nothing about the records of `generation` below `end`: they are too old, or the log was a single
-    /// copy since. If a later generation starts below `end`, it has replaced some of them.
+    /// Whether this history begins after the records of `generation` below `end`, because they are too old or the log
+    /// was a single copy since. It is false if a later generation starts below `end` and so has replaced some of them.
     pub(super) fn begins_after(&self, generation: Generation, end: Offset) -> bool {
         let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
         first.is_some_and(|(known, start)| *known > generation && *start >= end)
@@ -77,8 +77,8 @@ impl History {
     pub(super) fn begin(&mut self, generation: Generation, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
         self.0.push((generation, end));
-        // A generation with more than its start record had that record committed. It must stay: only then is no
-        // majority relying on a replica that shares no generation with this history.
+        // A generation with more than its start record had that record committed. Keep the newest such generation, so
+        // that no majority relies on a replica that shares no generation with this history.
         let has_data = |pair: &[(Generation, Offset)]| matches!(pair, [(_, start), (_, next)] if next.since(*start) > 1);
         let committed = self.0.windows(2).rposition(has_data).unwrap_or(0);
         let excess = self.0.len().saturating_sub(GENERATIONS_KEPT);

@@ -1,4 +1,4 @@
-//! The contract between a replica and its shell: inputs, effects and the state that is kept on disk.
+//! The contract between a replica and its driver: inputs, effects and the state that is kept on disk.
 
 use bytes::Bytes;
 use felix_model::{Generation, Offset};
@@ -18,17 +18,17 @@ pub struct Limits {
     pub append_bytes: usize,
 }
 
-/// What a replica keeps on disk beside its log.
+/// The state that a replica keeps on disk beside its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Promise {
     /// It takes part in no lower generation. Zero before its first promise.
     pub generation: Generation,
     /// The only leader that it accepts in that generation.
     pub leader: Option<MemberId>,
-    /// What it may have lost since it last caught up with a leader.
+    /// The records that it may have lost since it last caught up with a leader.
     pub forgotten: Forgotten,
-    /// It may have acknowledged records that are not flushed. Cleared when the log has been quiet for a while, and by the
-    /// shell after closing the log.
+    /// It may have acknowledged records that are not flushed. Cleared when the log has been quiet for a while, and by
+    /// the driver after it closes the log.
     pub is_dirty: bool,
     /// The generations of its log.
     pub history: History,
@@ -67,7 +67,7 @@ pub struct Extent {
 /// A log that was just opened. All of it is flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Its front.
+    /// How far it is trimmed and compacted.
     pub extent: Extent,
     /// Its end (exclusive).
     pub end: Offset,
@@ -94,12 +94,12 @@ pub enum Fault {
     Damaged,
 }
 
-/// Something that happened.
+/// An event that drives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The control plane's current word.
+    /// The control plane's current assignment.
     Assign(Assignment),
-    /// The same, when the previous leader is alive. The next leader gives it time to finish its writes.
+    /// An assignment whose previous leader is alive. The next leader gives it time to finish its writes.
     HandOver(Assignment),
     /// A peer's message.
     Message(MemberId, Message),
@@ -119,13 +119,13 @@ pub enum Input {
     Opened(Opened),
     /// Answers a [`DiskOp::Stage`] of a chunk that is not the last.
     Staged,
-    /// Answers a [`DiskOp`], or reports a failure at any other time.
+    /// A [`DiskOp`] failed, or the log failed at any other time.
     Failed(Fault),
     /// Answers the [`Effect::Read`] for this member with this ticket.
     Loaded(MemberId, u64, Loaded),
 }
 
-/// Something for the shell to do. Effects are carried out in order.
+/// An action for the driver. Effects are carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Flush the promise before carrying out any later effect.
@@ -157,17 +157,17 @@ pub enum Effect {
 pub enum DiskOp {
     /// Close the log if it is open, and open it with whatever is left.
     Open,
-    /// The same, but if flushed records are missing, change nothing and answer [`Fault::Missing`].
+    /// Like `Open`, but if flushed records are missing, change nothing and answer [`Fault::Missing`].
     OpenIntact,
     /// Cut the log so that it ends here. Zero replaces it by an empty log.
     Truncate(Offset),
-    /// The same, but first save the records that are cut. They were acknowledged, and the leader lacks them.
+    /// Like `Truncate`, but first save the records that are cut. They were acknowledged, and the leader lacks them.
     SetAside(Offset),
     /// Store a chunk beside the log. With the last one, the copy replaces the log.
     Stage(Chunk),
 }
 
-/// What to read.
+/// The subject of an [`Effect::Read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
     /// The first batches of this range, up to [`Limits::append_bytes`].
@@ -178,7 +178,7 @@ pub enum Read {
     Survivors,
 }
 
-/// What was read.
+/// The result of an [`Effect::Read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
     /// At least one batch, with no record missing, and where the last one ends.

@@ -23,7 +23,7 @@ pub(super) struct Leading {
     is_serving: bool,
     commit_by: Option<TimeMs>,
     change: Change,
-    /// Until then the change waits for every member that does not answer.
+    /// Until this time, a change of the set also waits for members that do not answer.
     answers_by: TimeMs,
     /// The latest round that was sent.
     round: u64,
@@ -216,7 +216,7 @@ impl Leading {
 }
 
 impl Votes<'_> {
-    /// How far all members hold the log that the change of the set waits for.
+    /// The lowest end among the members that the change of the set waits for.
     ///
     /// A member that leaves deletes its copy, so the change then waits for the whole next set. Otherwise it waits for the
     /// newcomers.
@@ -235,7 +235,7 @@ impl Votes<'_> {
                 // A dead member does not hold up a change that leaves as many live copies as it found.
                 drops_a_copy && !(is_replaced && is_gone)
             } else {
-                // A set that grows by several members gains from those that answer.
+                // A set that grows by several members does not wait for a silent one.
                 drops_a_copy || newcomers == 1 || !is_gone
             }
         };

@@ -260,7 +260,7 @@ impl Local {
             }
             Fault::Missing | Fault::Damaged => self.promise.forgotten = Forgotten::Anything,
         }
-        // A promise that waits to be saved would erase the mark that the shell has stored for a restore.
+        // A queued save would otherwise erase the mark that the driver has stored for a restore.
         for effect in &mut self.effects {
             if let Effect::Save(promise) = effect {
                 promise.forgotten = self.promise.forgotten;

@@ -22,7 +22,7 @@ pub struct Replica {
     pub(super) assignment: Assignment,
     /// The assignment has not been acted on yet.
     is_assignment_new: bool,
-    /// As the next leader, it waits until then for the previous one to finish its writes.
+    /// The deadline for the previous leader to finish its writes, while this member waits to take over.
     hands_over_by: Option<TimeMs>,
     /// The highest generation that a leader has announced for its successor.
     released: Generation,
@@ -118,8 +118,8 @@ impl Replica {
         self.take_assignment();
     }
 
-    /// Returns what is to be done. Call it first, after some inputs, and at [`Replica::next_timeout`]. `wall_clock` only dates
-    /// the start record.
+    /// Returns the effects to carry out. Call it at the start, after each batch of inputs, and at
+    /// [`Replica::next_timeout`]. `wall_clock` only dates the start record.
     pub fn poll(&mut self, now: TimeMs, wall_clock: TimeMs) -> Vec<Effect> {
         self.local.now = now;
         if self.hands_over_by.take_if(|by| *by <= now).is_some() {
@@ -192,7 +192,7 @@ impl Replica {
             .then_some((local.promise.generation, local.end))
     }
 
-    /// Whether a member is being sent a copy, whose files the shell must keep open.
+    /// Whether a member is being sent a copy, whose files the driver must keep open.
     #[must_use]
     pub fn is_copying_to(&self, member: MemberId) -> bool {
         self.senders.get(&member).is_some_and(Sender::is_copying)

@@ -11,7 +11,7 @@ use super::io::Forgotten;
 pub struct Message {
     /// The generation that it belongs to.
     pub generation: Generation,
-    /// What it says.
+    /// Its content.
     pub body: Body,
 }
 
@@ -24,7 +24,7 @@ pub enum Body {
     Up(Upstream),
 }
 
-/// What the sender of records says.
+/// A message from the sender of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Downstream {
     /// Asks for a promise and the receiver's state. Also restarts a stalled transfer.
@@ -43,14 +43,14 @@ pub enum Downstream {
     Confirm(u64),
 }
 
-/// What the receiver of records says.
+/// A message from the receiver of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Upstream {
     /// Asks to be sent the log, with the receiver's [`Answer::run`].
     Hello(u64),
     /// Answers a fence.
     Promised(Answer),
-    /// The receiver has promised this generation to somebody else.
+    /// The receiver has promised this generation to another leader.
     Refused(Generation),
     /// Answers an offer, or the last chunk of a copy.
     Resume {
@@ -59,7 +59,7 @@ pub enum Upstream {
         /// It is compacted up to here.
         cleaned_to: Offset,
     },
-    /// The receiver holds the sender's log up to here.
+    /// The receiver holds the sender's log up to this offset.
     Ack(Offset),
     /// The receiver wants this chunk of this copy.
     NextChunk {
@@ -79,7 +79,7 @@ pub struct Answer {
     pub run: u64,
     /// How far its log reaches.
     pub tip: Tip,
-    /// What it may have lost.
+    /// The records that it may have lost.
     pub forgotten: Forgotten,
 }
 
@@ -103,7 +103,7 @@ pub struct Chunk {
     pub index: u32,
     /// How many chunks the copy has.
     pub count: u32,
-    /// Where the copied log ends (exclusive).
+    /// The end of the copied log (exclusive).
     pub end: Offset,
     /// In the journal's format.
     pub bytes: Bytes,

@@ -18,8 +18,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Jumps to the time in microseconds, at each start of the broker. An older copy of the disk therefore does not count
-    /// through the values that it has lost. A clock that went back only weakens the check.
+    /// Jumps to the current time in microseconds, at each start of the broker. An older copy of the disk therefore
+    /// skips the values that it has lost. A clock that went back only weakens the check.
     pub fn start(&mut self, wall_clock: TimeMs) {
         let before = self.value;
         self.value = wall_clock.0.saturating_mul(1_000).max(before);

@@ -22,7 +22,7 @@ pub(super) struct Receiver {
     chunk: Option<Chunk>,
     /// The copy that is being staged, and the index of its next chunk.
     staging: Option<(u64, u32)>,
-    /// The sender waits to hear where to go on.
+    /// The sender is waiting to be told where to resume.
     owes_position: bool,
     trim: Option<Offset>,
     compaction: Option<(Offset, Bytes)>,
@@ -153,7 +153,7 @@ impl Receiver {
             return;
         }
         let held = local.held;
-        // The leader named that end after the loss, so it covers all that this replica had acknowledged.
+        // The leader offered that end after the loss, so it covers every record that this replica had acknowledged.
         if held >= offered_end
             && local.promise.forgotten != Forgotten::Nothing
             && !local.is_leader()

@@ -11,9 +11,9 @@ use super::local::Local;
 use super::message::{Answer, Body, Downstream, Offer, Upstream};
 use super::timer::Backoff;
 
-/// After this long without an answer, the sender asks where the receiver stands.
+/// After this long without an answer, the sender asks for the receiver's position.
 const ANSWER_MS: u64 = 1_000;
-/// The same for a chunk. It is longer because a copy then starts over.
+/// The timeout for a chunk's answer. It is longer because a timeout restarts the whole copy.
 const CHUNK_ANSWER_MS: u64 = 30_000;
 
 /// The transfer to one member.
@@ -33,10 +33,10 @@ pub(super) struct Sender {
     in_flight_bytes: usize,
     /// When to give up waiting for an answer.
     expires: Option<TimeMs>,
-    /// How far it was told to trim and to compact.
+    /// The start that the member was last told to trim to.
     start: Offset,
     cleaned_to: Offset,
-    /// The ticket of the survivors that are being listed.
+    /// The ticket of the pending read that lists the records left by compaction.
     listing: Option<u64>,
 }
 
@@ -68,7 +68,7 @@ impl Sender {
         }
     }
 
-    /// Stops sending and asks where the member stands.
+    /// Stops sending and asks for the member's position.
     pub(super) fn probe(&mut self) {
         self.enter(State::Probing(Backoff::default()));
     }

@@ -12,8 +12,8 @@ use super::assignment::MemberId;
 const KEY: [u8; 4] = [0, 0, 0, 2];
 const HEADER: &[u8] = b"continues";
 
-/// How many offsets a log skips after its first accepted loss. Nobody knows where the lost log ended, so this is far
-/// more than a replica falls behind.
+/// How many offsets a log skips after its first accepted loss. The end of the lost log is unknown, so this is far more
+/// than a replica ever lags.
 pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 
 /// A loss of records that a take-over found and that no operator had accepted.
@@ -21,7 +21,7 @@ pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 pub enum Shortfall {
     /// These offsets were committed, and no copy had them any more.
     Lost(Range<Offset>),
-    /// Most copies may have lost records, and nobody knows whether they did.
+    /// Most copies may have lost records, but it is not known whether they did.
     Possible,
 }
 
@@ -52,8 +52,9 @@ impl StartRecord {
         })
     }
 
-    /// Whether the log below this record is a prefix of the log that `generation` served. Ask the first start record of a
-    /// later generation. If not, that generation was lost, and any offset may hold another record than its readers saw.
+    /// Whether the log below this record is a prefix of the log that `generation` served. Call it on the first start
+    /// record of a later generation. If it is false, that generation was lost, and any offset may now hold a different
+    /// record.
     #[must_use]
     pub fn continues(&self, generation: Generation) -> bool {
         match *self.generations {

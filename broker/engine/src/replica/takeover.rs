@@ -13,7 +13,7 @@ use super::receive::Receiver;
 use super::send::Sender;
 use super::start::{OFFSETS_SKIPPED, Shortfall, StartRecord};
 
-/// The skip doubles with each loss up to this one. Every two billion offsets cost the log a segment.
+/// The skip doubles with each loss, up to this many losses. Every two billion offsets cost the log a segment.
 const LOSSES_DOUBLED: u32 = 10;
 
 /// How long one of two replicas waits for the other before it goes on alone.
@@ -103,7 +103,7 @@ impl Replica {
         answers.filter(|answer| answer.forgotten <= at_most).count()
     }
 
-    /// Whether a majority has answered the fence, and that is not enough.
+    /// Whether a majority has answered the fence, but too many of them may have lost records.
     pub(super) fn lacks_trusted_copies(&self) -> bool {
         matches!(self.role, Role::Fencing)
             && self.answers(Forgotten::Anything) > self.assignment.replicas.len() / 2

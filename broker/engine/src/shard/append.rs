@@ -1,4 +1,4 @@
-//! Admission: which append gets which offsets, and which is refused.
+//! Admits or refuses appends, and assigns their offsets.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::options::{Overflow, Storage};
 use crate::producers::{Observed, Verdict};
 use crate::refused::AppendRefused;
 
-/// Appends that wait for slow readers, in order. Each has its place among the answers already.
+/// Appends that wait for slow readers, in order. Each already has its slot in the queue of answers.
 #[derive(Debug, Default)]
 pub(super) struct BlockedAppends {
     appends: VecDeque<BlockedAppend>,
@@ -67,7 +67,7 @@ impl Shard {
         self.answers.release(self.committed, effects);
     }
 
-    /// What can be said without looking at the order.
+    /// The checks that do not depend on earlier appends.
     fn admissible(&self, batch: &Draft) -> Result<(), AppendRefused> {
         match self.status {
             Status::Open => {}
@@ -88,7 +88,7 @@ impl Shard {
         }
     }
 
-    /// Under `overflow: block`: does it have to wait for readers, or for others that do?
+    /// Whether, under `overflow: block`, the batch must wait for slow readers or behind other waiting appends.
     fn must_wait(&self, batch: &Draft) -> bool {
         match self.options.storage {
             Storage::Memory {
@@ -114,7 +114,7 @@ impl Shard {
         });
     }
 
-    /// What waits is no more than the ring itself, so that a stream is never held twice over.
+    /// Waiting appends may take no more memory than the ring itself.
     fn held_bytes_max(&self) -> u64 {
         let limit = self.options.limits.in_flight_bytes_max;
         match self.options.storage {
@@ -143,7 +143,7 @@ impl Shard {
                 .kafka()
                 .map(|produced| self.producers.judge_kafka(produced)),
         };
-        // Before the sequence counts: the batches behind a refused one would be told of a gap instead.
+        // Check this before the sequence, or the batches after a refused one would be refused for a gap instead.
         let is_repeated = matches!(sent_before, Some(Verdict::Duplicate { .. }));
         if self.is_full && !is_repeated && append.batch.data_bytes().is_some() {
             return Verdict::Refuse(AppendRefused::StorageFull);
@@ -215,7 +215,7 @@ impl Shard {
         self.answers.set(place, Outcome::Refused(refused));
     }
 
-    /// Decides appends that waited for readers, as far as there is room now.
+    /// Admits the appends that waited for slow readers, as far as they fit now.
     pub(super) fn decide_held(&mut self, effects: &mut Vec<Effect>) {
         while let Some(bytes) = self
             .held

@@ -10,22 +10,22 @@ use crate::effect::{Appended, Effect};
 use crate::input::{AckWhen, Ticket};
 use crate::refused::{AppendRefused, WriteFailure};
 
-/// Answers that may be outstanding before [`Shard::room`] says stop. Refusals wait in line, too,
-/// and have no bytes that would bound them.
+/// The number of pending answers at which [`Shard::room`] reaches 0. Refusals queue too, and the limit on bytes in
+/// flight does not bound them.
 pub(super) const ANSWERS_MAX: usize = 65_536;
 
-/// Answers not yet given, in the order in which the appends came in.
+/// Pending answers, in the order of the appends.
 ///
-/// Refusals wait in line as well: they were decided by a state of which appends in flight are a
-/// part, and must not be told before it is certain that these will not be taken back.
+/// Refusals queue too. A refusal may depend on an append in flight, so it is sent only once that append cannot be
+/// rolled back.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     waiting: VecDeque<Answer>,
-    /// How many have left: the place of the first one waiting.
+    /// How many answers have been sent. This is also the slot of the first one waiting.
     left: u64,
 }
 
-/// Where an answer stands in line, for ever.
+/// An answer's absolute position in the queue. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AnswerSlot(u64);
 
@@ -98,7 +98,7 @@ impl Answers {
         place
     }
 
-    /// An undecided answer cannot leave, so its place is still in line.
+    /// Sets the outcome of an undecided answer, which is always still in the queue.
     pub(super) fn set(&mut self, place: AnswerSlot, outcome: Outcome) {
         let index = usize::try_from(place.0 - self.left).ok();
         if let Some(answer) = index.and_then(|index| self.waiting.get_mut(index)) {
@@ -106,7 +106,7 @@ impl Answers {
         }
     }
 
-    /// Lets everybody go who has nobody before him that must wait.
+    /// Sends answers from the front of the queue, up to the first that must wait.
     pub(super) fn release(&mut self, committed: Offset, effects: &mut Vec<Effect>) {
         while let Some(answer) = self
             .waiting
@@ -117,9 +117,8 @@ impl Answers {
         }
     }
 
-    /// Turns into refusals what hangs on offsets that failed. A refusal behind it that was decided
-    /// by the order of appends changes, too: that order is no more. Says how many appends will be
-    /// told so.
+    /// Fails the answers that depend on failed offsets, including later refusals that were based on those appends.
+    /// Returns how many failed appends get an answer.
     fn fail(&mut self, failure: Failure) -> u64 {
         let mut appends = 0;
         let mut failed = false;
@@ -143,7 +142,7 @@ impl Answers {
     }
 }
 
-/// Was it refused for what came before it?
+/// Whether a refusal depends on earlier appends.
 fn is_by_order(refused: AppendRefused) -> bool {
     match refused {
         AppendRefused::OffsetMismatch { .. }
@@ -164,10 +163,10 @@ fn is_by_order(refused: AppendRefused) -> bool {
     }
 }
 
-/// What a failure of the journal means for what was in flight.
+/// The effect of a journal failure on the appends in flight.
 #[derive(Clone, Copy, Debug)]
 struct Failure {
-    /// What lies below may still be committed.
+    /// Batches below this offset may still be committed.
     keep: Offset,
     /// Nothing from here on was written.
     from: Offset,
@@ -175,7 +174,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// Of an append that ends at `end`; at the end of time: of one that was not even admitted.
+    /// The refusal for an append that ends at `end`. `Offset::MAX` stands for one that was never admitted.
     fn refusal(&self, end: Offset) -> AppendRefused {
         match self.why {
             WriteFailure::Full => AppendRefused::StorageFull,
@@ -197,7 +196,7 @@ impl Shard {
         self.commit(end, effects);
     }
 
-    /// Moves the mark, lets answers go and wakes the readers that waited.
+    /// Advances the committed mark, sends answers and wakes the waiting readers.
     pub(super) fn commit(&mut self, mark: Offset, effects: &mut Vec<Effect>) {
         let mark = mark.min(self.end);
         if mark <= self.committed {
@@ -227,9 +226,8 @@ impl Shard {
         if matches!(self.status, Status::Poisoned | Status::Closed(_)) || !self.is_durable() {
             return;
         }
-        // A failed flush leaves everything that was not committed in doubt, wherever it began; a
-        // failed write leaves in doubt what was written before it and now will not be flushed.
-        // Nothing of the failed batches remains: the journal undoes them or says that it is
+        // After a failed flush, every uncommitted batch is in doubt. After a failed write, so are the batches written
+        // before it, which will not be flushed now. The journal either undoes the failed batches or reports that it is
         // poisoned.
         let keep = match why {
             WriteFailure::Full => from.max(self.committed),

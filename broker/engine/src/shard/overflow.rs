@@ -1,14 +1,14 @@
-//! What an in-memory stream does when readers are slower than publishers.
+//! Handles slow readers of an in-memory stream.
 //!
-//! The window is bounded by what one reader can be owed. What leaves it is gone under `drop_old`;
-//! it cannot leave it under `block` while a reader needs it; under `drop_new` it is kept as long
-//! as a reader is owed it and the ring has room.
+//! The window is as large as one reader's backlog may be. Under `drop_old`, a batch that leaves it is gone. Under
+//! `block`, a batch cannot leave while a reader needs it. Under `drop_new`, a batch that leaves is kept while a reader
+//! needs it and the ring has room.
 //!
 //! ```text
-//!             kept (holes where nobody is owed)      window (no holes)
+//!             kept (holes where no reader needs it)  window (no holes)
 //!        |##|     |####|                        |#####################|
 //!        ^  ^                                   start                 committed
-//!        |  cut: where what the reader is owed ends
+//!        |  cut: the end of that reader's backlog
 //!        position of a slow reader
 //! ```
 
@@ -22,12 +22,12 @@ use super::readers::{Reader, Readers};
 use crate::batch::Batch;
 use crate::options::{Overflow, Storage};
 
-/// Batches older than the window that slow readers are owed, in offset order.
+/// Batches older than the window that slow readers still need, in offset order.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     batches: VecDeque<Arc<Batch>>,
     bytes: u64,
-    /// A slow reader moved on or left, so there may be batches that nobody is owed.
+    /// A slow reader advanced or left, so some batches may no longer be needed.
     loose: bool,
 }
 
@@ -36,7 +36,7 @@ impl Kept {
         self.bytes
     }
 
-    /// What is kept from `position` on.
+    /// The kept batches from `position` on.
     pub(super) fn from(&self, position: Offset) -> impl Iterator<Item = &Arc<Batch>> {
         let first = self.batches.partition_point(|batch| batch.end <= position);
         self.batches.range(first..)
@@ -53,12 +53,12 @@ impl Kept {
         Some(batch)
     }
 
-    /// A slow reader moved on or left.
+    /// Notes that a slow reader advanced or left.
     pub(super) fn loosen(&mut self) {
         self.loose = true;
     }
 
-    /// Forgets what nobody is owed any more, in one pass over readers and batches.
+    /// Drops the batches that no reader needs, in one pass over readers and batches.
     fn sweep(&mut self, readers: &Readers) {
         if !std::mem::take(&mut self.loose) {
             return;
@@ -67,15 +67,15 @@ impl Kept {
         let mut owed: Vec<(Offset, Offset)> = readers.iter().filter_map(owed).collect();
         owed.sort_unstable();
         let mut owed = owed.into_iter();
-        // Where what is owed to those seen so far ends; they are seen in order of where it begins,
-        // and so are the batches.
+        // `until` is the furthest backlog end among the readers seen so far. Both readers and batches come in offset
+        // order.
         let mut next = owed.next();
         let mut until = Offset(0);
         self.batches.retain(|batch| {
             while let Some((position, cut)) = next.filter(|(position, _)| *position < batch.end) {
                 debug_assert!(
                     position < cut,
-                    "a reader that was cut off is owed something"
+                    "a reader that was cut off must have a backlog"
                 );
                 until = until.max(cut);
                 next = owed.next();
@@ -86,7 +86,7 @@ impl Kept {
     }
 }
 
-/// Is a reader that was cut off still to get it?
+/// Whether the batch is in the backlog of a reader that was cut off.
 fn is_owed(readers: &Readers, batch: &Batch) -> bool {
     readers
         .iter()
@@ -112,12 +112,12 @@ impl Shard {
             while self.window.bytes() + self.kept.bytes() > ring_bytes
                 && let Some(batch) = self.kept.pop()
             {
-                self.take_away(&batch);
+                self.drop_from_backlogs(&batch);
             }
         }
     }
 
-    /// What the window may hold.
+    /// The window's size limit in bytes.
     fn window_bound(&self) -> u64 {
         match self.options.storage {
             Storage::Durable { .. } => self.options.limits.window_bytes,
@@ -126,8 +126,7 @@ impl Shard {
                 reader_bytes,
                 overflow: Overflow::DropNew,
             } => {
-                // Half of the ring at most, so that there is room to keep what a slow reader is
-                // owed.
+                // At most half of the ring, which leaves room for a slow reader's backlog.
                 reader_bytes.min(ring_bytes / 2)
             }
             Storage::Memory {
@@ -148,8 +147,8 @@ impl Shard {
         )
     }
 
-    /// A batch has left the window because a newer one came in: to a reader that still needs the
-    /// old one, the new one is lost.
+    /// Cuts off the readers that still need `batch`, which a newer batch has pushed out of the window. They lose that
+    /// newer batch.
     fn cut_off(&mut self, batch: &Batch) {
         let Some(newest) = self.window.newest_base() else {
             return;
@@ -161,8 +160,8 @@ impl Shard {
         }
     }
 
-    /// The ring is full of what slow readers are owed: the oldest of it is lost to them as well.
-    fn take_away(&mut self, batch: &Batch) {
+    /// Drops `batch` from slow readers' backlogs, because those have filled the ring.
+    fn drop_from_backlogs(&mut self, batch: &Batch) {
         let end = self.committed;
         let mut lost = 0;
         for reader in self.readers.iter_mut() {
@@ -176,7 +175,7 @@ impl Shard {
         self.stats.lost_records += lost;
     }
 
-    /// Under `drop_old`: a reader that was overrun goes on with the oldest there is.
+    /// Under `drop_old`: moves a reader that fell out of the window to the oldest batch.
     pub(super) fn settle(&mut self, slot: u32) {
         if self.is_durable() || self.drops_new() {
             return;
@@ -190,8 +189,7 @@ impl Shard {
         }
     }
 
-    /// Under `drop_new`: a reader that was cut off and has taken all it was owed goes on with what
-    /// is published next.
+    /// Under `drop_new`: moves a reader that was cut off to the tail, once it has read its backlog.
     pub(super) fn rejoin(&mut self, slot: u32) {
         let end = self.committed;
         let Some(reader) = self.reader_mut(slot) else {
@@ -205,7 +203,7 @@ impl Shard {
         self.kept.loosen();
     }
 
-    /// Under `block`: can a batch be taken in without pushing out what a reader needs?
+    /// Under `block`: whether `bytes` fit without pushing out a batch that a reader needs.
     pub(super) fn has_ring_room(&self, bytes: u64) -> bool {
         let over = (self.window.bytes() + bytes).saturating_sub(self.window_bound());
         if over == 0 {
@@ -228,7 +226,7 @@ impl Shard {
         }
     }
 
-    /// What readers lost that will be told when they come back.
+    /// Records that readers have lost and that their next delivery will report.
     pub(super) fn lost_so_far(&self) -> u64 {
         self.readers
             .iter()
@@ -249,8 +247,7 @@ impl Shard {
 }
 
 impl Reader {
-    /// Moves to `position` without having been given what lies before. Under `drop_new` that is
-    /// also the end of having been cut off, if it leads beyond the cut.
+    /// Skips to `position`, and counts the skipped records as lost. Reaching the cut clears it.
     fn lose_until(&mut self, position: Offset) -> u64 {
         let lost = position.0.saturating_sub(self.position.0);
         self.position = position;

@@ -1,4 +1,4 @@
-//! Readers as cursors: where each stands, and what it gets next.
+//! Tracks each reader's position and serves its next batches.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,20 @@ use crate::input::{CloseReason, Page, ReaderId, Start};
 use crate::refused::{ReaderEnd, SubscribeRefused};
 use crate::window::{NextRun, Want, is_page_at, is_sparse_page, next_run};
 
-/// All readers of a shard: a table of slots, so that a commit reaches those that wait without
-/// looking anybody up.
+/// The readers of a shard. They live in slots, so that a commit reaches the waiting ones without a lookup by id.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     slots: Vec<Option<Reader>>,
     free: Vec<u32>,
     by_id: BTreeMap<ReaderId, u32>,
-    /// Slots of readers that wait for the next commit. All of them stand at the committed mark.
+    /// Slots of the readers that wait for the next commit. All of them are at the committed mark.
     parked: Vec<u32>,
 }
 
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) id: ReaderId,
-    /// The next offset it is to get. At most the committed mark.
+    /// The next offset to deliver. At most the committed mark.
     pub(super) position: Offset,
     pub(super) state: State,
     max_bytes: u32,
@@ -33,9 +32,9 @@ pub(super) struct Reader {
     skipped: u64,
     /// Records lost since the last delivery.
     pub(super) lost: u64,
-    /// Records lost ever.
+    /// Records lost since it subscribed.
     pub(super) lost_total: u64,
-    /// Under `overflow: drop_new`: what it is owed ends here, until it has taken that.
+    /// Under `overflow: drop_new`: the end of its backlog, while it is cut off from new records.
     pub(super) cut: Option<Offset>,
 }
 
@@ -45,7 +44,7 @@ pub(super) enum State {
     Idle,
     /// It waits for the next commit.
     Parked {
-        /// Its index among those that do.
+        /// Its index in `Readers::parked`.
         place: usize,
     },
     /// It waits for a page of the journal.
@@ -55,13 +54,13 @@ pub(super) enum State {
 /// One line of a listing of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReaderView {
-    /// Which.
+    /// The reader.
     pub reader: ReaderId,
-    /// The next offset it is to get.
+    /// The next offset to deliver.
     pub position: Offset,
     /// How many offsets it is behind the committed mark.
     pub lag: u64,
-    /// Records it lost because it was too slow, ever.
+    /// Records that it has lost by being too slow, since it subscribed.
     pub lost: u64,
     /// It has everything and waits for the next commit.
     pub waiting: bool,
@@ -132,13 +131,13 @@ impl Readers {
     }
 }
 
-/// The run that was made last. Readers that wait all stand at the same offset, so that a commit
-/// makes one run for all of them, and the only allocation for each is his place in the effects.
+/// Caches the last run that was built. Waiting readers are all at the same offset, so a commit builds one run for all
+/// of them, and each costs only one effect.
 #[derive(Default)]
 struct Memo(Option<(Want, NextRun)>);
 
 impl Shard {
-    /// Every reader with its position, what it lost and how far it is behind, by id.
+    /// Every reader with its position, lag and losses, by id.
     pub fn readers(&self) -> impl Iterator<Item = ReaderView> + '_ {
         let slots = self.readers.by_id.values();
         slots
@@ -146,7 +145,7 @@ impl Shard {
             .map(|reader| self.view(reader))
     }
 
-    /// One reader, or `None` if there is none of that id (any more).
+    /// One reader, or `None` if no reader has that id.
     pub fn reader(&self, id: ReaderId) -> Option<ReaderView> {
         self.readers
             .view(self.readers.slot(id)?)
@@ -243,15 +242,14 @@ impl Shard {
                 self.serve(slot, &mut memo, effects);
             }
         }
-        // Whoever found only control batches waits again, in a list of its own by now. The old
-        // one is kept for its memory when that list is empty, which is nearly always.
+        // Readers that found only control batches have parked again, in a new list. Nearly always there are none, and
+        // the old list's allocation is reused.
         if self.readers.parked.is_empty() {
             self.readers.parked = parked;
         }
     }
 
-    /// Answers a reader that asked: with batches from memory, by reading the journal, or by
-    /// letting it wait.
+    /// Answers a pull from memory, starts a read of the journal, or parks the reader.
     fn serve(&mut self, slot: u32, memo: &mut Memo, effects: &mut Vec<Effect>) {
         self.settle(slot);
         let (committed, durable, start) = (self.committed, self.is_durable(), self.start);
@@ -330,7 +328,7 @@ impl Shard {
         let position = reader.position;
         match page {
             Page::Batches(batches) if is_page_at(batches, position, committed) => {
-                // The journal bounded the page already, and by the bytes it read.
+                // The journal has already limited the page's size.
                 let want = Want {
                     position,
                     max_bytes: u32::MAX,

@@ -1,4 +1,4 @@
-//! What is to be done about a commit, by the state at the tail.
+//! Checks a commit against the newest state, including commits in flight, and appends it.
 
 use bytes::Bytes;
 use felix_model::forms::{Change, Commit, IDEMPOTENCY_KEY_BYTES_MAX, commit_record};
@@ -19,10 +19,9 @@ use crate::shard::Shard;
 type Outcome = Result<Committed, CommitRefused>;
 
 impl StateView {
-    /// Judges a commit and appends it. What the shard has to say to the append comes as its
-    /// [`Effect::Reply`] under `ticket`; a commit that is not appended is answered through `answers`,
-    /// now or by a later [`StateView::follow`]. Call that afterwards, as after everything the shard
-    /// handled.
+    /// Checks a commit and appends it. The shard answers an appended commit with an [`Effect::Reply`] under `ticket`.
+    /// Any other commit is answered through `answers`, now or in a later [`StateView::follow`]. Call that method after
+    /// this one.
     pub fn commit(
         &mut self,
         now: TimeMs,
@@ -72,7 +71,7 @@ impl StateView {
         }
     }
 
-    /// The answer to a commit that is not to be appended, and the newest offset it was decided by.
+    /// The answer to a commit that must not be appended, and the newest offset on which that answer depends.
     fn judge(&mut self, now: TimeMs, op: &CommitOp) -> Option<(Outcome, Option<Offset>)> {
         if let Some(id) = &op.commit.idempotency {
             match self.once.judge(now, id, digest(&op.commit)) {
@@ -92,8 +91,8 @@ impl StateView {
                 }
             }
         }
-        // A condition that held may have held because of an earlier one in flight, too; the commit is
-        // appended behind that and fails with it.
+        // A condition may hold only because of a commit in flight. That is safe: this commit is appended after that one
+        // and fails with it.
         for (index, condition) in op.preconditions.iter().enumerate() {
             let key = index_key(&op.commit.entity, &condition.key);
             let (current, seen) = match self.overlay.get(&key) {
@@ -116,11 +115,10 @@ impl CommitOp {
         size(&self.commit)
     }
 
-    /// Judges what can be judged without looking at the state, for a stream that takes commits of so many
-    /// bytes.
+    /// Runs the checks that do not depend on the state. `commit_bytes_max` is the stream's size limit.
     ///
     /// # Errors
-    /// The commit would be refused with this.
+    /// The refusal that the commit would get.
     pub fn check(&self, commit_bytes_max: u64) -> Result<(), CommitRefused> {
         let commit = &self.commit;
         check_entity(&commit.entity)?;
@@ -168,7 +166,7 @@ fn check_key(key: &[u8]) -> Result<(), CommitRefused> {
     Ok(())
 }
 
-/// What a commit counts for against the limit of a record.
+/// A commit's size as counted against the stream's limit.
 pub(super) fn size(commit: &Commit) -> u64 {
     let changes = commit.changes.iter().map(|change| match change {
         Change::Put { key, value } => key.len() + value.len(),
@@ -177,7 +175,7 @@ pub(super) fn size(commit: &Commit) -> u64 {
     (commit.entity.len() + commit.event.len() + changes.sum::<usize>()) as u64
 }
 
-/// What tells a commit from another one under the same idempotency key.
+/// A digest that tells a retry from a different commit under the same idempotency key.
 pub(super) fn digest(commit: &Commit) -> u64 {
     let changes = commit.changes.iter().flat_map(|change| match change {
         Change::Put { key, value } => [b"p".as_slice(), key, value],
@@ -196,7 +194,7 @@ fn draft(now: TimeMs, commit: &Commit) -> Result<Draft, CommitRefused> {
         ..BatchOptions::default()
     });
     let time = i64::try_from(now.0).unwrap_or(i64::MAX);
-    // Checked against limits that lie far below those of a batch.
+    // These cannot fail, because the commit's limits are far below those of a batch.
     let too_large = |_| CommitRefused::Append(AppendRefused::Empty);
     commit_record(&mut batch, time, commit).map_err(too_large)?;
     let log = batch.finish().map_err(too_large)?;

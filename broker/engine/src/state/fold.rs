@@ -1,4 +1,4 @@
-//! From a log, or a snapshot and the rest of the log, to the state; and back to a snapshot.
+//! Rebuilds entity state from the log or from a snapshot, and writes snapshots.
 
 use felix_model::batch::BatchRefused;
 use felix_model::forms::{Change, Commit};
@@ -8,10 +8,10 @@ use super::{StateView, decide, index_key, record_time};
 use crate::keyed::snapshot::{self, Loaded};
 use crate::keyed::{Entry, Index, Key, Once, OnceBounds, Remembered, Sum};
 
-/// Rows of one chunk of a snapshot: few enough that taking them holds nobody up.
+/// Rows in one chunk of a snapshot: few enough that encoding them does not stall the shard.
 const CHUNK_ROWS: usize = 2_000;
 
-/// What the commits of a log come to.
+/// The state that recovery builds from a log's commits.
 #[derive(Debug)]
 pub struct StateFold {
     pub(super) index: Index,
@@ -21,7 +21,7 @@ pub struct StateFold {
 }
 
 impl StateFold {
-    /// Of no commit.
+    /// Starts with no commits.
     #[must_use]
     pub fn new(bounds: OnceBounds) -> Self {
         Self {
@@ -32,8 +32,8 @@ impl StateFold {
         }
     }
 
-    /// Of what a snapshot holds. `None` when it knows of records at or beyond `end`, where the log
-    /// ends: the log lost them, and other records may take their offsets.
+    /// Starts from a snapshot. Returns `None` if the snapshot reflects records at or beyond `end`, the log's end: the
+    /// log lost those, and other records may take their offsets.
     #[must_use]
     pub fn from_snapshot(loaded: Loaded, end: Offset, bounds: OnceBounds) -> Option<Self> {
         let once_newest = loaded.once.last().map(|(_, known)| known.offset);
@@ -64,8 +64,7 @@ impl StateFold {
         self.covered
     }
 
-    /// Takes the next record of the log. One that the fold knows already, and one that is no commit,
-    /// changes nothing.
+    /// Applies the next record of the log. A record that is not a commit, or was already applied, changes nothing.
     ///
     /// # Errors
     /// When the record is a commit that cannot be read.
@@ -93,7 +92,7 @@ impl StateFold {
     }
 }
 
-/// What is remembered of a commit that has an idempotency key.
+/// The entry to remember under a commit's idempotency key.
 pub(super) fn remembered(
     commit: &Commit,
     offset: Offset,
@@ -107,7 +106,7 @@ pub(super) fn remembered(
     }
 }
 
-/// One change of the commit at `offset`, unless a later one is known.
+/// Applies one change of the commit at `offset`, unless the key has a newer version.
 pub(super) fn change(index: &mut Index, key: Key, offset: Offset, change: &Change) {
     if index.get(&key).is_some_and(|entry| entry.offset > offset) {
         return;
@@ -127,10 +126,10 @@ pub(super) fn change(index: &mut Index, key: Key, offset: Offset, change: &Chang
     }
 }
 
-/// Writes a view down piece by piece, between which it may go on.
+/// Writes a snapshot in chunks, between which the view may change.
 ///
-/// A piece taken late may know more than the front says; whoever loads the snapshot reads the log from
-/// there on and comes to the same.
+/// A late chunk may reflect commits beyond the offset in the header. Recovery replays the log from that offset, so it
+/// reaches the same state.
 #[derive(Debug)]
 pub struct StateSnapshot {
     writer: snapshot::Writer,
@@ -147,8 +146,8 @@ enum Step {
 }
 
 impl StateView {
-    /// Begins a snapshot of everything below `committed`, which is the shard's mark now. The answer is
-    /// its front; [`StateSnapshot::next`] gives the rest.
+    /// Begins a snapshot at `committed`, the shard's current mark. Returns the header; [`StateSnapshot::next`] gives
+    /// the rest.
     #[must_use]
     pub fn begin_snapshot(&self, committed: Offset) -> (Vec<u8>, StateSnapshot) {
         let snapshot = StateSnapshot {
@@ -160,7 +159,7 @@ impl StateView {
 }
 
 impl StateSnapshot {
-    /// The next piece; `None` after the last.
+    /// The next chunk, or `None` after the last.
     pub fn next(&mut self, view: &StateView) -> Option<Vec<u8>> {
         match &self.step {
             Step::Entries { after } => {
@@ -178,7 +177,7 @@ impl StateSnapshot {
                 Some(piece)
             }
             Step::AsOf => {
-                // A state has no counters; the one row there is says which commit was the newest.
+                // Entity state has no counters, so that section holds a single row with the newest commit's offset.
                 let key = Key::from(b"as_of".as_slice());
                 let newest = view.as_of.map(|offset| Sum {
                     sum: 0,
@@ -189,7 +188,7 @@ impl StateSnapshot {
                 Some(self.writer.sums(newest.map(|newest| (&key, newest))))
             }
             Step::Once { from } => {
-                // What is in flight may never be in the log.
+                // Leave out commits in flight, which may never reach the log.
                 let end = view.flights.front().map_or(Offset::MAX, |next| next.offset);
                 let rows: Vec<_> = view
                     .once

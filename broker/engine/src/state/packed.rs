@@ -1,4 +1,4 @@
-//! The values that one commit wrote, in one piece of memory.
+//! Packs the values that one commit wrote into one allocation.
 //!
 //! ```text
 //! for each put in order: key length u32 | value length u32 | key | value        (big-endian)
@@ -33,7 +33,7 @@ pub(super) fn pack(changes: &[Change]) -> Option<Bytes> {
     Some(packed.freeze())
 }
 
-/// The value that a commit left a key with, if it put it.
+/// The last value that the commit put for a key.
 pub(super) fn find(packed: &Bytes, wanted: &[u8]) -> Option<Bytes> {
     let mut rest = packed.clone();
     let mut found = None;

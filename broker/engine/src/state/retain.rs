@@ -1,4 +1,4 @@
-//! Decides what the state still needs of the commits that retention has removed from readers.
+//! Decides which commits the state still needs after retention has hidden them from readers.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,8 @@ use crate::keyed::Key;
 /// One pass over removed commits. It must see them in order, from the oldest in the log.
 #[derive(Debug, Default)]
 pub struct Sieve {
-    /// Keys with an outdated value in a commit that stays. A replay would revive it if the key's deletion went.
+    /// Keys with an outdated value in a commit that stays. Dropping the key's deletion would revive that value on
+    /// replay.
     outdated: HashSet<Key>,
     deletions_below: Offset,
 }
@@ -45,7 +46,7 @@ impl Sieve {
         true
     }
 
-    /// The deletions that it let go lie below this offset. A snapshot from before it cannot be brought up to date.
+    /// The dropped deletions all lie below this offset. An older snapshot cannot be brought up to date.
     #[must_use]
     pub fn deletions_below(&self) -> Offset {
         self.deletions_below
@@ -53,7 +54,8 @@ impl Sieve {
 }
 
 impl StateView {
-    /// Adds the idempotency keys of the commits from `from` up to the start of `change`, so that they outlive them.
+    /// Copies into `change` the idempotency keys of the commits from `from` up to its start, so that the keys outlive
+    /// their records.
     pub fn carry_keys(&self, from: Offset, change: &mut Retained) {
         let removed = self.once.walk(from);
         let removed: Vec<_> = removed

@@ -20,10 +20,10 @@ use crate::membership::{
 /// The assignors that come with Kafka's clients. Their members need no user data in an assignment.
 const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
-/// What the log has of a member that uses the classic protocol.
+/// The stored session of a member that uses the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSession {
-    /// How long it may be silent.
+    /// The session timeout.
     pub timeout_ms: u64,
     /// The assignment protocols of its last join.
     pub protocols: Vec<Protocol>,
@@ -77,7 +77,7 @@ impl Consumer {
         }
         let mut group = Self::new(options, classic.generation() + 1);
         for (id, mut kept) in records {
-            // A cooperative member may still be working on partitions that its leader gave to nobody.
+            // A cooperative member may still be working on partitions that its leader left unassigned.
             kept.revoking.retain(|partition| taken.insert(*partition));
             let mut member = Member::restored(kept);
             member.resume(now, options.session_ms);
@@ -151,7 +151,7 @@ impl Consumer {
         let id = join.member().clone();
         let known = before.and_then(|before| {
             let member = self.members.remove(&before)?;
-            self.give_up_name(&before, &member.kept, None);
+            self.release_instance(&before, &member.kept, None);
             self.touched.insert(before);
             Some(member)
         });
@@ -162,7 +162,7 @@ impl Consumer {
             .kept
             .assigned
             .retain(|it| subscription.owned.contains(it));
-        member.hear_held(&subscription.owned);
+        member.update_owned(&subscription.owned);
         member.expires = now.plus(join.session_ms);
         member.kept = MemberRecord {
             instance: join.who.instance,

@@ -1,4 +1,4 @@
-//! One member of a group in which the broker shares out.
+//! One member of a group whose partitions the broker assigns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,34 +10,35 @@ use super::native::{NativeSession, Origin};
 use super::types::{ConsumerMemberView, HeartbeatRefused, Topic, TopicName};
 use crate::membership::{MemberId, Who};
 
-/// What the log has of a member.
+/// The stored state of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRecord {
-    /// The name that it keeps when it starts again.
+    /// The instance id of a static member, which survives its restarts.
     pub instance: Option<MemberId>,
-    /// Where it stands.
+    /// The member's rack.
     pub rack: Option<String>,
-    /// How long it may take to give back, in milliseconds.
+    /// How long it may take to give up partitions, in milliseconds.
     pub rebalance_ms: u64,
-    /// What it reads, and what that stood for when it was heard last, if for anything that it may read.
+    /// Its subscribed streams as resolved at its last heartbeat. `None` for a stream that is missing or that it may not
+    /// read.
     pub reads: BTreeMap<TopicName, Option<Topic>>,
-    /// Who is to share out.
+    /// The assignor that it asks for.
     pub assignor: Option<Assignor>,
-    /// What its program calls itself.
+    /// The client id.
     pub client: String,
-    /// Where it is.
+    /// The client's host.
     pub host: String,
     /// Its epoch.
     pub epoch: u32,
-    /// The epoch before: a member that did not hear of the new one goes on with it.
+    /// Its previous epoch, which it still uses if it missed the answer with the new one.
     pub epoch_before: u32,
-    /// Its instance is away, and comes back or loses its place.
+    /// The static member has left temporarily. It is removed unless it returns within its session.
     pub is_away: bool,
-    /// What it may hold.
+    /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
-    /// What it had and did not say it gave back.
+    /// The partitions that it must give up and has not yet reported as given up.
     pub revoking: BTreeSet<Partition>,
-    /// What it is to hold.
+    /// The partitions that it should own in the end.
     pub target: BTreeSet<Partition>,
     /// Set for a member of a native group.
     pub native: Option<NativeSession>,
@@ -48,24 +49,24 @@ pub struct MemberRecord {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) kept: MemberRecord,
-    /// It has to be told what it may hold.
-    pub(super) owes_news: bool,
-    /// It said that it has its epoch.
+    /// The next answer must include its assignment.
+    pub(super) needs_assignment: bool,
+    /// It has confirmed its current epoch.
     pub(super) knows_epoch: bool,
     pub(super) expires: TimeMs,
-    /// Until when it may take to give back.
+    /// The deadline for giving up the revoked partitions.
     pub(super) revoke_until: Option<TimeMs>,
-    /// Where a native member last called from. Unknown after a restart.
+    /// The connection and login of a native member's last call. Unknown after a restart.
     pub(super) origin: Option<Origin>,
 }
 
 impl Member {
-    /// One of the log. It is due when the group is served, which gives it its session.
+    /// Restores a member from the log. Its session starts in [`Self::resume`].
     pub(super) fn restored(kept: MemberRecord) -> Self {
         Self {
             kept,
             // The last answer may not have reached it.
-            owes_news: true,
+            needs_assignment: true,
             knows_epoch: false,
             expires: TimeMs(0),
             revoke_until: None,
@@ -82,15 +83,15 @@ impl Member {
         }
     }
 
-    /// Others have these.
+    /// Drops the partitions that other members own.
     pub(super) fn lose(&mut self, others: &BTreeSet<Partition>) {
         let is_mine = |partition: &Partition| !others.contains(partition);
         self.kept.assigned.retain(is_mine);
         self.kept.revoking.retain(is_mine);
     }
 
-    /// It says which epoch it has.
-    pub(super) fn hear_epoch(
+    /// Checks the epoch that the member reports.
+    pub(super) fn check_epoch(
         &mut self,
         epoch: i64,
         held: Option<&BTreeSet<Partition>>,
@@ -101,7 +102,7 @@ impl Member {
         if self.knows_epoch {
             return Ok(());
         }
-        // The answer that told it of its epoch was lost: it holds nothing that it may not.
+        // Accept the previous epoch, whose answer was lost, only if the member owns nothing that it should not.
         let held = held.is_none_or(|held| {
             held.iter()
                 .all(|it| kept.assigned.contains(it) || kept.revoking.contains(it))
@@ -109,21 +110,22 @@ impl Member {
         if epoch != i64::from(kept.epoch_before) || !held {
             return Err(HeartbeatRefused::FencedEpoch { current });
         }
-        self.owes_news = true;
+        self.needs_assignment = true;
         Ok(())
     }
 
-    /// It says what it holds.
-    pub(super) fn hear_held(&mut self, held: &BTreeSet<Partition>) {
+    /// Records the partitions that the member reports as owned.
+    pub(super) fn update_owned(&mut self, held: &BTreeSet<Partition>) {
         self.kept.revoking.retain(|it| held.contains(it));
         if self.kept.revoking.is_empty() {
             self.revoke_until = None;
         }
-        // It may not know: the answer that said so was lost.
-        self.owes_news |= *held != self.kept.assigned;
+        // A difference may mean that the answer with its assignment was lost.
+        self.needs_assignment |= *held != self.kept.assigned;
     }
 
-    /// Brings it nearer to its share; whether that is news for it. Others hold what is `taken`.
+    /// Moves the member towards its target, leaving out `taken`, which other members own. Returns whether its
+    /// assignment changed.
     pub(super) fn approach(
         &mut self,
         now: TimeMs,
@@ -138,7 +140,7 @@ impl Member {
         let surplus: BTreeSet<Partition> = surplus.copied().collect();
         if surplus.is_empty() {
             if kept.epoch != target_epoch {
-                // Of epochs whose answers were all lost it goes on with the one before them.
+                // If several answers in a row are lost, the member still uses the last epoch that it confirmed.
                 if std::mem::take(&mut self.knows_epoch) {
                     kept.epoch_before = kept.epoch;
                 }

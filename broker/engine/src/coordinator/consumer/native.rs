@@ -32,7 +32,7 @@ pub struct NativeSession {
     pub joined: u32,
 }
 
-/// Where a call came from.
+/// The connection and login of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The connection.
@@ -46,22 +46,22 @@ pub struct Origin {
 pub struct NativeCall {
     /// The member.
     pub member: MemberId,
-    /// Where it calls from.
+    /// The connection and login of the call.
     pub origin: Origin,
     /// The group's stream.
     pub stream: (TopicName, Topic),
     /// The shards that it is working on.
     pub held: Vec<u32>,
-    /// What it wants.
+    /// The request.
     pub request: NativeRequest,
 }
 
-/// What a native member wants.
+/// A native member's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NativeRequest {
-    /// Joins, and keeps the held shards that nobody else has.
+    /// Joins, and keeps the held shards that no other member owns.
     Join {
-        /// How long it may be silent.
+        /// The session timeout.
         session_ms: u64,
     },
     /// Stays in the group.
@@ -78,7 +78,7 @@ pub enum NativeRequest {
 pub struct NativeAssignment {
     /// Grows whenever the shards change.
     pub generation: u64,
-    /// Ascending.
+    /// The shards, in ascending order.
     pub shards: Vec<u32>,
     /// When the next heartbeat is due.
     pub heartbeat_ms: u64,
@@ -114,7 +114,7 @@ impl Consumer {
                     return Err(MembershipRefused::Fenced);
                 }
                 if generation == u64::from(member.kept.epoch) {
-                    member.hear_held(&call.held());
+                    member.update_owned(&call.held());
                 }
             }
             NativeRequest::Leave => {

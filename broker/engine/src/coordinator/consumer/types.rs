@@ -1,18 +1,18 @@
-//! What goes into a group in which the broker shares out, and what comes out.
+//! The inputs and outputs of a group whose partitions the broker assigns.
 
 use std::collections::BTreeSet;
 
 use super::super::assign::{Assignor, Partition};
 use crate::membership::{MembershipRefused, Who};
 
-/// The bounds of such a group.
+/// The limits of a group whose partitions the broker assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerOptions {
     /// How long a member may be silent, in milliseconds.
     pub session_ms: u64,
-    /// How often it is to be heard, in milliseconds.
+    /// The interval between heartbeats, in milliseconds.
     pub heartbeat_ms: u32,
-    /// Members the group may have.
+    /// The most members that the group may have.
     pub members_max: usize,
 }
 
@@ -25,7 +25,7 @@ pub struct TopicName {
     pub stream: String,
 }
 
-/// What a stream's name stands for.
+/// The stream that a name resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topic {
     /// The stream's number, [`felix_model::Incarnation::number`].
@@ -34,31 +34,31 @@ pub struct Topic {
     pub width: u32,
 }
 
-/// A member says that it is alive, and what has changed with it.
+/// A member's heartbeat, with the fields that changed since its last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// Who. The member chose its id itself.
+    /// The member, which chooses its own id.
     pub who: Who,
-    /// 0 joins, -1 leaves, -2 leaves for a while under its instance; else the epoch it has.
+    /// The member's epoch. 0 joins, -1 leaves, and -2 leaves temporarily as a static member.
     pub epoch: i64,
-    /// Where it stands; never read here.
+    /// The member's rack. It is stored but not used.
     pub rack: Option<String>,
-    /// How long it may take to give partitions back, in milliseconds.
+    /// How long it may take to give up partitions, in milliseconds.
     pub rebalance_ms: Option<u64>,
-    /// What it reads; absent when nothing changed.
+    /// The streams that it subscribes to; `None` if unchanged.
     pub reads: Option<Vec<TopicName>>,
-    /// Who is to share out; absent when it is all the same.
+    /// The assignor that it asks for; `None` if it has no preference.
     pub assignor: Option<Assignor>,
-    /// What it holds; absent when nothing changed.
+    /// The partitions that it owns; `None` if unchanged.
     pub held: Option<BTreeSet<Partition>>,
-    /// What its program calls itself.
+    /// The client id.
     pub client: String,
-    /// Where it is.
+    /// The client's host.
     pub host: String,
 }
 
 impl Beat {
-    /// Whether it has all that a join needs, and holds nothing.
+    /// Whether it has every field that a join needs, and owns no partitions.
     pub(in crate::coordinator) fn is_complete_join(&self) -> bool {
         self.reads.is_some()
             && self.rebalance_ms.is_some()
@@ -67,32 +67,32 @@ impl Beat {
     }
 }
 
-/// What a member is told.
+/// The answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberAssignment {
-    /// Its epoch.
+    /// The member's epoch.
     pub epoch: i64,
-    /// What it may hold; absent when that has not changed since it was told.
+    /// The partitions that it may own; `None` if unchanged since the last answer.
     pub assigned: Option<BTreeSet<Partition>>,
 }
 
-/// Why a member was told nothing.
+/// Why a heartbeat was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeartbeatRefused {
-    /// As in other groups.
+    /// A refusal common to all kinds of group.
     #[error(transparent)]
     Membership(#[from] MembershipRefused),
-    /// The member's epoch is another than it says: it gives everything up and joins again.
+    /// The member named a wrong epoch. It must give up its partitions and join again.
     #[error("the member is at epoch {current}")]
     FencedEpoch {
-        /// The one it has.
+        /// The member's current epoch.
         current: i64,
     },
     /// The instance belongs to a member that has not left.
     #[error("the instance is in use")]
     Unreleased,
-    /// A member that joins says what it reads, and holds nothing.
-    #[error("a member that joins says what it reads and how long it needs, and holds nothing")]
+    /// A join lacks a required field or reports owned partitions.
+    #[error("a join must name its topics and rebalance timeout, and must own no partitions")]
     Incomplete,
     /// The group is classic, and its members need more than partitions from an assignment.
     #[error(
@@ -107,10 +107,10 @@ pub enum NotCommitted {
     /// The caller is not a current member.
     #[error(transparent)]
     Membership(#[from] MembershipRefused),
-    /// The member's epoch is not the one it has.
+    /// The member named a stale epoch.
     #[error("the member is at epoch {current}")]
     StaleEpoch {
-        /// The one it has.
+        /// The member's current epoch.
         current: i64,
     },
     /// There is no such group.
@@ -118,34 +118,34 @@ pub enum NotCommitted {
     NoGroup,
 }
 
-/// Where such a group stands.
+/// The state of a group whose partitions the broker assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerState {
-    /// Nobody is in it.
+    /// The group has no members.
     Empty,
-    /// Members are on their way to their shares.
+    /// Some members have not reached their target assignment.
     Reconciling,
-    /// Everybody has its share.
+    /// Every member has its target assignment.
     Stable,
 }
 
 /// A member as an operator sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerMemberView {
-    /// Who.
+    /// The member's ids.
     pub who: Who,
-    /// Where it stands.
+    /// The member's rack.
     pub rack: Option<String>,
     /// Its epoch.
     pub epoch: i64,
-    /// What its program calls itself.
+    /// The client id.
     pub client: String,
-    /// Where it is.
+    /// The client's host.
     pub host: String,
-    /// What it reads.
+    /// The streams that it subscribes to.
     pub reads: Vec<TopicName>,
-    /// What it may hold.
+    /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
-    /// What it is to hold.
+    /// The partitions that it should own in the end.
     pub target: BTreeSet<Partition>,
 }

@@ -1,4 +1,4 @@
-//! Who gets in, and what a join means in each state.
+//! Admits members, and handles a join in each state of the group.
 
 use bytes::Bytes;
 use felix_model::TimeMs;
@@ -11,7 +11,7 @@ use super::{ClassicGroup, Member, answer};
 use crate::input::Ticket;
 
 impl ClassicGroup {
-    /// Parks the join, or answers it when the member has missed nothing.
+    /// Parks the join, or answers it at once if no rebalance is needed.
     pub(super) fn join(
         &mut self,
         now: TimeMs,
@@ -43,7 +43,7 @@ impl ClassicGroup {
         self.options.check_session(join.session_ms)
     }
 
-    /// Whether the member and all others have a protocol in common.
+    /// Checks that the member has a protocol in common with all others.
     fn speaks(&self, join: &ClassicJoin, but: Option<&MemberId>) -> Result<(), MembershipRefused> {
         let mut others = self
             .members
@@ -96,7 +96,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// A member that was not in the group is in it from here on.
+    /// Adds a new member and starts a rebalance.
     fn enter(
         &mut self,
         now: TimeMs,
@@ -124,7 +124,7 @@ impl ClassicGroup {
             assignment: Bytes::new(),
         };
         self.members.insert(id, member);
-        self.gather_on(now);
+        self.extend_first_round(now);
         self.prepare(now, effects);
     }
 
@@ -143,8 +143,8 @@ impl ClassicGroup {
         };
         member.expires = now.plus(join.session_ms);
         let is_new = member.protocols != join.protocols;
-        // In a stable group the leader joins because it wants to share out anew; anybody else whose
-        // protocols are the same missed an answer.
+        // In a stable group, the leader joins to start a rebalance. Any other member with unchanged protocols has
+        // missed an answer.
         let missed_it = match state {
             ClassicState::Completing => !is_new,
             ClassicState::Stable => !is_new && !leads,
@@ -160,7 +160,7 @@ impl ClassicGroup {
         self.prepare(now, effects);
     }
 
-    /// An instance came back under a new id.
+    /// Replaces a static member that has returned under a new member id.
     fn replace(
         &mut self,
         now: TimeMs,
@@ -224,7 +224,7 @@ impl ClassicGroup {
     ) {
         let leader = self.leader.clone().unwrap_or_else(|| id.clone());
         let members = if leader == *id {
-            self.everybody()
+            self.joined_members()
         } else {
             Vec::new()
         };
@@ -240,7 +240,7 @@ impl ClassicGroup {
         answer(ticket, Ok(ClassicAnswer::Joined(joined)), effects);
     }
 
-    fn everybody(&self) -> Vec<JoinedMember> {
+    fn joined_members(&self) -> Vec<JoinedMember> {
         self.members
             .iter()
             .map(|(id, member)| JoinedMember {

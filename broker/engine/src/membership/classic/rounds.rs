@@ -1,4 +1,4 @@
-//! How a round begins and ends, and what time does to members.
+//! Starts and ends rebalance rounds, and expires sessions.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::{ClassicGroup, answer};
 use crate::input::Ticket;
 
 impl ClassicGroup {
-    /// Removes who was silent for too long. Somebody whose request waits here is not silent.
+    /// Removes members whose session has expired. A member with a parked request does not expire.
     pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.promised.retain(|_, until| *until > now);
         let lost: Vec<MemberId> = self
@@ -28,7 +28,7 @@ impl ClassicGroup {
         self.end_round(now, effects);
     }
 
-    /// Ends the open round if everybody it waits for is there, or its time is up.
+    /// Ends the open round if all members have joined or its deadline has passed.
     pub(super) fn end_round(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         let is_over = self.round_ends.is_some_and(|ends| ends <= now);
         match self.state {
@@ -55,15 +55,15 @@ impl ClassicGroup {
         }
     }
 
-    /// A member that joins while the first round gathers prolongs it.
-    pub(super) fn gather_on(&mut self, now: TimeMs) {
+    /// Extends the first round's wait, because another member has joined.
+    pub(super) fn extend_first_round(&mut self, now: TimeMs) {
         let delay = self.options.initial_delay_ms;
         if let Some(at_most) = self.gathering {
             self.round_ends = Some(now.plus(delay).min(at_most));
         }
     }
 
-    /// Opens a round, unless one is open: everybody is to join again.
+    /// Opens a round in which all members must join again, unless one is open.
     pub(super) fn prepare(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         if self.state == ClassicState::Preparing {
             return;
@@ -73,7 +73,7 @@ impl ClassicGroup {
         self.revision += 1;
         for member in self.members.values_mut() {
             if let Some(ticket) = member.syncing.take() {
-                // It was not silent while it waited.
+                // Its session did not run while its sync was parked.
                 member.expires = now.plus(member.session_ms);
                 answer(ticket, Err(MembershipRefused::RebalanceInProgress), effects);
             }
@@ -93,11 +93,11 @@ impl ClassicGroup {
         all.max().unwrap_or(0)
     }
 
-    /// Everybody who is going to join has: the next generation begins.
+    /// Ends the join phase and begins the next generation.
     fn complete(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.gathering = None;
         self.round_ends = None;
-        // An instance keeps its place until its session is over.
+        // A static member stays until its session expires.
         self.keep_only(
             |member| member.joining.is_some() || member.instance.is_some(),
             effects,
@@ -106,7 +106,7 @@ impl ClassicGroup {
             return self.empty();
         }
         if self.members.values().all(|member| member.joining.is_none()) {
-            // Only instances that are away: there is nobody to tell of a generation.
+            // Only absent static members are left, so no member could receive a new generation.
             self.round_ends = Some(now.plus(self.longest_rebalance_ms().max(1)));
             return;
         }
@@ -131,7 +131,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The leader stays, if it is here; else one that is, and of those the first.
+    /// Keeps the leader if it has joined, or else picks the first member that has.
     fn elect(&mut self) {
         let joined = |id: &MemberId| {
             self.members
@@ -145,7 +145,7 @@ impl ClassicGroup {
         self.leader = first_joined.or_else(|| self.members.keys().next()).cloned();
     }
 
-    /// The protocol most members like best among those that all speak; the first of equals.
+    /// The protocol that most members prefer, of those that all support. A tie goes to the first by name.
     pub(super) fn vote(&self) -> Option<MemberId> {
         let spoken = |name: &MemberId| self.members.values().all(|member| member.speaks(name));
         let mut votes: BTreeMap<&MemberId, u32> = BTreeMap::new();
@@ -176,7 +176,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Takes a member out. What waits for it hears that it is unknown.
+    /// Removes a member, and fails its parked requests with `UnknownMember`.
     pub(super) fn forget(&mut self, id: &MemberId, effects: &mut Vec<ClassicEffect>) {
         let Some(member) = self.members.remove(id) else {
             return;
@@ -192,7 +192,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Somebody is gone: what it had is shared out anew.
+    /// Starts a rebalance after a member has gone, or empties the group if it was the last.
     pub(super) fn after_loss(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         match self.state {
             ClassicState::Completing | ClassicState::Stable => {

@@ -1,4 +1,4 @@
-//! Assignments, signs of life and leaving.
+//! Handles syncs, heartbeats and leaves.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The leader has said who gets what; whoever it left out gets nothing.
+    /// Stores the leader's assignments and answers the parked syncs. A member that the leader left out gets nothing.
     fn assign(
         &mut self,
         now: TimeMs,
@@ -99,7 +99,7 @@ impl ClassicGroup {
         }
         match self.state {
             ClassicState::Preparing => Err(MembershipRefused::RebalanceInProgress),
-            // A member that was told its generation may beat before it has its assignment.
+            // A member may send heartbeats between its join and its sync.
             ClassicState::Completing
             | ClassicState::Stable
             | ClassicState::Empty

@@ -1,21 +1,21 @@
-//! What goes into a group and what comes out.
+//! The inputs and outputs of a classic group.
 
 use bytes::Bytes;
 
 use super::super::{MemberId, MembershipRefused};
 use crate::input::Ticket;
 
-/// The bounds of a group.
+/// The limits of a classic group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassicOptions {
     /// Shortest session a member may ask for, in milliseconds.
     pub session_ms_min: u64,
     /// Longest session a member may ask for, in milliseconds.
     pub session_ms_max: u64,
-    /// Members the group may have, with those that were promised an id.
+    /// The most members, counting ids that were given out but have not joined yet.
     pub members_max: usize,
-    /// How long the first round waits for further members, in milliseconds; each that joins adds
-    /// as much, up to the longest of their rebalance timeouts.
+    /// How long the first round waits for more members, in milliseconds. Each join restarts the wait, up to the
+    /// rebalance timeout.
     pub initial_delay_ms: u64,
 }
 
@@ -29,27 +29,27 @@ impl ClassicOptions {
     }
 }
 
-/// Where a group stands.
+/// The state of a classic group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClassicState {
-    /// Nobody is in it.
+    /// The group has no members.
     Empty,
     /// Members are joining.
     Preparing,
-    /// Everybody has joined; the leader is to say who gets what.
+    /// All members have joined and wait for the leader's assignment.
     Completing,
-    /// Everybody works.
+    /// Every member has its assignment.
     Stable,
-    /// The group is not here any more.
+    /// This broker no longer coordinates the group.
     Dead,
 }
 
-/// Who asks: a member id, and the instance id of a member that keeps its place over restarts.
+/// Identifies a member by its member id and, if it is static, its instance id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Who {
-    /// Empty in a leave that names an instance only.
+    /// The member id. Empty in a leave that names only an instance.
     pub member: MemberId,
-    /// Absent for a member that is somebody new after a restart.
+    /// The id that a static member keeps across restarts.
     pub instance: Option<MemberId>,
 }
 
@@ -62,33 +62,33 @@ pub struct Client {
     pub host: String,
 }
 
-/// An assignment protocol, with what the member says about itself in it.
+/// An assignment protocol, with the member's metadata for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// `range`, `cooperative-sticky`, ….
     pub name: MemberId,
-    /// Never read here.
+    /// The member's metadata, which this module does not decode.
     pub metadata: Bytes,
 }
 
-/// Somebody wants to be in the group, or to be in its next generation.
+/// A request to join the group or its next generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicJoin {
-    /// The member id is empty for somebody new.
+    /// The member. Its id is empty if it is new.
     pub who: Who,
     /// Its program and host.
     pub client: Client,
-    /// The id a new member gets. Made by the caller, and never the same twice.
+    /// The id for a new member. The caller generates it and must never reuse one.
     pub fresh: MemberId,
     /// A new member must first be told its id and join again under it.
     pub id_required: bool,
-    /// The member is given up for lost after this long without a sign, in milliseconds.
+    /// The session timeout, in milliseconds.
     pub session_ms: u64,
     /// How long it may take to join again, in milliseconds.
     pub rebalance_ms: u64,
     /// `consumer`, `connect`, ….
     pub protocol_type: MemberId,
-    /// What it speaks, the one it likes best first.
+    /// The protocols that it supports, in order of preference.
     pub protocols: Vec<Protocol>,
 }
 
@@ -103,55 +103,55 @@ impl ClassicJoin {
     }
 }
 
-/// Somebody asks for its assignment; the leader brings everybody's.
+/// A member's request for its assignment. The leader's request carries all assignments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSync {
-    /// Who.
+    /// The member.
     pub who: Who,
-    /// Of the join that was answered.
+    /// The generation from the join's answer.
     pub generation: u32,
-    /// As in the join's answer, from clients that say it.
+    /// The protocol type from the join's answer, if the client sends it.
     pub protocol_type: Option<MemberId>,
-    /// As in the join's answer, from clients that say it.
+    /// The protocol from the join's answer, if the client sends it.
     pub protocol: Option<MemberId>,
-    /// Of everybody, from the leader.
+    /// Every member's assignment. Only the leader sends these.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// One thing that happened. [`ClassicGroup::handle`](super::ClassicGroup::handle) takes them one by one.
+/// An event for [`ClassicGroup::handle`](super::ClassicGroup::handle).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClassicInput {
-    /// Somebody joins. Answered when everybody has, or time is up.
+    /// A join. Answered when all members have joined or the round times out.
     Join {
         /// Comes back with the answer.
         ticket: Ticket,
-        /// Who.
+        /// The request.
         join: ClassicJoin,
     },
-    /// Somebody asks for its assignment. Answered when the leader has asked.
+    /// A sync. Answered once the leader has sent the assignments.
     Sync {
         /// Comes back with the answer.
         ticket: Ticket,
-        /// Who.
+        /// The request.
         sync: ClassicSync,
     },
-    /// Somebody is alive. Answered at once.
+    /// A heartbeat. Answered at once.
     Beat {
         /// Comes back with the answer.
         ticket: Ticket,
-        /// Who.
+        /// The member.
         who: Who,
-        /// Of its assignment.
+        /// The member's generation.
         generation: u32,
     },
-    /// Some leave. Answered at once, one by one.
+    /// Members leave. Answered at once, with a result for each.
     Leave {
         /// Comes back with the answer.
         ticket: Ticket,
-        /// Who.
+        /// The members.
         members: Vec<Who>,
     },
-    /// [`ClassicGroup::next_deadline`](super::ClassicGroup::next_deadline) has come.
+    /// The time given by [`ClassicGroup::next_deadline`](super::ClassicGroup::next_deadline) has passed.
     Tick,
     /// The group is coordinated elsewhere from now on.
     Close,
@@ -160,56 +160,56 @@ pub enum ClassicInput {
 /// The answer to a join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// Whose join it answers: the id it goes by.
+    /// The member's id.
     pub member: MemberId,
     /// The generation that begins.
     pub generation: u32,
-    /// As the members have it.
+    /// The group's protocol type.
     pub protocol_type: Option<MemberId>,
     /// The protocol that was chosen.
     pub protocol: Option<MemberId>,
-    /// Who shares out.
+    /// The member that assigns the partitions.
     pub leader: MemberId,
-    /// Everybody, for the leader; nobody, for all others.
+    /// All members in the leader's answer; empty in the others.
     pub members: Vec<JoinedMember>,
-    /// The leader came back and everybody keeps what it has.
+    /// A static leader has returned, and must leave the assignments as they are.
     pub skip_assignment: bool,
 }
 
-/// A member as the leader is told of it.
+/// A member in the leader's join answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
     /// Its ids.
     pub who: Who,
-    /// What it says about itself in the chosen protocol.
+    /// Its metadata for the chosen protocol.
     pub metadata: Bytes,
 }
 
-/// How a request went well.
+/// The answer to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClassicAnswer {
-    /// To a join.
+    /// Answers a join.
     Joined(Joined),
-    /// To a sync.
+    /// Answers a sync.
     Synced {
         /// As in the join's answer.
         protocol_type: Option<MemberId>,
         /// As in the join's answer.
         protocol: Option<MemberId>,
-        /// What the leader assigned; empty when it assigned nothing.
+        /// The member's assignment; empty if the leader gave it nothing.
         assignment: Bytes,
     },
-    /// To a beat: go on.
+    /// Answers a heartbeat.
     Alive,
-    /// To a leave: what became of each, in the order of the request.
+    /// Answers a leave, with one result for each member in the order of the request.
     Left(Vec<(Who, Result<(), MembershipRefused>)>),
 }
 
-/// An answer to be given.
+/// An answer for the caller to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicEffect {
-    /// To which request.
+    /// The request.
     pub ticket: Ticket,
-    /// What became of it.
+    /// Its result.
     pub outcome: Result<ClassicAnswer, MembershipRefused>,
 }
