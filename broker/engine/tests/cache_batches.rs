@@ -1,4 +1,4 @@
-//! A turn that takes more than one batch, of which the log refuses some.
+//! Turns of a cache's shard that need several batches, some of which the log refuses.
 
 #[cfg(test)]
 mod tests {
@@ -48,15 +48,15 @@ mod tests {
         }
     }
 
-    /// What became of the ops, and the records that were written.
+    /// The answers to the ops, and the records that were written.
     #[derive(Default)]
-    struct Told {
+    struct Outputs {
         answers: HashMap<u64, Result<CacheAnswer, CacheRefused>>,
         written: Vec<Keyed>,
         end: Offset,
     }
 
-    impl Told {
+    impl Outputs {
         fn handle(&mut self, cache: &mut CacheShard, input: CacheInput) {
             let mut effects = Vec::new();
             cache.handle(TimeMs(1), input, &mut effects);
@@ -81,7 +81,7 @@ mod tests {
             self.handle(cache, CacheInput::Log(Input::Written { end }));
         }
 
-        /// The sums that adds to a key were answered with, in order of the asking.
+        /// The sums that the adds to a key returned, in the order of the requests.
         fn sums(&self, asked: &[(u64, &'static str)], key: &str) -> Vec<i64> {
             let of = asked.iter().filter(|(_, of)| *of == key);
             of.filter_map(|(ticket, _)| match &self.answers[ticket] {
@@ -94,19 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn an_op_behind_a_full_batch_that_was_refused_does_not_build_on_it() {
-        let (mut cache, mut told) = (shard(), Told::default());
-        told.handle(
+    fn an_op_after_a_refused_batch_does_not_see_its_changes() {
+        let (mut cache, mut outputs) = (shard(), Outputs::default());
+        outputs.handle(
             &mut cache,
             CacheInput::Ops(vec![(CacheTicket(0), put(3 * MIB))]),
         );
         let ops = [add("c"), put(5 * MIB), add("c")];
         let ops = (1..).map(CacheTicket).zip(ops).collect();
-        told.handle(&mut cache, CacheInput::Ops(ops));
-        told.commit(&mut cache);
+        outputs.handle(&mut cache, CacheInput::Ops(ops));
+        outputs.commit(&mut cache);
         for refused in [1, 2] {
             assert!(matches!(
-                told.answers[&refused],
+                outputs.answers[&refused],
                 Err(CacheRefused::Append(AppendRefused::Busy { .. }))
             ));
         }
@@ -115,11 +115,11 @@ mod tests {
             sum: Some(1),
             repeated,
         };
-        assert_eq!(told.answers[&3], Ok(one));
+        assert_eq!(outputs.answers[&3], Ok(one));
     }
 
     #[test]
-    fn sums_are_what_the_log_adds_up_to_whichever_batches_are_refused() {
+    fn sums_match_the_log_even_when_batches_are_refused() {
         let mut refused = 0;
         for seed in 0..60_u64 {
             let mut state = seed;
@@ -127,7 +127,7 @@ mod tests {
                 state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
                 (state >> 33) % sides
             };
-            let (mut cache, mut told) = (shard(), Told::default());
+            let (mut cache, mut outputs) = (shard(), Outputs::default());
             let (mut asked, mut next) = (Vec::new(), 0);
             for _ in 0..12 {
                 let mut ops = Vec::new();
@@ -143,27 +143,31 @@ mod tests {
                     ops.push((CacheTicket(next), op));
                     next += 1;
                 }
-                told.handle(&mut cache, CacheInput::Ops(ops));
+                outputs.handle(&mut cache, CacheInput::Ops(ops));
                 if roll(2) == 0 {
-                    told.commit(&mut cache);
+                    outputs.commit(&mut cache);
                 }
             }
-            told.commit(&mut cache);
+            outputs.commit(&mut cache);
             for key in ["a", "b"] {
-                let answered = told.sums(&asked, key);
+                let answered = outputs.sums(&asked, key);
                 let is_add = |form: &&Keyed| matches!(form, Keyed::Add { .. });
-                let adds = told.written.iter().filter(is_add);
+                let adds = outputs.written.iter().filter(is_add);
                 let added = adds.filter(|form| form.key() == key.as_bytes()).count() as i64;
                 assert_eq!(answered, (1..=added).collect::<Vec<_>>(), "seed {seed}");
             }
-            refused += told.answers.values().filter(|told| told.is_err()).count();
+            refused += outputs
+                .answers
+                .values()
+                .filter(|outputs| outputs.is_err())
+                .count();
         }
         assert!(refused > 0, "some batches are refused");
     }
 
     #[test]
-    fn a_list_passes_over_so_many_expired_entries_and_says_where_it_ended() {
-        let (mut cache, mut told) = (shard(), Told::default());
+    fn a_list_skips_a_limited_number_of_expired_entries_and_returns_a_cursor() {
+        let (mut cache, mut outputs) = (shard(), Outputs::default());
         let key = |number: usize| Bytes::from(format!("{number:05}"));
         let held = LIST_EXPIRED_MAX + 10;
         let put = |number: usize| CacheOp::Put {
@@ -173,8 +177,8 @@ mod tests {
             condition: None,
         };
         let ops = (0..=held).map(|number| (CacheTicket(number as u64), put(number)));
-        told.handle(&mut cache, CacheInput::Ops(ops.collect()));
-        told.commit(&mut cache);
+        outputs.handle(&mut cache, CacheInput::Ops(ops.collect()));
+        outputs.commit(&mut cache);
         let mut page = |after: Option<Bytes>| {
             let list = CacheOp::List {
                 prefix: Bytes::new(),
@@ -182,8 +186,8 @@ mod tests {
                 limit: 5,
                 value_bytes: 0,
             };
-            told.handle(&mut cache, CacheInput::Ops(vec![(CacheTicket(0), list)]));
-            match told.answers.remove(&0) {
+            outputs.handle(&mut cache, CacheInput::Ops(vec![(CacheTicket(0), list)]));
+            match outputs.answers.remove(&0) {
                 Some(Ok(CacheAnswer::Page {
                     rows, more, upto, ..
                 })) => (rows, more, upto),

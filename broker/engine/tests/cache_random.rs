@@ -1,4 +1,4 @@
-//! A cache's shard beside a small model, under random ops, completions, failures and restarts.
+//! Compares a cache's shard with a small model, under random ops, completions, failures and restarts.
 
 #[cfg(test)]
 mod tests {
@@ -29,10 +29,10 @@ mod tests {
         }
     }
 
-    /// What a key has: value, version, expiry.
+    /// A key's value, version and expiry.
     type Held = (Bytes, u64, Option<u64>);
 
-    /// The reference: maps, and nothing in flight.
+    /// The reference model: plain maps, with nothing in flight.
     #[derive(Clone, Debug, Default, PartialEq)]
     struct Model {
         entries: BTreeMap<Bytes, Held>,
@@ -47,7 +47,7 @@ mod tests {
                 .filter(|(_, _, expires)| expires.is_none_or(|at| at > now))
         }
 
-        /// Carries an op out at `offset` and says what is to be answered, and how many records it took.
+        /// Applies an op at `offset`. Returns the expected answer and the number of records written.
         fn op(&mut self, now: u64, offset: u64, op: &CacheOp) -> (Expected, u64) {
             match op {
                 CacheOp::Put {
@@ -330,7 +330,7 @@ mod tests {
             }
         }
 
-        /// What is in the journal is what is there after a kill: everything that was handed to it.
+        /// Restarts as after a kill, in which every batch handed to the journal survives.
         fn restart(&mut self) {
             let end = self.cache.shard().end();
             self.settle_model(end);
@@ -346,7 +346,7 @@ mod tests {
                 None => Fold::new(options().once),
             };
             let covered = fold.covered();
-            // One batch more than needed: what is known changes nothing.
+            // Replay one batch more than needed, to check that repeated records change nothing.
             let from = self.journal.range(..covered).next_back();
             let from = from.map_or(Offset(0), |(base, _)| *base);
             for batch in self.journal.range(from..).map(|(_, batch)| batch) {
@@ -439,7 +439,7 @@ mod tests {
                     .collect();
                 kept.insert(*base, stays);
             }
-            // The rest of the log is not touched; what was dropped must change nothing.
+            // Replaying the compacted part and the rest of the log must give the same state.
             let mut fold = Fold::new(options().once);
             for record in kept.into_values().flatten() {
                 fold.observe(&record).unwrap();
@@ -505,7 +505,7 @@ mod tests {
             Ok(CacheAnswer::Page { .. } | CacheAnswer::Counters { .. }) => Expected::Any,
             Err(CacheRefused::Overflow { .. }) => Expected::Overflow,
             Err(CacheRefused::IdReused { .. }) => Expected::Reused,
-            // Whatever was decided upon a write that failed fails with it.
+            // An op that depended on a failed write fails with it.
             Err(CacheRefused::Append(_)) => return,
             Err(other) => panic!("{other}"),
         };

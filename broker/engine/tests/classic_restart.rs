@@ -41,7 +41,7 @@ fn a_restored_member_that_stays_silent_expires_for_good() {
 }
 
 #[test]
-fn an_open_rebalance_goes_on_and_a_newcomer_waits_for_the_old_owner() {
+fn an_open_rebalance_continues_and_a_newcomer_waits_for_the_old_owner() {
     let mut broker = Broker::with_stable_member("share");
     assert_eq!(broker.join("b-1"), None);
     broker.restart();
@@ -79,7 +79,7 @@ fn a_group_too_large_for_a_record_works_and_rejoins_after_a_restart() {
 }
 
 #[test]
-fn a_record_may_end_before_its_members_and_nowhere_inside_them() {
+fn a_group_record_decodes_without_its_members_but_not_with_part_of_them() {
     let change = Broker::with_stable_member("share").log.pop().unwrap();
     let value = change.value().unwrap();
     let readable =
@@ -94,7 +94,7 @@ struct Broker {
     is_full: bool,
 }
 
-/// The member `a-1` is of the instance `a`.
+/// The member `a-1` belongs to the instance `a`.
 fn who(member: &str) -> Who {
     Who {
         member: member.into(),

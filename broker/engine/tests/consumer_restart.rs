@@ -1,4 +1,4 @@
-//! Members of a group in which the broker shares out, through restarts of their coordinator.
+//! Members of KIP-848 groups across a restart of their coordinator.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -42,13 +42,13 @@ fn group_id() -> GroupId {
     }
 }
 
-/// A member as it is on its own side.
+/// The client's side of a member.
 #[derive(Clone, Debug)]
 struct Member {
     name: &'static str,
     epoch: i64,
     held: BTreeSet<Partition>,
-    /// The name that it keeps.
+    /// Its instance id.
     instance: Option<&'static str>,
 }
 
@@ -85,7 +85,7 @@ impl Member {
         }
     }
 
-    fn hear(&mut self, held: MemberAssignment) {
+    fn handle_answer(&mut self, held: MemberAssignment) {
         self.epoch = held.epoch;
         self.held = held.assigned.unwrap_or_else(|| self.held.clone());
     }
@@ -117,7 +117,7 @@ impl Served {
         Self::new(self.log, now)
     }
 
-    /// What is to be written before the member hears the answer.
+    /// Sends a heartbeat. Returns the answer and the changes that must be written first.
     fn ask(
         &mut self,
         now: u64,
@@ -144,7 +144,7 @@ impl Served {
     fn beat(&mut self, now: u64, member: &mut Member) {
         let (answer, changes) = self.ask(now, member);
         self.write(changes);
-        member.hear(answer.unwrap());
+        member.handle_answer(answer.unwrap());
     }
 
     fn settle(&mut self, now: u64, members: &mut [&mut Member]) {
@@ -165,7 +165,7 @@ fn two_members() -> (Served, Member, Member) {
 }
 
 #[test]
-fn members_go_on_after_a_restart_with_what_they_have() {
+fn members_keep_their_epochs_and_partitions_across_a_restart() {
     let (served, mut a, mut b) = two_members();
     let epochs = (a.epoch, b.epoch);
     let mut served = served.restart(100_000);
@@ -181,13 +181,13 @@ fn members_go_on_after_a_restart_with_what_they_have() {
 }
 
 #[test]
-fn after_a_restart_nothing_is_given_to_another_before_it_was_given_back() {
+fn after_a_restart_a_partition_moves_only_once_its_owner_gave_it_up() {
     let (served, mut a, mut b) = two_members();
     let mut served = served.restart(5_000);
     let mut c = Member::new("c");
     served.beat(5_001, &mut c);
     assert_eq!(c.shards(), Vec::<u32>::new());
-    // They are asked to give something back, and the coordinator is gone before they hear.
+    // Both are told to give up partitions, but the coordinator restarts before the answers arrive.
     for member in [&a, &b] {
         let (answer, changes) = served.ask(5_002, member);
         served.write(changes);
@@ -204,7 +204,7 @@ fn after_a_restart_nothing_is_given_to_another_before_it_was_given_back() {
 }
 
 #[test]
-fn a_member_that_is_silent_after_a_restart_loses_its_place_after_its_session() {
+fn a_member_that_is_silent_after_a_restart_expires_after_one_session() {
     let (served, mut a, _) = two_members();
     let mut served = served.restart(5_000);
     assert_eq!(served.core.next_deadline(), Some(TimeMs(6_000)));
@@ -212,23 +212,23 @@ fn a_member_that_is_silent_after_a_restart_loses_its_place_after_its_session() {
     assert_eq!(a.shards(), [0, 1]);
     let mut effects = Vec::new();
     served.core.tick(TimeMs(6_000), &mut effects);
-    assert_eq!(effects.len(), 1, "that it is gone is written: {effects:?}");
+    assert_eq!(effects.len(), 1, "the removal must be written: {effects:?}");
     served.settle(6_001, &mut [&mut a]);
     assert_eq!(a.shards(), [0, 1, 2, 3]);
 }
 
 #[test]
-fn a_member_is_told_nothing_that_the_log_does_not_have() {
+fn a_member_is_answered_only_after_its_record_is_written() {
     let mut served = Served::new(Vec::new(), 0);
     let mut a = Member::new("a");
     let (_, lost) = served.ask(1, &a);
     assert!(!lost.is_empty());
-    // The log did not take it. Whoever asks again hears nothing before it did.
+    // The write failed, so the retry must write the member again before it is answered.
     let (answer, changes) = served.ask(2, &a);
     let is_member = |change: &Change| matches!(change, Change::Member { .. });
     assert!(changes.iter().any(is_member), "{changes:?}");
     served.write(changes);
-    a.hear(answer.unwrap());
+    a.handle_answer(answer.unwrap());
     let (_, changes) = served.ask(3, &a);
     assert_eq!(changes, Vec::new());
     let mut served = served.restart(10);
@@ -237,21 +237,21 @@ fn a_member_is_told_nothing_that_the_log_does_not_have() {
 }
 
 #[test]
-fn who_got_a_partition_by_a_later_record_has_it() {
+fn replay_gives_a_partition_to_the_member_with_the_later_record() {
     let mut served = Served::new(Vec::new(), 0);
     let (mut a, mut b) = (Member::new("a"), Member::new("b"));
     served.beat(1, &mut a);
-    // That the first was taken out for its silence is in no record.
+    // The first member expires, but that write is lost.
     let mut effects = Vec::new();
     served.core.tick(TimeMs(1_001), &mut effects);
     served.beat(1_002, &mut b);
     assert_eq!(b.shards(), [0, 1, 2, 3]);
-    // By the log both are members, and only one of them holds anything: it is asked for the share of the other.
+    // The log has both members, and only the second owns partitions. It is asked to give up half.
     let mut served = served.restart(1_003);
     let (answer, changes) = served.ask(1_004, &b);
     served.write(changes);
     assert_eq!(answer.unwrap().assigned.map(|left| left.len()), Some(2));
-    // The other learns that it has nothing, and gets its share once that was given back.
+    // The first learns that it owns nothing, and gets its half once the second has given it up.
     served.beat(1_005, &mut a);
     assert_eq!(a.shards(), Vec::<u32>::new());
     served.settle(1_006, &mut [&mut a, &mut b]);
@@ -260,14 +260,14 @@ fn who_got_a_partition_by_a_later_record_has_it() {
 }
 
 #[test]
-fn nothing_is_left_to_nobody_when_the_log_did_not_get_that_a_member_left() {
+fn partitions_are_reassigned_even_if_the_record_of_a_leave_is_lost() {
     let (mut served, mut a, mut b) = two_members();
     b.epoch = -1;
     let (_, lost) = served.ask(2, &b);
     assert!(!lost.is_empty());
     let mut c = Member::new("c");
     served.beat(3, &mut c);
-    // By the log the one that left has a share still, until its session is over.
+    // The log still has the member that left, so it keeps its partitions until its session expires.
     let mut served = served.restart(10);
     served.settle(11, &mut [&mut a, &mut c]);
     let mut effects = Vec::new();
@@ -278,12 +278,12 @@ fn nothing_is_left_to_nobody_when_the_log_did_not_get_that_a_member_left() {
 }
 
 #[test]
-fn an_instance_is_the_one_that_came_last_also_when_a_later_record_names_another() {
+fn replay_gives_an_instance_id_to_the_member_that_joined_last() {
     let mut served = Served::new(Vec::new(), 0);
     let mut a = Member::new("a");
     a.instance = Some("i");
     served.beat(1, &mut a);
-    // It is gone, which the log does not get, and another process has its name.
+    // The member expires, that write is lost, and another process takes its instance id.
     served.core.tick(TimeMs(1_001), &mut Vec::new());
     let mut b = Member::new("b");
     b.instance = Some("i");
@@ -298,7 +298,7 @@ fn an_instance_is_the_one_that_came_last_also_when_a_later_record_names_another(
 }
 
 #[test]
-fn a_member_that_missed_several_epochs_goes_on_with_the_last_it_heard_of() {
+fn a_member_that_missed_several_epochs_may_use_the_last_one_it_knows() {
     let mut served = Served::new(Vec::new(), 0);
     let mut a = Member::new("a");
     served.beat(1, &mut a);
@@ -307,7 +307,7 @@ fn a_member_that_missed_several_epochs_goes_on_with_the_last_it_heard_of() {
         let (answer, changes) = served.ask(2, &Member::new(other));
         served.write(changes);
         answer.unwrap();
-        // What it is told is lost, each time.
+        // Each answer to `a` is lost.
         let (answer, changes) = served.ask(3, &a);
         served.write(changes);
         answer.unwrap();
@@ -319,7 +319,7 @@ fn a_member_that_missed_several_epochs_goes_on_with_the_last_it_heard_of() {
 }
 
 #[test]
-fn a_member_that_joins_again_under_another_name_gives_its_name_up() {
+fn rejoining_with_another_instance_id_frees_the_old_one() {
     let mut served = Served::new(Vec::new(), 0);
     let mut a = Member::new("a");
     a.instance = Some("i");
@@ -327,7 +327,7 @@ fn a_member_that_joins_again_under_another_name_gives_its_name_up() {
     a.epoch = 0;
     a.instance = Some("j");
     served.beat(2, &mut a);
-    // Before and after a restart, the name is free for whoever comes.
+    // The old instance id is free, even after a restart.
     let mut served = served.restart(3);
     let mut b = Member::new("b");
     b.instance = Some("i");
@@ -336,12 +336,12 @@ fn a_member_that_joins_again_under_another_name_gives_its_name_up() {
 }
 
 #[test]
-fn a_member_that_takes_over_the_name_of_another_leaves_its_own_share_to_all() {
+fn a_member_that_takes_over_an_instance_id_frees_its_own_partitions() {
     let (mut served, mut a, mut b) = two_members();
     b.epoch = 0;
     b.instance = Some("i");
     served.settle(2, &mut [&mut a, &mut b]);
-    // It is away, and the other comes again in its place.
+    // `b` leaves temporarily, and `a` rejoins with its instance id.
     let (answer, changes) = served.ask(
         3,
         &Member {
@@ -358,7 +358,7 @@ fn a_member_that_takes_over_the_name_of_another_leaves_its_own_share_to_all() {
 }
 
 #[test]
-fn with_a_group_go_members_of_which_the_log_does_not_know_that_they_left() {
+fn deleting_a_group_also_deletes_members_whose_leave_was_not_written() {
     let mut served = Served::new(Vec::new(), 0);
     let mut a = Member::new("a");
     served.beat(1, &mut a);

@@ -70,7 +70,7 @@ fn beat(member: &str, epoch: i64, held: Option<BTreeSet<Partition>>) -> Beat {
     }
 }
 
-/// A member as it is on its own side of the wire.
+/// The client's side of a member.
 #[derive(Clone, Debug, Default)]
 struct Client {
     epoch: i64,
@@ -79,7 +79,7 @@ struct Client {
 }
 
 impl Client {
-    fn hear(&mut self, held: MemberAssignment) {
+    fn handle_answer(&mut self, held: MemberAssignment) {
         self.epoch = held.epoch;
         if let Some(assigned) = held.assigned {
             self.told = self.held != assigned;
@@ -111,7 +111,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..120)
 }
 
-/// No partition has two owners, neither in the group's books nor by what its living members hold.
+/// Checks that no partition has two owners, in the group's view or in its live members' views.
 fn check(group: &Consumer, clients: &BTreeMap<usize, Client>) {
     let mut owned = BTreeMap::new();
     for (member, partition) in group.owners() {
@@ -170,7 +170,7 @@ proptest! {
             }
             check(&group, &clients);
         }
-        // Left in peace, everybody comes to a share, and all partitions are somebody's.
+        // Without further faults, every partition ends up with an owner.
         for _ in 0..12 {
             for member in 0..3_usize {
                 let client = clients.entry(member).or_default();
@@ -190,7 +190,7 @@ proptest! {
 
 fn settle(answer: Result<MemberAssignment, HeartbeatRefused>, client: &mut Client) {
     match answer {
-        Ok(held) => client.hear(held),
+        Ok(held) => client.handle_answer(held),
         // It gives everything up and joins again.
         Err(_) => *client = Client::default(),
     }
@@ -225,7 +225,7 @@ fn commit(who: &Who, generation: i64, offset: u64) -> OffsetCommit {
     }
 }
 
-/// Runs what is written through its bytes into the log, and takes it over.
+/// Checks that each change round-trips, then logs and applies it.
 fn write(coordinator: &mut Coordinator, log: &mut Vec<Change>, changes: Vec<Change>) {
     for change in changes {
         let read = Change::read(&change.key(), change.value().as_deref()).unwrap();
@@ -254,7 +254,7 @@ fn a_committed_position_survives_a_restart_and_a_deleted_group_does_not() {
     let changes = coordinator
         .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
-    // Not before the log has it.
+    // The offset is not visible until it is in the log.
     assert!(coordinator.positions(&group_id()).is_none());
     write(&mut coordinator, &mut log, changes);
     let again = replayed(&log);
@@ -292,7 +292,7 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
     let mut generation = 0;
     for effect in effects {
         match effect {
-            // Nobody hears of a generation before the log has it.
+            // A generation is announced only after it is in the log.
             GroupEffect::Write { changes, then } => {
                 write(coordinator, log, changes);
                 for (_, answer) in then {
@@ -308,7 +308,7 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
 }
 
 #[test]
-fn a_generation_is_never_given_out_twice_also_after_a_restart() {
+fn a_generation_is_not_reused_after_a_restart() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let first = join(&mut coordinator, &mut log, 1, "m-1");
     assert_eq!(first, 1);
@@ -325,14 +325,14 @@ fn a_generation_is_never_given_out_twice_also_after_a_restart() {
 }
 
 #[test]
-fn positions_of_a_group_without_members_are_forgotten_after_their_time() {
+fn the_offsets_of_an_empty_group_expire_after_the_retention_time() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let changes = coordinator
         .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
     write(&mut coordinator, &mut log, changes);
     assert!(coordinator.sweep(TimeMs(10_000), &|_, _| true).is_empty());
-    // That of a stream that is gone, at once.
+    // A position in a deleted stream is removed at once.
     assert_eq!(coordinator.sweep(TimeMs(1), &|_, _| false).len(), 1);
     let changes = coordinator.sweep(TimeMs(10_001), &|_, _| true);
     write(&mut coordinator, &mut log, changes);
@@ -347,7 +347,7 @@ fn retention_starts_when_the_restored_members_expire() {
         .unwrap();
     write(&mut coordinator, &mut log, changes);
     join(&mut coordinator, &mut log, 1, "m-1");
-    // Its member went on for long, and had nothing to commit.
+    // The member stays for a long time without committing.
     let now = 1_000_000;
     assert!(coordinator.sweep(TimeMs(now), &|_, _| true).is_empty());
     let mut replay = Replay::new(OPTIONS);
@@ -390,7 +390,7 @@ fn one_tenant_leaves_room_for_the_groups_of_others() {
     assert_eq!(made, OPTIONS.groups_of_tenant_max);
     let changes = coordinator.commit(&of("u", 0), &ask).unwrap();
     write(&mut coordinator, &mut log, changes);
-    // What is deleted makes room, and what is there is used on.
+    // Deleting a group makes room, and existing groups stay usable at the limit.
     let changes = coordinator.delete(&of("t", 0)).unwrap();
     write(&mut coordinator, &mut log, changes);
     let mut again = replayed(&log);
@@ -402,7 +402,7 @@ fn one_tenant_leaves_room_for_the_groups_of_others() {
 }
 
 #[test]
-fn an_instance_that_is_away_comes_back_to_its_share_and_no_other_takes_its_name() {
+fn an_instance_id_passes_on_with_its_partitions_only_after_its_member_left() {
     let mut group = Consumer::new(CONSUMER, 0);
     let with = |member: &str, epoch| {
         let mut ask = beat(member, epoch, None);
@@ -417,7 +417,7 @@ fn an_instance_that_is_away_comes_back_to_its_share_and_no_other_takes_its_name(
     let before = group.epoch();
     let back = group.beat(TimeMs(4), with("two", 0), &topic).unwrap();
     assert_eq!(back.assigned.unwrap().len(), 8);
-    assert_eq!(group.epoch(), before, "nobody else noticed");
+    assert_eq!(group.epoch(), before, "the group must not rebalance");
     let fenced = group.beat(TimeMs(5), with("one", 1), &topic).unwrap_err();
     assert!(matches!(fenced, HeartbeatRefused::Membership(_)));
 }

@@ -1,5 +1,5 @@
-//! What a key costs in memory beyond its bytes, by a counting allocator. One test, because tests of one
-//! binary run side by side and would be counted together.
+//! Measures the memory overhead of a key with a counting allocator. There is only one test, because tests in one binary
+//! run in parallel and would be counted together.
 
 #[cfg(test)]
 mod tests {
@@ -14,7 +14,7 @@ mod tests {
 
     const KEYS: u64 = 300_000;
     const KEY_BYTES: usize = 20;
-    /// What malloc adds to a block and what rounding to sixteen costs, on average.
+    /// The average overhead of a block: malloc's header, and rounding to sixteen bytes.
     const MALLOC: f64 = 16.0;
 
     fn per_key<T>(work: impl FnOnce() -> T) -> f64 {

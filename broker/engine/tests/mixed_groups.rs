@@ -51,9 +51,9 @@ struct Member {
     style: Style,
     next: Next,
     generation: u32,
-    /// What it works on.
+    /// The shards that it works on.
     held: BTreeSet<u32>,
-    /// What it was told last. It stops the rest of its work just before its next call.
+    /// Its latest assignment. It stops work on other shards just before its next call.
     assigned: BTreeSet<u32>,
 }
 
@@ -325,7 +325,7 @@ impl World {
                 .for_each(|change| self.core.apply(change));
             for (ticket, answer) in answers {
                 if let Some(member) = self.members.get_mut(&ticket.0) {
-                    member.hear(answer);
+                    member.handle_answer(answer);
                 }
             }
         }
@@ -333,7 +333,7 @@ impl World {
 }
 
 impl Member {
-    fn hear(&mut self, answer: GroupAnswer) {
+    fn handle_answer(&mut self, answer: GroupAnswer) {
         self.next = match answer {
             Ok(ClassicAnswer::Joined(joined)) => {
                 self.generation = joined.generation;
@@ -360,7 +360,7 @@ impl Member {
     }
 }
 
-/// A leader's round robin. It gives a partition to nobody while another member owns it.
+/// A leader's round robin. It leaves a partition unassigned while another member owns it.
 fn assign(owned: &[(MemberId, BTreeSet<u32>)]) -> Vec<(MemberId, Bytes)> {
     let shares = owned.iter().enumerate().map(|(at, (id, _))| {
         let share = (0..TOPIC.width).filter(|shard| {

@@ -1,5 +1,5 @@
-//! Random inputs for the engine, with a reference model beside it that predicts every effect, and
-//! a journal that reports late, fails, and drops what it was handed before its failure was known.
+//! Compares the engine with a reference model under random inputs. The journal reports late, fails, and drops the
+//! batches queued behind a failure.
 
 #![expect(
     clippy::expect_used,
@@ -23,7 +23,7 @@ use felix_engine::{
 use felix_model::{InternalHeaders, Offset, Payloads, ProducerId, TimeMs, records_from_payloads};
 use proptest::prelude::*;
 
-/// As many batches of one producer as are remembered, so that the model may forget none.
+/// The number of batches that the engine remembers per producer, so that the model need not forget any.
 const SEQUENCES: u64 = 64;
 
 proptest! {
@@ -53,9 +53,9 @@ struct Pair {
     disk: Disk,
     now: u64,
     tickets: u64,
-    /// Tickets that are owed an answer, in order.
+    /// Tickets that await an answer, in order.
     owed: VecDeque<u64>,
-    /// What each ticket asked to append.
+    /// The payloads of each append, by ticket.
     asked: BTreeMap<u64, Bytes>,
     reads: Vec<(ReaderId, u64, u64)>,
     is_closed: bool,
@@ -284,7 +284,7 @@ impl Pair {
         {
             return self.answer_sparse(reader, from, &found.cloned().collect::<Vec<_>>());
         }
-        // As it would come from disk: without what only memory knows.
+        // Rebuild the batches from their log bytes, as a read from disk would.
         let found: Vec<_> = found
             .map(|batch| Arc::new(Batch::from_log(batch.log().unwrap().clone()).unwrap()))
             .collect();
@@ -344,7 +344,7 @@ impl Pair {
         });
     }
 
-    /// Lets the journal finish, closes, and sees that nobody is left without an answer.
+    /// Lets the journal finish, closes the shard, and checks that every append was answered.
     fn wind_up(mut self) {
         self.disk.write(usize::MAX, true);
         while !self.disk.reports.is_empty() {
@@ -354,7 +354,7 @@ impl Pair {
         assert!(self.is_closed, "nothing is in flight, so it is closed");
         assert!(
             self.owed.is_empty(),
-            "nobody is left without an answer: {:?}",
+            "appends were never answered: {:?}",
             self.owed
         );
         assert_eq!(self.shard.readers().count(), 0);
@@ -371,7 +371,7 @@ impl Pair {
         self.compare_state();
     }
 
-    /// Carries an effect out, and holds it against what the journal has.
+    /// Carries out an effect, and checks it against the journal.
     fn perform(&mut self, effect: Effect) -> Event {
         match effect {
             Effect::Write { batch, end } => {
@@ -387,7 +387,7 @@ impl Pair {
                 assert_eq!(
                     self.owed.pop_front(),
                     Some(ticket.0),
-                    "answers leave in order, once"
+                    "each append must be answered once, in order"
                 );
                 if let Ok(Appended::Committed { base, .. } | Appended::Duplicate { base, .. }) =
                     outcome
@@ -451,13 +451,13 @@ impl Pair {
 
     fn is_on_disk(&self, base: Offset, payloads: &Bytes) {
         let batch = self.disk.written.iter().find(|batch| batch.base == base);
-        let batch = batch.expect("what is acknowledged is written");
+        let batch = batch.expect("an acknowledged batch must be written");
         assert_eq!(&batch.native().unwrap().bytes, payloads);
         let commit = CommitWhen::Flushed;
         if self.shard.options().storage == (Storage::Durable { commit }) {
             assert!(
                 batch.end.0 <= self.disk.flushed,
-                "what is acknowledged is flushed"
+                "an acknowledged batch must be flushed"
             );
         }
     }
@@ -481,14 +481,14 @@ impl Pair {
         if let Storage::Memory { ring_bytes, .. } = shard.options().storage {
             assert!(
                 stats.window_bytes <= ring_bytes,
-                "{} are held",
+                "the stream holds {} bytes, more than its ring",
                 stats.window_bytes
             );
         }
     }
 }
 
-/// In which order readers are woken does not matter; everything else has its order.
+/// Compares the events in order, except that readers may be woken in any order.
 fn compare(happened: Vec<Event>, predicted: Vec<Event>) {
     let is_reading = |event: &Event| matches!(event, Event::Deliver { .. } | Event::Read { .. });
     let (mut reading, others): (Vec<_>, Vec<_>) = happened.into_iter().partition(is_reading);

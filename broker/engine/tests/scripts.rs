@@ -1,7 +1,6 @@
 //! Runs the scripts in `testdata/`: commands, and below `----` what the shard did.
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine scripts` rewrites the transcripts; the diff
-//! is then what is reviewed.
+//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine scripts` rewrites the transcripts. Review the diff.
 
 #![expect(
     clippy::expect_used,

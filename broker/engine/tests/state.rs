@@ -1,5 +1,4 @@
-//! The state of entities beside a model of it: commits in flight that fail, restarts from the log and
-//! from snapshots, retries.
+//! Compares entity state with a model, under failed writes, retries, and restarts from the log and from snapshots.
 
 #[cfg(test)]
 mod tests {
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_was_refused_or_lost_is_none_that_the_log_has() {
+    fn has_commits_ignores_refused_and_failed_commits() {
         let mut world = World::new();
         let mut refused = op("e", "x", vec![put("a", "1")]);
         refused.expected = Some(Offset(7));
@@ -298,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_judged_without_the_state_is() {
+    fn size_limits_are_checked_without_the_state() {
         let long = "k".repeat(2_000);
         let refused = op("e", "x", vec![put(&long, "")]).check(1_000_000);
         assert!(matches!(refused, Err(CommitRefused::KeyLength { .. })));
@@ -355,14 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn a_precondition_is_judged_with_the_commits_in_flight() {
+    fn a_precondition_sees_the_commits_in_flight() {
         let mut world = World::new();
         let first = world.commit(if_at(op("e", "x", vec![put("k", "1")]), "k", None));
         let second = world.commit(if_at(op("e", "y", vec![put("k", "2")]), "k", None));
         let third = world.commit(if_at(op("e", "z", vec![delete("k")]), "k", Some(0)));
         assert!(
             world.answers.is_empty(),
-            "it is not certain yet that the first will be there"
+            "no answer may be sent before the first commit is written"
         );
         world.written(1);
         assert_eq!(world.outcome(first), landed(0));
@@ -377,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_judged_by_a_commit_that_failed_fails_with_it() {
+    fn an_answer_that_depends_on_a_failed_commit_fails_too() {
         let mut world = World::new();
         world.now(op("e", "x", vec![put("k", "1")])).unwrap();
         let doomed = world.commit(once(op("e", "x", vec![put("k", "2")]), "id"));
@@ -400,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_sent_again_lands_once_and_is_answered_alike() {
+    fn a_retried_commit_is_appended_once_and_gets_the_same_offset() {
         let mut world = World::new();
         world.publish();
         let send = || once(op("e", "x", vec![put("k", "1")]), "id");
@@ -416,7 +415,7 @@ mod tests {
         let other = once(op("e", "y", vec![]), "id");
         let reused = CommitRefused::IdReused { offset: Offset(1) };
         assert_eq!(world.now(other), Err(reused));
-        // Its condition was judged when it landed.
+        // A retry's conditions are not checked again.
         let mut late = if_at(send(), "k", None);
         late.expected = Some(Offset(1));
         assert_eq!(world.now(late.clone()), repeated);
@@ -440,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_or_too_many_is_refused_and_changes_nothing() {
+    fn a_commit_over_a_limit_is_refused_and_changes_nothing() {
         let mut world = World::new();
         let long = "x".repeat(1_001);
         let refused = [
@@ -487,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_knows_more_than_the_log_is_not_used() {
+    fn a_snapshot_that_is_ahead_of_the_log_is_not_used() {
         let mut world = World::new();
         for number in 0..5 {
             world
@@ -507,7 +506,7 @@ mod tests {
         assert_eq!(world.view.as_of(), Some(Offset(4)));
     }
 
-    /// One step of a run: what is done, to which entity and key, under which id.
+    /// One step of a run: the action, the entity, the key and the idempotency key.
     type Step = (u8, usize, usize, usize);
 
     const NAMES: [&str; 3] = ["a", "ab", ""];
@@ -534,7 +533,7 @@ mod tests {
         op
     }
 
-    /// The state as anybody would fold it from the records of a log.
+    /// The state that a plain replay of the log gives.
     fn model(log: &[Bytes]) -> BTreeMap<(Bytes, Bytes), (u64, Bytes)> {
         let mut state = BTreeMap::new();
         for record in log.iter().flat_map(records) {
@@ -564,7 +563,7 @@ mod tests {
                 let text = String::from_utf8_lossy(&key).into_owned();
                 let found = world.value(entity, &text);
                 let found =
-                    found.unwrap_or_else(|| panic!("{entity}/{text} is listed and not there"));
+                    found.unwrap_or_else(|| panic!("{entity}/{text} is listed but has no value"));
                 all.insert((Bytes::from(entity), key), found);
             }
         }
@@ -595,7 +594,7 @@ mod tests {
                     }
                     10 => kept = Some(world.snapshot()),
                     11 => {
-                        // Killed: what was written and not heard of may be there or not.
+                        // After a kill, records that were written but not reported may or may not survive.
                         let part = world.shard.committed().0 as usize + step.1;
                         world.log.truncate(part);
                         let end = Offset(world.log.len() as u64);
@@ -646,7 +645,7 @@ mod tests {
         }
 
         #[test]
-        fn compaction_may_drop_what_is_not_kept_and_the_state_stays(
+        fn dropping_unneeded_commits_leaves_the_state_unchanged(
             steps in proptest::collection::vec((0_u8..1, 0_usize..3, 0_usize..4, 0_usize..12), 1..80),
             drops in proptest::collection::vec(any::<bool>(), 80)
         ) {

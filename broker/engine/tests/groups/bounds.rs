@@ -1,4 +1,4 @@
-//! What is bounded, and who has to wait for whom.
+//! The limits of groups, and the order in which waiting polls are served.
 
 use bytes::Bytes;
 use felix_engine::groups::{Answer, GroupRequest, Poll, Ticket, Verb, carried_bytes, limits};
@@ -29,7 +29,7 @@ fn answered(world: &mut World, ticket: Ticket) -> Option<Vec<(Offset, u32)>> {
     world.taken(ticket).map(records)
 }
 
-/// Takes so many records for a group, none of which is finished.
+/// Claims up to `count` records for a group, and finishes none.
 fn hoard(world: &mut World, group: &str, count: usize) -> usize {
     let mut got = 0;
     while got < count {
@@ -43,7 +43,7 @@ fn hoard(world: &mut World, group: &str, count: usize) -> usize {
 }
 
 #[test]
-fn headers_count_against_the_bytes_of_a_poll_new_and_again() {
+fn headers_count_against_the_size_of_deliveries_and_redeliveries() {
     let mut world = World::usual();
     let header = vec![7; 3 << 19];
     for _ in 0..5 {
@@ -57,13 +57,13 @@ fn headers_count_against_the_bytes_of_a_poll_new_and_again() {
     assert!(bytes <= limits::POLL_BYTES_MAX);
     let items: Vec<(u64, u32)> = first.iter().map(|new| (new.record.offset.0, 0)).collect();
     world.asked(settle("g", Verb::Nack { delay_ms: 0 }, &items));
-    // Both are owed, and no third fits beside them.
+    // Both are redelivered, and a third record does not fit.
     let again = records(world.asked(patient("g", 10, 0)));
     assert_eq!(again, vec![(Offset(0), 2), (Offset(1), 2)]);
 }
 
 #[test]
-fn a_new_record_that_does_not_fit_beside_owed_ones_comes_with_the_next_poll() {
+fn a_new_record_that_does_not_fit_beside_redeliveries_comes_with_the_next_poll() {
     let mut world = World::usual();
     let large = vec![7; 5 << 20];
     for _ in 0..2 {
@@ -82,7 +82,7 @@ fn a_new_record_that_does_not_fit_beside_owed_ones_comes_with_the_next_poll() {
 }
 
 #[test]
-fn a_page_of_dead_letters_ends_before_its_headers_are_too_long() {
+fn headers_count_against_the_size_of_a_page_of_dead_letters() {
     let mut world = World::usual();
     let header = vec![7; 3 << 19];
     for _ in 0..3 {
@@ -119,14 +119,14 @@ fn a_group_that_finishes_nothing_leaves_half_of_the_claims_to_the_others() {
     assert_eq!(
         hoard(&mut world, "a", 12_000),
         limits::GROUP_CLAIMS_MAX,
-        "a group has its share"
+        "a group stops at its own limit"
     );
     assert_eq!(hoard(&mut world, "b", 12_000), limits::GROUP_CLAIMS_MAX);
-    // The shard is full. A third group waits, and so does one that has its share.
+    // The shard is full. A third group waits, and so does one that is at its own limit.
     let third = world.ask(patient("c", 10, 30_000));
     let own = world.ask(patient("a", 10, 30_000));
     assert_eq!(answered(&mut world, third), None);
-    // What a group finishes goes to who waits, not only to itself.
+    // The room that a group frees goes to the other waiting group first.
     world.asked(settle("a", Verb::Ack, &[(0, 0), (1, 0)]));
     let got = answered(&mut world, third).expect("there is room");
     assert_eq!(got, vec![(Offset(0), 1), (Offset(1), 1)]);
@@ -136,7 +136,7 @@ fn a_group_that_finishes_nothing_leaves_half_of_the_claims_to_the_others() {
 }
 
 #[test]
-fn a_poll_whose_time_is_over_while_its_record_is_read_is_answered() {
+fn a_poll_that_times_out_during_a_read_is_answered() {
     for seek in [false, true] {
         let mut world = World::usual();
         world.publish(0, &[b"a"]);
@@ -152,7 +152,7 @@ fn a_poll_whose_time_is_over_while_its_record_is_read_is_answered() {
             let (group, if_new) = (name("g"), false);
             world.ask(GroupRequest::Seek { group, to, if_new });
         } else {
-            // Somebody else finishes it meanwhile.
+            // Another client finishes it meanwhile.
             world.ask(settle("g", Verb::Ack, &[(0, 0)]));
         }
         assert_eq!(answered(&mut world, ticket), Some(vec![]), "seek: {seek}");

@@ -1,4 +1,4 @@
-//! Random use of two groups, with crashes, against what a consumer may rely on.
+//! Checks the guarantees of two groups under random requests and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,16 @@ use felix_engine::groups::{Answer, GroupRequest, Input, Ticket, Verb, Which};
 use felix_model::Offset;
 use proptest::prelude::*;
 
-/// What a group's consumers know.
+/// The history of a group, as its consumers saw it.
 #[derive(Debug, Default)]
 struct Known {
     /// Times each record was received.
     received: BTreeMap<u64, u32>,
-    /// Attempts told with the latest delivery.
+    /// The attempt number of the latest delivery.
     attempts: BTreeMap<u64, u32>,
-    /// Acks that were answered well.
+    /// Acks that succeeded.
     acked: BTreeSet<u64>,
-    /// Acks that were sent; after a crash it is not known what became of those unanswered.
+    /// Acks that were sent. After a crash, the unanswered ones may or may not have taken effect.
     sent: BTreeSet<u64>,
     first: Option<u64>,
 }
@@ -166,19 +166,19 @@ impl Run {
                 }
             }
             Step::Crash { beyond } => {
-                self.hear();
+                self.handle_answers();
                 self.world.crash(beyond);
                 self.polls.clear();
                 self.acks.clear();
             }
         }
-        self.hear();
+        self.handle_answers();
     }
 
     /// A release takes back one attempt, however often it is sent.
     fn release(&mut self, group: usize, pick: usize) {
         self.world.settle();
-        self.hear();
+        self.handle_answers();
         let Some(offset) = self.pick(group, pick) else {
             return;
         };
@@ -190,10 +190,10 @@ impl Run {
         *attempts = attempts.saturating_sub(1);
     }
 
-    /// A redriven record has its attempts again, also when somebody acknowledged it after it was set aside.
+    /// A redrive resets a record's attempts, even if it was acknowledged after it became a dead letter.
     fn redrive(&mut self, group: usize) {
         self.world.settle();
-        self.hear();
+        self.handle_answers();
         for offset in self.letters(group) {
             self.known[group].received.remove(&offset);
             self.known[group].attempts.remove(&offset);
@@ -220,7 +220,10 @@ impl Run {
         for letter in &letters {
             match &letter.record {
                 Some(record) => assert_eq!(record.offset, letter.offset),
-                None => assert!(letter.offset.0 < self.world.start, "its bytes are kept"),
+                None => assert!(
+                    letter.offset.0 < self.world.start,
+                    "a dead letter lacks its record"
+                ),
             }
         }
         letters.iter().map(|letter| letter.offset.0).collect()
@@ -232,7 +235,7 @@ impl Run {
         received.keys().nth(place).copied()
     }
 
-    fn hear(&mut self) {
+    fn handle_answers(&mut self) {
         for (ticket, answer) in std::mem::take(&mut self.world.answers) {
             match answer {
                 Answer::Records(deliveries) => {
@@ -284,10 +287,10 @@ impl Run {
         *known.received.entry(offset.0).or_default() += 1;
     }
 
-    /// Everything that was not acknowledged comes, or is a dead letter, in a last round without crashes.
+    /// Drains the group without crashes, and checks that every record ends up acknowledged or a dead letter.
     fn drain(&mut self, group: usize) {
         self.world.settle();
-        self.hear();
+        self.handle_answers();
         let mut seen = BTreeSet::new();
         for _ in 0..10_000 {
             let ticket =
@@ -318,7 +321,7 @@ impl Run {
             }
             let ask = settle(GROUPS[group], Verb::Ack, &offsets);
             let Answer::Settled(results) = self.world.asked(ask) else {
-                panic!("settled");
+                panic!("expected the results of a settlement");
             };
             assert!(results.iter().all(Result::is_ok), "{results:?}");
             self.known[group].acked.extend(seen.iter().copied());
@@ -349,7 +352,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_acked_never_comes_again_and_what_was_not_always_does(steps in steps()) {
+    fn acked_records_are_never_redelivered_and_no_record_is_skipped(steps in steps()) {
         let mut run = Run {
             world: World::usual(),
             known: Default::default(),
@@ -379,7 +382,7 @@ proptest! {
         for round in 0..600 {
             let Answer::Records(records) = world.asked(GroupRequest::Poll(poll("g", holder(1, None), max)))
             else {
-                panic!("records");
+                panic!("expected records");
             };
             first.extend(
                 records

@@ -1,4 +1,4 @@
-//! What the group log remembers about a shard's retention.
+//! Tests the retention state in the group log.
 
 use felix_engine::groups::{GroupRequest, Retained};
 use felix_engine::keyed::{Key, Remembered};
@@ -31,7 +31,7 @@ fn removed_below(start: u64) -> Retained {
 }
 
 #[test]
-fn a_late_change_takes_nothing_back_and_a_checkpoint_loses_nothing() {
+fn retention_state_survives_late_changes_and_checkpoints() {
     let mut world = World::usual();
     world.publish(99, &[b"last"]);
     retain(&mut world, removed_below(50));
@@ -45,7 +45,7 @@ fn a_late_change_takes_nothing_back_and_a_checkpoint_loses_nothing() {
 }
 
 #[test]
-fn records_at_the_offsets_of_lost_ones_are_neither_removed_nor_old() {
+fn new_records_do_not_inherit_the_retention_state_of_lost_ones() {
     let mut world = World::usual();
     world.publish(29, &[b"last"]);
     retain(&mut world, removed_below(50));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! publish [hole=N] "a" "b"      trim N      at MS      crash [N more of the group log]      hold | commit | compact
-//! set_back MS (by so much the clock on the wall is behind the one that nobody sets, which `at` moves)
+//! set_back MS (how far the wall clock is behind the monotonic clock, which `at` moves)
 //! poll 1 g [max=N] [wait=MS] [visibility=MS] [from=CONNECTION] [as=MEMBER] [reclaim]
 //! ack 2 g 0 1      nack 3 g 0/1 [delay=MS]      extend 4 g 0/1 ms=MS      bury 5 g 0 [reason=WORD] [from=..] [as=..]
 //! fail 3 g 0/1 [delay=MS] [reason=WORD]      release 4 g 0/1      wait 5 g wait=MS
@@ -12,9 +12,9 @@
 //! schedule 13 ID due=MS "a"      cancel 14 ID      schedules 15      stream
 //! ```
 //!
-//! The group log commits at once, but for what comes between `hold` and `commit`. A settlement names an attempt behind a
-//! slash; with `from` it must be the holder's. `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine groups::scripts`
-//! rewrites the transcripts.
+//! The group log commits at once, except between `hold` and `commit`. A settlement may name an attempt after a slash,
+//! and with `from` it must come from the claim's holder.
+//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine groups::scripts` rewrites the transcripts.
 
 use std::fs;
 use std::path::Path;
@@ -65,7 +65,7 @@ fn every_script_gives_its_transcript() {
 }
 
 #[test]
-fn what_was_appended_before_the_groups_were_opened_again_is_handed_out_in_place_of_what_was_lost() {
+fn new_records_at_the_offsets_of_lost_ones_are_delivered() {
     let mut world = World::usual();
     world.publish(0, &[b"a", b"lost", b"lost"]);
     let take = |world: &mut World| {
@@ -78,8 +78,7 @@ fn what_was_appended_before_the_groups_were_opened_again_is_handed_out_in_place_
         offsets
     };
     assert_eq!(take(&mut world), [(0, 1), (1, 1), (2, 1)]);
-    // The power went with all but the first record, and others came to where the lost ones were while the groups
-    // could not be opened.
+    // A power cut lost all but the first record, and new records took the lost offsets before the groups were reopened.
     world.cut = Some(Offset(1));
     world.crash(0);
     assert_eq!(take(&mut world), [(1, 1), (2, 1)]);
@@ -134,7 +133,7 @@ fn rerun(script: &str) -> String {
 struct Run {
     world: World,
     held: bool,
-    /// The script's number of each question.
+    /// The script's number for each request.
     asked: Vec<(Ticket, String)>,
 }
 
@@ -159,7 +158,7 @@ impl Words<'_> {
         name(self.0[2])
     }
 
-    /// The words behind the group that are no fields.
+    /// The words after the group's name that are not `name=value` fields.
     fn rest(&self) -> impl Iterator<Item = &str> {
         self.0[3..]
             .iter()

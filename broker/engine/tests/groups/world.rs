@@ -17,7 +17,7 @@ pub(crate) struct World {
     pub(crate) options: GroupOptions,
     pub(crate) groups: Groups,
     pub(crate) now: u64,
-    /// By how much the clock on the wall was set back.
+    /// How far the wall clock was set back.
     pub(crate) set_back: u64,
     /// Oldest offset of the stream.
     pub(crate) start: u64,
@@ -29,11 +29,11 @@ pub(crate) struct World {
     /// How many of them are committed.
     pub(crate) committed: usize,
     feeds: BTreeMap<FeedId, (u64, bool)>,
-    /// What will be reported to the groups.
+    /// Inputs that the groups have not received yet.
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) answers: Vec<(Ticket, Answer)>,
     pub(crate) reads_fail: bool,
-    /// Where the stream ended when it was recovered, if it was appended to since.
+    /// The stream's recovered end, if it was appended to since.
     pub(crate) cut: Option<Offset>,
     tickets: u64,
 }
@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// One batch to a cursor that was pulled.
+    /// Delivers one batch to a cursor that was pulled.
     fn deliver(&mut self, feed: FeedId) {
         let Some((position, pulled)) = self.feeds.get_mut(&feed) else {
             return;
@@ -161,7 +161,7 @@ impl World {
         self.stream.retain(|_, batch| batch.end.0 > start);
     }
 
-    /// Hands one input in as a turn of its own.
+    /// Runs one turn with a single input.
     pub(crate) fn turn(&mut self, input: Input) {
         let mut effects = Vec::new();
         let moment = self.moment();
@@ -231,7 +231,7 @@ impl World {
         found.map_or(Found::Nothing, Found::Record)
     }
 
-    /// Reports one thing that is due to be reported. `false`: there was none.
+    /// Passes in the next queued input. Returns `false` if there was none.
     pub(crate) fn report(&mut self) -> bool {
         match self.inbox.pop_front() {
             Some(input) => {
@@ -253,12 +253,12 @@ impl World {
         true
     }
 
-    /// Lets everything that is under way come to its end.
+    /// Runs until no input or write is pending.
     pub(crate) fn settle(&mut self) {
         while self.report() || self.commit_one() {}
     }
 
-    /// Moves the clock and lets what is due happen.
+    /// Advances the clock and fires the timers that are due.
     pub(crate) fn at(&mut self, now: u64) {
         self.now = now.max(self.now);
         while let Some(due) = self.next_timeout()
@@ -279,7 +279,7 @@ impl World {
         timeout.into_iter().chain(schedule).min()
     }
 
-    /// The process dies: of the group log, everything committed and perhaps some of what was to be written remains.
+    /// Kills and reopens the groups. The group log keeps its committed batches and up to `beyond` more.
     pub(crate) fn crash(&mut self, beyond: usize) {
         let keep = (self.committed + beyond).min(self.group_log.len());
         self.group_log.truncate(keep);
@@ -336,7 +336,7 @@ impl World {
         ticket
     }
 
-    /// The answer to a question, once everything under way has come to its end.
+    /// Sends a request, lets everything settle, and returns the answer.
     pub(crate) fn asked(&mut self, ask: GroupRequest) -> Answer {
         let ticket = self.ask(ask);
         self.settle();

@@ -1,4 +1,4 @@
-//! Groups that a member shares out, step by step.
+//! Tests classic groups step by step.
 
 use bytes::Bytes;
 use felix_engine::Ticket;
@@ -85,7 +85,7 @@ impl Group {
         self.give(|_| ClassicInput::Tick).1
     }
 
-    /// `a` and `b` are stable in a generation, `a` leads.
+    /// A stable group of `a` and `b`, led by `a`.
     fn stable() -> (Self, u32) {
         let mut group = Self::new(OPTIONS);
         let (_, effects) = group.join(newcomer("a", &["range"]));
@@ -114,7 +114,7 @@ fn instance(member: &str, instance: &str) -> Who {
     }
 }
 
-/// Somebody new, who is called `fresh` from then on.
+/// The join of a new member, which gets the id `fresh`.
 fn newcomer(fresh: &str, protocols: &[&str]) -> ClassicJoin {
     ClassicJoin {
         fresh: fresh.into(),
@@ -157,19 +157,19 @@ fn at_once(ticket: Ticket, effects: &[ClassicEffect]) -> Outcome {
 fn joined_in(outcome: &Outcome) -> &Joined {
     match outcome {
         Ok(ClassicAnswer::Joined(joined)) => joined,
-        other => panic!("{other:?} is no answer to a join"),
+        other => panic!("{other:?} is not the answer to a join"),
     }
 }
 
 fn synced_in(outcome: &Outcome) -> &Bytes {
     match outcome {
         Ok(ClassicAnswer::Synced { assignment, .. }) => assignment,
-        other => panic!("{other:?} is no answer to a sync"),
+        other => panic!("{other:?} is not the answer to a sync"),
     }
 }
 
 #[test]
-fn everybody_joins_the_leader_assigns_and_everybody_gets_its_part() {
+fn every_member_gets_the_assignment_that_the_leader_sent() {
     let mut group = Group::new(OPTIONS);
     let (first, effects) = group.join(newcomer("a", &["range"]));
     assert_eq!(joined_in(&at_once(first, &effects)).generation, 1);
@@ -211,7 +211,7 @@ fn the_first_round_waits_for_others_to_join() {
 }
 
 #[test]
-fn the_protocol_is_one_that_all_speak_and_most_like_best() {
+fn the_group_picks_the_most_preferred_protocol_that_all_members_support() {
     let mut group = Group::new(ClassicOptions {
         initial_delay_ms: 10,
         ..OPTIONS
@@ -236,7 +236,7 @@ fn the_protocol_is_one_that_all_speak_and_most_like_best() {
 }
 
 #[test]
-fn a_member_that_does_not_join_again_is_left_behind_when_time_is_up() {
+fn a_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() {
     let (mut group, generation) = Group::stable();
     let (joins, effects) = group.join(again("b", &["range", "new"]));
     assert_eq!(effects, []);
@@ -246,7 +246,7 @@ fn a_member_that_does_not_join_again_is_left_behind_when_time_is_up() {
         group.beat(id("a"), generation),
         Err(MembershipRefused::RebalanceInProgress)
     );
-    // Its beats keep it in until the round ends; then it is out.
+    // Its heartbeats keep it in the group only until the round ends.
     group.tick(18_000);
     assert_eq!(
         group.beat(id("a"), generation),
@@ -277,7 +277,7 @@ fn a_member_that_dies_in_any_state_is_taken_out() {
     assert_eq!(group.core.state(), ClassicState::Completing);
     group.tick(20_001);
     assert_eq!(group.core.state(), ClassicState::Empty);
-    // At work.
+    // In a stable group.
     let (mut group, generation) = Group::stable();
     group.now = 6_000;
     assert_eq!(group.beat(id("a"), generation), Ok(ClassicAnswer::Alive));
@@ -297,7 +297,7 @@ fn a_leader_that_never_assigns_is_replaced() {
     group.tick(11);
     let (waits, effects) = group.sync(id("b"), 1, &[]);
     assert_eq!(effects, []);
-    // Its beats keep its session, and still it is out when the round ends.
+    // Its heartbeats renew its session, but it is still removed when the round ends.
     for now in [9_000, 18_000, 27_000] {
         group.now = now;
         assert_eq!(group.beat(id("a"), 1), Ok(ClassicAnswer::Alive));
@@ -318,13 +318,13 @@ fn a_member_that_missed_an_answer_gets_it_again_without_a_round() {
     assert_eq!(joined_in(&at_once(joins, &effects)).generation, generation);
     let (syncs, effects) = group.sync(id("b"), generation, &[]);
     assert_eq!(synced_in(&at_once(syncs, &effects)), "1");
-    // The leader joins again because it wants to share out anew.
+    // A join by the leader starts a rebalance.
     assert_eq!(group.join(again("a", &["range"])).1, []);
     assert_eq!(group.core.state(), ClassicState::Preparing);
 }
 
 #[test]
-fn who_acts_on_what_is_no_more_is_told_so() {
+fn a_stale_generation_or_an_unknown_member_is_refused() {
     let (mut group, generation) = Group::stable();
     let illegal = MembershipRefused::IllegalGeneration {
         current: generation,
@@ -387,7 +387,7 @@ fn a_new_member_is_promised_an_id_for_one_session() {
 }
 
 #[test]
-fn an_instance_comes_back_without_a_round_and_its_former_self_is_fenced() {
+fn a_static_member_returns_without_a_rebalance_and_its_old_id_is_fenced() {
     let mut group = Group::new(OPTIONS);
     let join = |fresh: &str| ClassicJoin {
         who: instance("", "pod-1"),
@@ -407,7 +407,7 @@ fn an_instance_comes_back_without_a_round_and_its_former_self_is_fenced() {
     assert_eq!(group.beat(instance("a-1", "pod-1"), 1), fenced);
     let (syncs, effects) = group.sync(instance("a-2", "pod-1"), 1, &[]);
     assert_eq!(synced_in(&at_once(syncs, &effects)), "0");
-    // Something new in what it says about itself is a reason for a round.
+    // Changed metadata starts a rebalance.
     let (anew, effects) = group.join(ClassicJoin {
         who: instance("", "pod-1"),
         ..newcomer("a-3", &["other"])
@@ -497,7 +497,7 @@ fn a_full_group_and_a_session_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn a_group_that_moves_sends_everybody_away() {
+fn a_closed_group_answers_not_coordinator() {
     let (mut group, generation) = Group::stable();
     let (joins, _) = group.join(again("b", &["range", "new"]));
     let effects = group.give(|_| ClassicInput::Close).1;

@@ -1,5 +1,5 @@
-//! Members as a Kafka client has them, with crashes and lost answers: no shard is ever assigned to
-//! two in one generation, every round ends, and in the end everybody works.
+//! Simulates Kafka clients with crashes and lost answers. No shard is assigned twice in one generation, every round
+//! ends, and finally every shard has an owner.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ struct Client {
     member: Option<MemberId>,
     generation: u32,
     phase: Phase,
-    /// Whose assignment the client is to compute, when it leads.
+    /// The members to assign shards to, if this client leads.
     classic: Vec<MemberId>,
     works_on: Vec<u8>,
     asked: Option<(Ticket, u64)>,
@@ -67,7 +67,7 @@ impl World {
             if let Some(client) = self.tickets.remove(&effect.ticket)
                 && !lost
             {
-                self.hear(client, effect.ticket, effect.outcome);
+                self.handle_answer(client, effect.ticket, effect.outcome);
             }
         }
     }
@@ -110,7 +110,7 @@ impl World {
         self.give(input, lost);
     }
 
-    fn hear(&mut self, number: usize, ticket: Ticket, outcome: Outcome) {
+    fn handle_answer(&mut self, number: usize, ticket: Ticket, outcome: Outcome) {
         let Some(client) = self.clients.get_mut(number) else {
             return;
         };
@@ -163,7 +163,7 @@ impl World {
             let next = self.core.next_deadline();
             assert!(
                 next.is_none_or(|next| next.0 > self.now),
-                "a tick settles what is due"
+                "a tick must handle every deadline that has passed"
             );
         }
         self.now = until;
@@ -184,7 +184,7 @@ impl World {
     }
 }
 
-/// The leader deals the shards out in turn.
+/// The leader assigns the shards round robin.
 fn sync(client: &Client, who: Who) -> ClassicSync {
     let count = client.classic.len();
     let assignments = client.classic.iter().enumerate().map(|(index, member)| {
@@ -206,7 +206,7 @@ fn step() -> impl Strategy<Value = (u8, usize, u64)> {
 
 proptest! {
     #[test]
-    fn every_round_ends_and_nobody_shares_a_shard(
+    fn every_round_ends_and_no_shard_has_two_owners(
         steps in proptest::collection::vec(step(), 0..400)
     ) {
         let mut world = World::new(5);

@@ -1,4 +1,4 @@
-//! Who is in a group and works on what: by example, and in a world that loses and delays messages.
+//! Tests group membership, by example and on a simulated network that loses and delays messages.
 
 #[cfg(test)]
 mod classic;

@@ -1,6 +1,5 @@
-//! Members that crash, hang, leave and come back, a network that loses, delays and reorders, a
-//! coordinator that restarts from its log: no shard is ever worked on by two, and once things calm down
-//! every shard is worked on by one.
+//! Simulates members that crash, hang, leave and return, a network that loses, delays and reorders, and a coordinator
+//! that restarts. No shard ever has two workers, and once the faults stop every shard has one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use super::native::{Group, JOIN, Outcome, SESSION_MS};
 
 const REBALANCE_MS: u64 = 60_000;
 
-/// Small and seeded.
+/// A small seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -29,7 +28,7 @@ impl Dice {
     }
 }
 
-/// A member as it should behave.
+/// A member that follows the protocol.
 #[derive(Debug, Default)]
 struct Member {
     alive: bool,
@@ -38,9 +37,9 @@ struct Member {
     joined: bool,
     generation: u64,
     working: BTreeSet<u32>,
-    /// What it is to give up, and until when it must have.
+    /// The shards that it must give up, with their deadlines.
     draining: BTreeMap<u32, u64>,
-    /// When it sent what was answered last.
+    /// When it sent the last request that was answered.
     answered: u64,
     asked: Option<(Ticket, u64)>,
 }
@@ -198,23 +197,23 @@ impl World {
         let which = self.dice.below(self.answers.len() as u64) as usize;
         let (ticket, outcome) = self.answers.swap_remove(which);
         if self.calm || !self.dice.once_in(12) {
-            self.hear(ticket, outcome);
+            self.handle_answer(ticket, outcome);
         }
     }
 
-    fn hear(&mut self, ticket: Ticket, outcome: Outcome) {
+    fn handle_answer(&mut self, ticket: Ticket, outcome: Outcome) {
         let now = self.now;
         let name = self.owner.get(&ticket).cloned().unwrap_or_default();
         let Some(member) = self.members.get_mut(&name) else {
             return;
         };
-        // Of a process that has gone, or of a request that was given up.
+        // Ignore an answer to a dead process or an abandoned request.
         let Some((_, sent)) = member.asked.take_if(|(asked, _)| *asked == ticket) else {
             return;
         };
         match outcome {
             Ok(assignment) => member.follow(now, sent, &assignment),
-            // It goes on with what it has until its lease is over, and joins anew.
+            // It keeps working until its lease ends, and joins again.
             Err(MembershipRefused::UnknownMember) => member.joined = false,
             Err(_) => member.stop(),
         }
@@ -229,8 +228,8 @@ impl World {
     fn disturb(&mut self, name: &str) {
         match self.dice.below(8) {
             0 => {
-                // The coordinator restarts. Its connections end with it, so nothing that
-                // was on its way to it arrives; answers that left it may.
+                // The coordinator restarts. Requests in flight are lost with its connections, but answers may still
+                // arrive.
                 self.requests.clear();
                 self.core.restart();
             }
@@ -278,7 +277,7 @@ impl World {
         }
     }
 
-    /// Lets everything arrive and nobody fail until all is well, or too much time has passed.
+    /// Runs without faults for long enough to settle, then checks that the shards are balanced and stay so.
     fn calm_down(&mut self) {
         self.calm = true;
         if self.members.values().all(|member| !member.alive) {
@@ -308,7 +307,7 @@ impl World {
         assert_eq!(
             self.core.log.len(),
             written,
-            "calm means that nothing changes"
+            "a settled group must write nothing"
         );
     }
 }
@@ -316,7 +315,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
     #[test]
-    fn no_shard_is_ever_worked_on_by_two_and_in_the_end_each_is_by_one(
+    fn no_shard_ever_has_two_workers_and_each_ends_up_with_one(
         seed in any::<u64>(), shards in 0_u32..20, members in 1_u64..7, steps in 0_usize..1_500
     ) {
         let mut world = World::new(seed, shards, members);
@@ -335,7 +334,7 @@ fn a_worker_that_joins_and_leaves_twenty_times_leaves_no_shard_behind() {
         .values_mut()
         .for_each(|member| member.alive = true);
     for _ in 0..20 {
-        let member = world.members.get_mut("m1").expect("it is there");
+        let member = world.members.get_mut("m1").expect("member m1 exists");
         let alive = !member.alive;
         *member = Member {
             alive,

@@ -1,11 +1,11 @@
-//! A journal that is as slow as one likes.
+//! A simulated journal whose speed the test controls.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use felix_engine::{Batch, WriteFailure};
 
-/// What the journal has to say, in order.
+/// A report from the journal to the shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Report {
     Written(u64),
@@ -14,7 +14,7 @@ pub(crate) enum Report {
     Trimmed(u64),
 }
 
-/// A journal that is as slow as the operations want it to be.
+/// A journal that writes and reports only when an operation tells it to.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) queue: VecDeque<Arc<Batch>>,

@@ -1,11 +1,11 @@
-//! What is held in memory, and what slow readers lose.
+//! Models the batches in memory, and the records that slow readers lose.
 
 use felix_engine::{Overflow, Storage};
 
 use super::{Entry, Model, Reader};
 
 impl Model {
-    /// Moves the start of the window, and in memory settles who loses what.
+    /// Advances the start of the window and, for an in-memory stream, works out each reader's losses.
     pub(super) fn evict(&mut self) {
         let bound = self.window_bound();
         let newest = self.committed;
@@ -97,7 +97,7 @@ impl Model {
         inside.map(|entry| entry.bytes).sum()
     }
 
-    /// Under `block`: is it enough to drop what all readers have?
+    /// Under `block`: whether `bytes` fit after dropping the batches that all readers have read.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let slowest = self.readers.values().map(|reader| reader.position).min();
         let needed = slowest.unwrap_or(self.committed).max(self.window_start);

@@ -1,5 +1,5 @@
-//! What a shard is, said as simply as possible: a `Vec` of batches, a `BTreeMap` of readers, and
-//! marks. It looks everything up by walking along, and predicts every effect of the engine.
+//! The simplest possible model of a shard: a `Vec` of batches, a `BTreeMap` of readers, and the marks. It uses linear
+//! searches, and predicts every effect of the engine.
 
 pub(crate) mod journal;
 mod memory;
@@ -95,7 +95,7 @@ pub(crate) struct Model {
     pub(crate) committed: u64,
     window_start: u64,
     line: VecDeque<(Asked, Decided)>,
-    /// Tickets and when they are refused.
+    /// The tickets of blocked appends, with their deadlines.
     held: VecDeque<(u64, u64)>,
     readers: BTreeMap<ReaderId, Reader>,
     lost_by_the_gone: u64,
@@ -124,7 +124,7 @@ impl Model {
         }
     }
 
-    /// What is predicted since the last call.
+    /// Takes the events predicted since the last call.
     pub(crate) fn events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
@@ -287,7 +287,7 @@ impl Model {
         }
     }
 
-    /// `None`: it is the next one. Fewer batches are sent than are remembered.
+    /// Returns `None` for the next sequence. The tests send too few batches for any to be forgotten.
     fn sent_before(&self, sent: Produced) -> Option<Decided> {
         let next = self.next_sequence(sent.producer.0);
         if sent.sequence == next {
@@ -319,7 +319,7 @@ impl Model {
         }))
     }
 
-    /// Answers leave in order; nobody overtakes.
+    /// Sends the answers that are ready, in order.
     fn release(&mut self) {
         while let Some(&(Asked { ticket, ack, .. }, decided)) = self.line.front() {
             let (reply, end) = match decided {

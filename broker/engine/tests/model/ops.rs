@@ -1,4 +1,4 @@
-//! What can be done to a shard and its journal, at random.
+//! The random operations on a shard and its journal.
 
 use felix_engine::{CommitWhen, Overflow, ShardOptions, Storage};
 use proptest::prelude::*;

@@ -73,7 +73,8 @@ impl Model {
         }
     }
 
-    /// `batches`: base and end of each. `None`: it is below `oldest`, or cannot be read.
+    /// `page` holds the base and end of each batch. An error holds the log's start, or `None` if the page is
+    /// unreadable.
     pub(crate) fn page(
         &mut self,
         id: ReaderId,
@@ -117,7 +118,7 @@ impl Model {
         }
     }
 
-    /// A page of which only the batches that begin at these offsets are left; all up to `next` was read.
+    /// Handles a compacted page up to `next`, in which only the batches that begin at `left` remain.
     pub(crate) fn sparse_page(&mut self, id: ReaderId, from: u64, left: &[u64], next: u64) {
         let Some(reader) = self.readers.get_mut(&id) else {
             return;
@@ -129,7 +130,7 @@ impl Model {
             let mut log = self.log.iter();
             log.any(|entry| entry.base == **base && !entry.control)
         };
-        // A run ends before a control batch, and begins behind those that stand at its front.
+        // A run skips leading control batches, and ends before the next one.
         let controls = left.iter().take_while(|base| !is_data(base)).count();
         let run: Vec<u64> = left[controls..]
             .iter()

@@ -33,9 +33,9 @@ const CONTROL_BIT: u16 = 1 << 5;
 pub(crate) struct Interpreter {
     shard: Option<Shard>,
     now: u64,
-    /// What the journal was handed, by base offset.
+    /// The batches handed to the journal, by base offset.
     journal: BTreeMap<Offset, Arc<Batch>>,
-    /// Where each reader was last read for.
+    /// The offset of each reader's last read.
     reads: BTreeMap<ReaderId, Offset>,
 }
 
@@ -325,7 +325,7 @@ impl Interpreter {
         self.shard().readers().map(show).collect()
     }
 
-    /// What is not zero, without sizes that depend on how large a batch is in memory.
+    /// The stats that are not zero, without those that depend on a batch's size in memory.
     fn stats(&mut self) -> Vec<String> {
         let unit = batch_bytes(self.is_durable());
         let stats = self.shard().stats();
