@@ -19,13 +19,14 @@ use crate::peers::{Inbox, Tunnel};
 /// Asks for the page at an offset of a log, as it is in a generation.
 pub(crate) type Request = (LogId, (Generation, Offset));
 
-/// What a replica says about one page of its log.
+/// A replica's answer for one page of its log.
 pub(crate) enum Checksums {
-    /// It does not serve or follow in that generation, cannot read the page now, or the caller does not hold the log.
+    /// The replica does not lead or follow in that generation, or cannot read the page now, or the caller does not hold
+    /// the log.
     Unknown,
-    /// The page is damaged, and could not be mended yet.
+    /// The page is damaged, and could not be repaired yet.
     Damaged,
-    /// Where the next page begins, and the batches of this one.
+    /// The offset of the next page, and the batches of this one.
     Page(Offset, Batches),
 }
 

@@ -32,7 +32,7 @@ struct Jobs {
     running: RwLock<()>,
     /// The newest list of survivors that waits for its turn.
     survivors: Mutex<Option<Bytes>>,
-    /// The highest start that the leader has named.
+    /// The highest start offset that the leader has sent.
     start: Mutex<Offset>,
 }
 
@@ -56,7 +56,7 @@ impl Cleanup {
         self.spawn(store, disk_jobs, move |jobs, _, log| jobs.trim(log, start));
     }
 
-    /// Lets the log note when it grew, which retention by age needs after a take-over.
+    /// Records when the log grew, which retention by age needs after a take-over.
     pub(crate) fn date(&mut self, store: &Store) {
         if self.dated.is_none_or(|dated| dated.elapsed() >= DATING) {
             self.dated = Some(Instant::now());
@@ -79,7 +79,7 @@ impl Cleanup {
                 let working = blocking(move || work(&jobs, &copy, copy.log.as_ref()?).err());
                 let Some(error) = working.await else { return };
                 drop(turn);
-                tracing::warn!(log = &*store.id, %error, "a follower could not free disk space, and tries again");
+                tracing::warn!(log = &*store.id, %error, "a follower could not free disk space; retrying");
                 tokio::time::sleep(CLEANUP_RETRY).await;
             }
         });
@@ -100,7 +100,7 @@ impl Jobs {
         };
         // The copy of a segment is a new file, so its records would look new.
         date(log)?;
-        // Rolling whenever the leader drops a segment keeps segments about as small as the leader's.
+        // Roll whenever the leader drops a segment, so that segments stay about as small as the leader's.
         let rolled = log.roll();
         log.forget_before(start)?;
         rolled?;

@@ -1,4 +1,4 @@
-//! Encodes messages between brokers, and promises on disk. `docs/internals/replication.md` draws the formats.
+//! Encodes messages between brokers, and promises on disk. `docs/internals/replication.md` describes the formats.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_engine::replica::{
@@ -21,7 +21,7 @@ const REVISION_HEAD: [u8; 4] = 8_u32.to_be_bytes();
 const DISK_HEAD: [u8; 8] = [0, 0, 0, 29, 0, 0, 0, 0];
 const DISK_FRAME_BYTES: usize = 33;
 
-/// What one broker tells another about their disks.
+/// The disk state that one broker sends to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
     /// The sender's [`Progress`].

@@ -73,7 +73,7 @@ struct Due {
 enum Verdict {
     /// A replica cannot answer now.
     Unknown,
-    /// Where to go on, and how many batches all replicas had.
+    /// The next offset to compare, and how many batches all replicas had.
     Equal(Offset, usize),
     Diverged(Offset, Vec<MemberId>),
 }
@@ -190,7 +190,8 @@ impl Round<'_> {
                 Checksums::Page(next, batches) => pages.push((follower, next, batches)),
             }
         }
-        // Last, because a leader that cannot mend its damage gives up its copy, which needs followers that can take over.
+        // Read the local page last. A leader that cannot repair its damage gives up its copy, so it must first know
+        // that followers can take over.
         match checksums::read(&due.replica, status.generation, from).await {
             Checksums::Unknown => Verdict::Unknown,
             Checksums::Damaged => Verdict::Diverged(from, Vec::new()),

@@ -1,4 +1,4 @@
-//! What the tasks of all logs share, and the commands that they take.
+//! The state that the tasks of all logs share, and the commands that they take.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -24,24 +24,24 @@ use crate::watch;
 /// A request to the task of one log. Dropping a reply channel refuses the request.
 pub(crate) enum Command {
     Input(Input),
-    /// A completion from the journal, and which opening of the log it is about.
+    /// A completion from the journal, with the `Store::opening` that it belongs to.
     Journal(u64, Input),
     Assign(Box<Assign>),
     Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),
-    /// This and the next two carry the serial of their [`Leader`].
+    /// `Write`, `Confirm` and `Release` carry the serial of their [`Leader`].
     Write(u64, Bytes),
     Confirm(u64, oneshot::Sender<()>),
     Release(u64),
     Status(oneshot::Sender<Status>),
     Reader(oneshot::Sender<(LogReader, Offset)>),
-    /// In this opening of the log, the leader's copy has passed the check before a generation shrinks the set.
+    /// The leader's copy, in this opening of the log, has passed the check that lets this generation shrink the set.
     Intact(u64, Generation),
     /// The log has changed since the last sweep.
     Sweep,
     Stop,
 }
 
-/// A new word from the control plane.
+/// A new assignment from the control plane.
 pub(crate) struct Assign {
     pub(crate) storage: Storage,
     pub(crate) assignment: Assignment,
@@ -88,7 +88,7 @@ pub(crate) struct Context {
     pub(crate) shortfalls: Mutex<Vec<(LogId, Shortfall)>>,
 }
 
-/// How the task of one log is reached.
+/// The handles to one log's task.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) mailbox: Mailbox,
@@ -97,7 +97,7 @@ pub(crate) struct Running {
     pub(crate) repairs: Arc<Repairs>,
 }
 
-/// An open log, and how the last sweep found it.
+/// An open log, and its state at the last sweep.
 #[derive(Debug)]
 pub(crate) struct Watched {
     pub(crate) reader: LogReader,

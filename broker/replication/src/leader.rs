@@ -42,8 +42,8 @@ impl Leader {
         self.mailbox.post(Command::Write(self.serial, batch));
     }
 
-    /// Confirms with a majority that no newer leader had started when this was called. Take the value, confirm, then
-    /// answer: the read is linearizable. Concurrent calls share a round.
+    /// Confirms with a majority that no newer leader had started when this was called. For a linearizable read, read
+    /// the value, confirm, and then answer. Concurrent calls share a round.
     ///
     /// # Errors
     /// When this leader is deposed or released first, at the latest after the commit deadline.

@@ -1,11 +1,12 @@
 //! Replicates logs between brokers.
 //!
-//! What lives here: the shell around [`felix_engine::replica`]. It runs one task per log, keeps the broker's promises on
-//! disk, and carries the messages of all logs over one mutually authenticated connection to each peer.
+//! This crate drives [`felix_engine::replica`]. It runs one task per log, keeps the broker's promises on disk, and
+//! carries the messages of all logs over one mutually authenticated connection to each peer.
 //!
-//! What never lives here: the rules of the protocol, the choice of leaders, and the meaning of records.
+//! It does not contain the protocol's rules, choose leaders or interpret records.
 //!
-//! Where to begin: [`Replicas`] and [`Leader`], then `task.rs`. `docs/internals/replication.md` has the protocol and its formats.
+//! Begin with [`Replicas`] and [`Leader`], then `task.rs`. `docs/internals/replication.md` has the protocol and its
+//! formats.
 
 mod checksums;
 mod cleanup;

@@ -16,7 +16,7 @@ pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Unacknowledged bytes per log and follower: 400 MB/s at a round trip of 10 ms.
 pub(crate) const WINDOW_BYTES: usize = 4 * MIB;
-/// One append. Other logs wait behind it on the connection.
+/// The size limit of one append. Other logs wait behind it on the connection.
 pub(crate) const APPEND_BYTES: usize = MIB / 2;
 /// The largest batch, with room for the frame's own fields.
 pub(crate) const FRAME_BYTES_MAX: usize = felix_model::limits::BATCH_BYTES_MAX + MIB;
@@ -47,15 +47,15 @@ pub(crate) const RETRY: Duration = Duration::from_millis(250);
 pub(crate) const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 /// How long a peer may search a segment for a batch that is damaged here.
 pub(crate) const SALVAGE_WAIT: Duration = Duration::from_secs(10);
-/// The first and the longest pause before damage that could not be mended is tried again.
+/// The first and the longest pause before a failed repair is retried.
 pub(crate) const MEND_AGAIN: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(8));
-/// How often the files of open logs are looked for.
+/// How often to check that the files of open logs still exist.
 pub(crate) const WATCH_FILES: Duration = Duration::from_secs(10);
 
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
-/// A log that stayed the same for this many sweeps is checked only once in as many, which keeps idle logs cheap.
+/// A log that is unchanged for this many sweeps is then checked only once per this many, which keeps idle logs cheap.
 pub(crate) const IDLE_SWEEPS: u64 = 10;
 /// How often a follower notes the time at which its log has grown.
 pub(crate) const DATING: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ pub(crate) const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 
 /// The usual pause between two rounds of [`crate::Replicas::compare`].
 pub const COMPARE_EVERY: Duration = Duration::from_secs(300);
-/// Pages that are compared in the time of that pause: ten a second, which is about 5 MiB.
+/// Pages compared per [`COMPARE_EVERY`]: ten a second, which is about 5 MiB/s.
 pub(crate) const COMPARE_PAGES_PER_ROUND: u32 = 3_000;
 /// Pages of one log that are compared before the other logs have their turn.
 pub(crate) const COMPARE_PAGES_PER_LOG: usize = 128;

@@ -22,7 +22,7 @@ pub(crate) struct Link {
     pub(crate) heard: Mutex<Instant>,
     /// The revision that it last announced, and when.
     pub(crate) announced: Mutex<Option<(u64, Instant)>>,
-    /// What it last said about the disks.
+    /// The last disk state that it sent.
     pub(crate) disk: Mutex<DiskState>,
     pub(crate) filled: Notify,
     pub(crate) drained: Notify,

@@ -1,4 +1,4 @@
-//! What a broker passes in: its own settings, its peers and its logs.
+//! The types that a broker passes in: its settings, its peers and its logs.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
     /// compacted, `from` is zero. After a power cut, `from` is the end that is left.
     ///
     /// # Errors
-    /// The disk's. The log is then left as it is.
+    /// A disk error. The log is then left as it is.
     fn discard(&self, dir: &Path, from: Offset) -> Result<(), DiskError>;
 }
 
@@ -90,7 +90,7 @@ pub struct Peer {
     pub fingerprint: String,
 }
 
-/// Where and how this broker stores its copy of a log.
+/// The location and settings of this broker's copy of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// The log's directory. It is replaced as a whole when the log is copied anew.

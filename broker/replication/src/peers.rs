@@ -35,7 +35,7 @@ use crate::tls::{self, Identity};
 /// An authenticated connection between two brokers, for the broker's own use.
 pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
-/// Takes what arrives from peers. It must not block. A peer reaches only the logs that it is assigned.
+/// Receives messages and requests from peers. It must not block. A peer reaches only the logs that it is assigned.
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
     fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox>;
@@ -62,7 +62,7 @@ pub(crate) struct Peers {
     protocol: u8,
     revision: AtomicU64,
     is_full: AtomicBool,
-    /// Whether any link's [`DiskState`] says full. Every write asks, so it takes no lock.
+    /// Whether any link's [`DiskState`] says full. Every write checks this, so it takes no lock.
     is_any_full: AtomicBool,
     promises: Arc<Promises>,
     /// Held until the replicas know of a restore, so that another peer's fence cannot reach them first.
@@ -230,7 +230,7 @@ impl Peers {
         }
     }
 
-    /// Opens a connection beside that of replication.
+    /// Opens a separate connection to a peer, for another protocol than replication.
     pub(crate) async fn open(&self, to: MemberId, protocol: &[u8]) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
         self.connect(&link, vec![protocol.to_vec()]).await
@@ -298,7 +298,7 @@ impl Peers {
         let version =
             tls::replication_version(stream.get_ref().1).ok_or(io::ErrorKind::Unsupported)?;
         let (mut input, output) = tokio::io::split(stream);
-        // Only the first ping tells that the peer has accepted this broker's certificate.
+        // Only the first ping shows that the peer has accepted this broker's certificate.
         timeout(SILENCE, input.read_u32()).await??;
         link.set_queue(Some(Vec::new()));
         self.inbox.connected(link.id);

@@ -23,7 +23,7 @@ use crate::codec::get;
 use crate::options::{LogId, Sets};
 
 const FILE: &str = "promises";
-/// Where the system has no boot id, every crash counts as a power cut.
+/// On a system without a boot id, every crash counts as a power cut.
 const UNKNOWN_BOOT: u128 = u128::MAX;
 
 /// The contents of the file at start.
@@ -139,7 +139,7 @@ impl Promises {
             *held = end.min(*held);
         }
         if self.held(log) > end {
-            // The writer logs a failure, after which the replica is only more cautious than it need be.
+            // The writer logs a failure. It only makes the replica more cautious than necessary.
             let _ = self.save(log, Change::Held(end)).await;
         }
     }
@@ -229,7 +229,7 @@ impl Promises {
         if self.progress() == 0 {
             entries.clear();
         }
-        // The writer logs a failure. Its next write replaces the file, which a pending loss needs.
+        // The writer logs a failure. Retry, because a pending loss is saved only when the file is rewritten.
         if self.write(entries).await.is_err() {
             self.noted.notify_one();
         }

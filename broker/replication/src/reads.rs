@@ -60,7 +60,7 @@ impl Reads {
     }
 }
 
-/// Reads batches as they were appended, and stops at the first trace of compaction.
+/// Reads batches as they were appended, and stops at the first that compaction has changed or removed.
 fn read_batches(log: &LogReader, range: Range<Offset>) -> Result<Loaded, ReadRefused> {
     let page = match log.read(range.start, APPEND_BYTES, range.end) {
         Err(ReadRefused::BelowStart { .. }) => return Ok(Loaded::Gone),

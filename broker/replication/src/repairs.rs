@@ -1,6 +1,6 @@
-//! Mends a replica's damaged batches from its peers, and decides when the whole copy must be given up instead.
+//! Repairs a replica's damaged batches from its peers, and decides when the whole copy must be given up instead.
 //!
-//! A mended replica has lost nothing, so its state machine never hears of the damage.
+//! A repaired replica has lost nothing, so its state machine is never told of the damage.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use crate::options::LogId;
 use crate::store::SET_ASIDE;
 use crate::{salvage, tls};
 
-/// What repairs need to know of one replica. It is kept outside the log's task.
+/// The state of one replica that repairs need. It is kept outside the log's task.
 #[derive(Debug)]
 pub(crate) struct Repairs {
     context: Weak<Context>,
@@ -81,7 +81,8 @@ impl Repairs {
         }
     }
 
-    /// After an accepted loss the copy is set aside instead, because it may hold the lost records. Blocking.
+    /// Deletes the damaged copy. After an accepted loss it is set aside instead, because it may hold the lost records.
+    /// Blocking.
     fn remove_damaged_copy(&self, context: &Context) -> Result<(), DiskError> {
         let disk = context.options.disk.as_ref();
         let copy = replica::damaged_copy(&self.dir);
@@ -110,7 +111,7 @@ impl Repairs {
         context.is_none_or(|context| offset < context.promises.committed(&self.id))
     }
 
-    /// Blocking. A peer that cannot be asked counts as unreadable.
+    /// Asks a peer for intact batches. An unreachable peer counts as unreadable. Blocking.
     fn ask(&self, peer: MemberId, from: Offset) -> Salvaged {
         let context = self.context.upgrade();
         let Some(context) = context.filter(|context| context.peers.is_connected(peer)) else {
@@ -129,11 +130,11 @@ impl Repairs {
     }
 }
 
-/// The peers of one opening of a log, or of the closed log.
+/// Fetches intact batches from peers, for one opening of a log or for the closed log.
 #[derive(Debug)]
 pub(crate) struct Mender {
     repairs: Arc<Repairs>,
-    /// The log's task, and the opening that it knows the log by.
+    /// The log's task, and the number of this opening. `None` for a closed log.
     open: Option<(Mailbox, u64)>,
     is_running: AtomicBool,
 }
@@ -168,7 +169,7 @@ impl Mender {
         }
     }
 
-    /// Tries until the log is mended, given up or closed. Closing it drops the mender.
+    /// Retries until the log is repaired, given up or closed. Closing it drops the mender.
     async fn run(mender: Weak<Self>, log: LogReader) {
         let (mut pause, pause_max) = MEND_AGAIN;
         loop {
@@ -215,7 +216,7 @@ impl Source for Mender {
     /// leader no longer has it and can send a whole copy instead.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
         let (me, assignment) = (self.repairs.me, self.repairs.assignment.lock().clone());
-        // The only full copy serves what it can.
+        // Never give up the only full copy. It keeps serving its intact records.
         let mut may_come = self.open.is_some() && assignment.replicas == [me];
         let (mut is_gone_from_leader, mut is_last_copy) = (false, self.repairs.is_committed(from));
         let mut has_peer_behind = false;

@@ -120,7 +120,8 @@ impl Replicas {
         self.context.promises.start_progress();
     }
 
-    /// A number that rises while this broker's disk changes, or zero. Whoever remembers it can recognise a restored disk.
+    /// A number that rises as this broker's disk changes, or zero. Peers and the control plane remember it to recognise
+    /// a restored disk.
     #[must_use]
     pub fn progress(&self) -> u64 {
         self.context.promises.progress()
@@ -146,7 +147,7 @@ impl Replicas {
 
     /// Raises [`Replicas::progress`] for a change of the logs that are not replicated.
     pub fn note_single_copies(&self) {
-        // Marks are kept only for logs with a promise, so these leave nothing but the progress.
+        // Marks are stored only for logs with a promise, so this note only advances the progress.
         let (log, marks) = (LogId::from("single-copies"), (Offset::ZERO, Offset::ZERO));
         self.context.promises.note_marks(&log, marks);
     }
@@ -306,8 +307,8 @@ impl Replicas {
         self.logs.mailbox(log)?.ask(Command::Status).await
     }
 
-    /// A reader of this broker's replica, and the offset below which it is known to be committed. Discard the reader, and
-    /// what was read with it, when [`crate::Snapshots::discard`] is called or its `cleaned_to` changes.
+    /// A reader of this broker's replica, and the offset below which it is known to be committed. Discard the reader
+    /// and its results when [`crate::Snapshots::discard`] is called or its `cleaned_to` changes.
     pub async fn reader(&self, log: &LogId) -> Option<(LogReader, Offset)> {
         self.logs.mailbox(log)?.ask(Command::Reader).await
     }
@@ -353,7 +354,8 @@ impl Replicas {
         }
     }
 
-    /// Notes that the files of a closed replica are about to be deleted, so that a later replica does not miss them.
+    /// Notes that the files of a closed replica are about to be deleted, so that a later replica does not report them
+    /// as lost.
     pub async fn note_dropped(&self, log: &LogId) {
         if self.context.promises.contains(log) {
             let mut promise = self.context.promises.get(log);
@@ -442,7 +444,8 @@ impl Logs {
         self.read().get(log).map(|running| running.mailbox.clone())
     }
 
-    /// Calls `serve` with a log whose newest assignment lists `peer`. A newcomer that is early repeats its messages.
+    /// Calls `serve` if the log's newest assignment lists `peer`. A newcomer that is refused for being early repeats
+    /// its messages.
     fn for_holder<T>(
         &self,
         peer: MemberId,

@@ -1,4 +1,4 @@
-//! Reads a leader's whole log before its set shrinks, while damage can still be mended from the copies that will go.
+//! Checks a leader's whole log before its set shrinks, while the departing copies can still repair any damage.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use crate::limits::CLEANUP_RETRY;
 use crate::store::Store;
 
 /// Whether a connected member leaves the set and none joins it. A newcomer's copy was checked when it was sent, and a
-/// member that is down can mend nothing.
+/// member that is down cannot help with a repair.
 pub(crate) fn needs_check(store: &Store) -> bool {
     let assignment = store.repairs.assignment.lock().clone();
     let (replicas, next) = (&assignment.replicas, &assignment.joining);
@@ -21,7 +21,7 @@ pub(crate) fn needs_check(store: &Store) -> bool {
         && leaving.any(|id| store.context.peers.is_connected(*id))
 }
 
-/// Posts [`Command::Intact`] once every batch has passed its checks. It gives up when the change does.
+/// Posts [`Command::Intact`] once every batch has passed its checks. It stops if the change of the set is abandoned.
 pub(crate) fn check(store: &Store, generation: Generation) {
     let mut store = store.clone();
     // The handle would keep the log open.
@@ -44,7 +44,7 @@ pub(crate) fn check(store: &Store, generation: Generation) {
                 Err(error) => tracing::error!(
                     log = &*store.id,
                     error,
-                    "no copy is dropped while the leader's is damaged"
+                    "the leader's copy is damaged; no replica is removed until it is repaired"
                 ),
             }
             sleep(CLEANUP_RETRY).await;

@@ -85,7 +85,8 @@ impl Store {
         }
     }
 
-    /// Mends one segment of the closed log. While that may still succeed, the replica only hears that its disk refuses.
+    /// Repairs one segment of the closed log. While a repair may still succeed, the replica gets only
+    /// [`Fault::Refused`].
     fn mend(&self, op: &DiskOp, failure: Failure) -> Result<(), Failure> {
         let promise = self.context.promises.get(&self.id);
         let suspect = match op {

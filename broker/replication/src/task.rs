@@ -50,7 +50,7 @@ struct Task {
     noted: (Offset, Offset),
 }
 
-/// The holder of the current [`Leader`].
+/// The state kept for the current [`Leader`] handle.
 struct Writer {
     completions: Arc<dyn Completions>,
     committed: Offset,
@@ -228,10 +228,10 @@ impl Task {
     }
 
     async fn carry_out(&mut self) -> ControlFlow<()> {
-        let mut has_news = true;
-        while std::mem::take(&mut has_news) {
+        let mut must_poll = true;
+        while std::mem::take(&mut must_poll) {
             let effects = self.replica.poll(self.now(), wall_clock());
-            // The cause follows `Deposed`, which fails the writer.
+            // Set this first, because `Deposed` fails the writer before the event with the cause arrives.
             if let Some(writer) = &self.writer
                 && effects.iter().any(reports_no_majority)
             {
@@ -242,7 +242,7 @@ impl Task {
                     Effect::Save(promise) => self.save(promise).await?,
                     Effect::Disk(op) => {
                         self.change_log(op).await;
-                        has_news = true;
+                        must_poll = true;
                     }
                     Effect::Write(batch, end) => {
                         if let Some(log) = &self.store.log {
@@ -313,7 +313,8 @@ impl Task {
                     sleep(RETRY).await;
                     saving = begin();
                 }
-                // Writes wait behind a leader's dirty mark. A slow take-over is resigned at the broker's own pace.
+                // Writes wait behind a leader's dirty mark, so they must fail. The broker itself decides when to give
+                // up a slow take-over.
                 Err(_) if self.writer.is_some() || patience == RETRY => patience = RETRY,
                 Err(_) if context.peers.is_stopped() => return ControlFlow::Break(()),
                 Err(_) => continue,

@@ -105,7 +105,7 @@ impl Identity {
         })
     }
 
-    /// Shakes hands with the broker that has this fingerprint.
+    /// Runs the TLS handshake with the broker that has this fingerprint.
     pub(crate) async fn connect(
         &self,
         socket: TcpStream,
@@ -125,7 +125,7 @@ impl Identity {
             .await
     }
 
-    /// Shakes hands with a broker that has one of these fingerprints, and returns which.
+    /// Accepts a TLS handshake from a broker with one of these fingerprints, and returns its fingerprint.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,

@@ -8,7 +8,7 @@ use felix_journal::LogReader;
 use crate::context::{Command, Context, Watched, blocking};
 use crate::limits::WATCH_FILES;
 
-/// Has each replica that lacks a segment open its log again, which finds out what it has lost.
+/// Makes each replica that lacks a segment reopen its log, which finds out what it has lost.
 pub(crate) async fn run(context: Weak<Context>) {
     loop {
         tokio::time::sleep(WATCH_FILES).await;
@@ -33,7 +33,8 @@ fn check_all(context: &Context) {
     }
 }
 
-/// An earlier release would remove segments without moving the marker, so it waits for `cluster finalize`.
+/// Marks the log's oldest segment, but only after `cluster finalize`: an earlier release would remove segments without
+/// moving the marker.
 pub(crate) fn mark_first(context: &Context, log: &LogReader) {
     if context.promises.progress() > 0
         && let Err(error) = log.mark_first()

@@ -210,7 +210,7 @@ impl Target {
         self.cluster.replicas(0)
     }
 
-    /// Sends a frame of replication and then a revision, and waits until the target has read both.
+    /// Sends a replication frame and then a revision, and waits until the target has read both.
     async fn send(&mut self, credential: Credential, mut frames: Vec<u8>) -> io::Result<()> {
         let protocol = format!("felix-replication/{PROTOCOL}");
         let mut stream = self.connect(credential, protocol.as_bytes()).await?;

@@ -15,7 +15,7 @@ use crate::cluster::{batch, log};
 const FRAMES: &[u8] = include_bytes!("../../../tests/fixtures/fuzz/replication/every-message");
 
 #[test]
-fn every_message_keeps_its_bytes_and_decodes_however_they_arrive() {
+fn every_message_matches_its_fixture_and_decodes_byte_by_byte() {
     let mut encoded = Vec::new();
     messages()
         .iter()
@@ -43,7 +43,7 @@ fn an_oversized_frame_is_refused_by_its_length_and_no_flipped_bit_panics() {
 }
 
 #[test]
-fn the_state_of_a_disk_keeps_its_bytes_and_waits_until_it_is_whole() {
+fn a_disk_state_has_a_fixed_encoding_and_decodes_only_when_complete() {
     let state = DiskState {
         progress: 1,
         remembered: 2,

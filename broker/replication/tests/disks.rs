@@ -26,8 +26,7 @@ async fn a_power_cut_of_all_brokers_loses_nothing_that_was_flushed_on_commit() {
 }
 
 #[tokio::test]
-async fn only_a_power_cut_with_an_open_unflushed_log_marks_a_replica_and_the_mark_survives_restarts()
- {
+async fn only_a_power_cut_before_a_flush_marks_a_replica_and_the_mark_survives_restarts() {
     let mut cluster = Cluster::start(SyncMode::None).await;
     let mut writer = cluster.elect(0).await;
     writer.commit(10).await;
@@ -134,7 +133,7 @@ async fn a_change_of_the_sync_mode_reaches_every_replica() {
 }
 
 #[tokio::test]
-async fn torn_promises_open_and_lost_ones_end_the_identity() {
+async fn a_broker_keeps_its_identity_if_its_promises_are_torn_but_not_if_they_are_lost() {
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;
     cluster.elect(0).await;
     let fingerprint = cluster.brokers[&0].peer().fingerprint;
@@ -177,7 +176,7 @@ async fn a_directory_restored_from_a_backup_is_recognised() {
     std::fs::set_permissions(&key, key.metadata().unwrap().permissions()).unwrap();
     assert!(
         !may_have_forgotten().await,
-        "a change of mode is no restore"
+        "a change of mode must not count as a restore"
     );
     let key = std::fs::File::open(key).unwrap();
     key.set_modified(std::time::UNIX_EPOCH).unwrap();

@@ -69,7 +69,7 @@ async fn a_fork_is_cut_only_after_the_snapshots_that_describe_it_are_gone() {
 }
 
 #[tokio::test]
-async fn remembered_sets_outlive_restarts_and_the_promise_but_not_the_log() {
+async fn remembered_sets_are_kept_until_the_log_is_deleted() {
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;
     let seated = sets(4, &[0, 1], &[]);
     cluster

@@ -1,4 +1,4 @@
-//! The blocks of the promises file. `docs/internals/replication.md` draws them.
+//! Encodes the blocks of the promises file. `docs/internals/replication.md` describes them.
 //!
 //! Every block with entries is written twice in a row, so damage to one copy loses nothing. Applying a block twice has the
 //! same effect as applying it once, which lets earlier releases read the file.
@@ -15,7 +15,7 @@ const HEAD_BLOCK_BYTES: usize = EMPTY_BLOCK_BYTES + 32;
 /// The boot id, and the stamp by which a copy of the file is recognised.
 pub(super) type Head = (u128, u128);
 
-/// What a file holds.
+/// The decoded contents of a file.
 pub(super) struct Contents {
     /// `None` if it is damaged.
     pub(super) head: Option<Head>,

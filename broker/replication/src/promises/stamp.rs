@@ -1,7 +1,8 @@
 //! Recognises a data directory that was copied file by file, even if no other broker remembers its later state.
 //!
-//! The promises file stores when it was created, which no tool can give to a copy. It also stores when the broker's key
-//! was modified, so that an operator can announce a restore by touching that file. Modes, owners and labels change neither.
+//! The promises file stores its own creation time, which a copy cannot preserve. It also stores when the broker's key
+//! was modified, so that an operator can announce a restore by touching the key file. Changing modes, owners or labels
+//! affects neither time.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -36,7 +37,8 @@ pub(super) fn matches(file: &Path, stored: u128) -> bool {
 
 /// When files were copied into a log's directory, if that was after its last write and has not been accepted.
 ///
-/// `rsync` leaves the promises file alone if that has not changed since the backup, and it lags a moment behind the logs.
+/// The stamp alone is not enough: `rsync` skips the promises file if it has not changed since the backup, and that file
+/// lags slightly behind the logs.
 pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
     let entries = dir.read_dir().ok()?.flatten();
     let files = entries.filter_map(|entry| entry.metadata().ok().filter(Metadata::is_file));

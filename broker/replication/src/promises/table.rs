@@ -1,4 +1,4 @@
-//! What the promises file says, and the entries that change it.
+//! The contents of the promises file, and the entries that change them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::options::{LogId, Sets};
 /// A change, and its log. The id is empty for a change that concerns the whole broker.
 pub(super) type Entry = (LogId, Change);
 
-/// What an entry says. The last four are written only once the broker's progress has been started.
+/// The content of an entry. The last four variants are written only once the broker's progress has been started.
 #[derive(Debug)]
 pub(crate) enum Change {
     DropPromise,

@@ -18,14 +18,14 @@ use crate::options::LogId;
 
 pub(super) type Request = (Vec<Entry>, oneshot::Sender<Result<(), DiskError>>);
 
-/// What the writer shares with its callers.
+/// The state that the writer shares with its callers.
 #[derive(Debug, Default)]
 pub(super) struct State {
     /// Only flushed promises and progress.
     pub(super) table: Table,
-    /// The progress shall be started with the next write.
+    /// The next write starts the progress counter.
     pub(super) starts_progress: bool,
-    /// A remembered progress that this disk has lost, until the file says so.
+    /// A progress value that this disk has lost. Cleared once the file records the loss.
     pub(super) lost: Option<u64>,
     /// Such a loss was found since the broker started.
     pub(super) went_back: bool,
@@ -87,7 +87,7 @@ impl Writer {
             let state = self.state.lock();
             (state.starts_progress, state.lost.is_some())
         };
-        // These promises were made before their replicas heard of the restore.
+        // These promises were made before their replicas learned of the restore.
         for (_, change) in entries.iter_mut().filter(|_| is_restored) {
             if let Change::Promised(promise) = change {
                 promise.forgotten = promise.forgotten.max(Forgotten::Suffix);
@@ -99,7 +99,7 @@ impl Writer {
             Some(_) | None => self.rewrite()?,
         };
         let mut progress = self.state.lock().table.progress.clone();
-        // Noting a peer's progress is no progress, or two idle brokers would keep each other writing.
+        // Saving a peer's progress does not advance our own, or two idle brokers would keep each other writing.
         if progress.value > 0 && entries.iter().any(|(log, _)| !log.is_empty()) {
             progress.advance();
             entries.push((LogId::default(), Change::Progressed(progress)));
