@@ -499,7 +499,8 @@ pub enum SettleRefused {
     StorageFull,
 }
 
-/// Why a request was refused. Nothing changed, unless the variant is [`Self::OutcomeUnknown`] or [`Self::Closed`].
+/// Why a request was refused. Nothing changed, except possibly after [`Self::StorageFull`], [`Self::OutcomeUnknown`] or
+/// [`Self::Closed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupRefused {
     /// The offset is outside the retained records.
@@ -569,7 +570,7 @@ pub enum GroupRefused {
         /// The offset that cannot be read.
         offset: Offset,
     },
-    /// Try again when there is space. Nothing was done.
+    /// The disk is full. Try again when there is space.
     #[error("the disk is full")]
     StorageFull,
     /// A write to the group log failed, so the request may or may not have taken effect.
