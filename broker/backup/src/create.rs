@@ -63,7 +63,7 @@ pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure
     );
     parts.push(cluster.copy_ledger(store).await?);
     let manifest = Manifest::new(began_ms, parts);
-    // The disk of a backup is likelier to have room than the temporary directory.
+    // The backup's disk is more likely to have free space than the temporary directory.
     let room = if to.contains("://") {
         std::env::temp_dir()
     } else {
@@ -94,7 +94,7 @@ impl Cluster {
             .tls_certs_only(roots.map_err(|error| bad_ca(&error))?)
             .no_proxy()
             .connect_timeout(Duration::from_secs(5))
-            // A host is silent while it copies a large shard, so only keepalives tell that it is gone.
+            // A host sends nothing while it copies a large shard, so only keepalives can detect a dead host.
             .tcp_keepalive(Duration::from_secs(15))
             .read_timeout(Duration::from_secs(6 * 3600))
             .build()

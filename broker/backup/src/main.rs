@@ -2,7 +2,7 @@
 //!
 //! A backup is one tar archive for each shard, one for the ledger, and a manifest that is written last.
 //!
-//! Begin with `create.rs`, then `restore.rs`.
+//! Start reading at `create.rs`, then `restore.rs`.
 
 mod create;
 mod manifest;

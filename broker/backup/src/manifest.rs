@@ -13,10 +13,10 @@ const FORMAT: u64 = 1;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u64,
-    /// The backup has every write that was acknowledged before this Unix time.
+    /// The backup includes every write that was acknowledged before this Unix time.
     pub(crate) began_at_ms: u64,
     pub(crate) parts: Vec<Part>,
-    /// Of the parts, so that a list that lost an entry is refused.
+    /// The checksum of the list of parts, which detects a missing entry.
     sha256: String,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Manifest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) object: String,
-    /// What it holds, for people.
+    /// Describes the contents in messages.
     pub(crate) holds: String,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,

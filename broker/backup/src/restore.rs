@@ -1,6 +1,7 @@
 //! Checks a backup and unpacks it into the directory of a new host.
 //!
-//! Parts are unpacked into a scratch directory, which gets its name only when every checksum and batch was good.
+//! Parts are unpacked into a scratch directory, which is renamed only after every checksum and batch has been
+//! verified.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Seek as _, Write as _};
@@ -15,7 +16,7 @@ use crate::Failure;
 use crate::manifest::{Manifest, Part, hex};
 use crate::store::Store;
 
-/// Where `felix-host init` looks for a backup.
+/// The directory in which `felix-host init` looks for a backup.
 const RESTORED: &str = "restored";
 /// A directory with any of these belongs to a host or to an earlier restore.
 const IN_USE: [&str; 4] = ["host.json", "broker", "controlplane", RESTORED];
@@ -110,7 +111,7 @@ async fn read_part(
     }
 }
 
-/// Root restores for the service's user, who owns the host's directory.
+/// When root runs the restore, hands the files to the service's user, who owns the host's directory.
 fn give_to(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Opens the place of a backup: a directory, or a prefix in an S3-compatible store.
+//! Opens a backup location: a directory, or a prefix in an S3-compatible store.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -33,7 +33,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens an empty place. A new directory is private, because a backup holds every tenant's keys.
+    /// Opens an empty location. A new directory is private, because a backup holds every tenant's keys.
     pub(crate) async fn create(location: &str) -> Result<Self, Failure> {
         if !location.contains("://") {
             let created = DirBuilder::new()
@@ -46,7 +46,7 @@ impl Store {
         let store = Self::open(location)?;
         match store.objects.list(None).next().await.transpose()? {
             Some(_) => Err(Failure::NotEmpty(format!(
-                "{location} is not empty; give each backup a new place"
+                "{location} is not empty; give each backup a new location"
             ))),
             None => Ok(store),
         }
@@ -79,7 +79,7 @@ impl Store {
         Ok(Self { objects })
     }
 
-    /// Reads an object that a complete backup has.
+    /// Reads an object, and reports the backup as incomplete if the object is missing.
     pub(crate) async fn get(&self, name: &str) -> Result<GetResult, Failure> {
         match self.objects.get(&name.into()).await {
             Err(object_store::Error::NotFound { .. }) => Err(Failure::Damaged(format!(

@@ -1,4 +1,4 @@
-//! Runs a broker and its Kafka listener, which calls it without the network.
+//! Runs a broker and its Kafka listener in one process. The listener calls the broker directly.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl Broker {
         }
     }
 
-    /// Answers what was accepted, and flushes.
+    /// Answers the requests that were already accepted, flushes the logs, and stops.
     pub async fn stop(self) -> Result<(), BrokerFailed> {
         self.kafka.shutdown().await;
         match self.broker.shutdown().await.unflushed_logs {

@@ -1,4 +1,4 @@
-//! Reads and writes the service accounts in which members keep their state, so that all agree on it.
+//! Reads and writes the service accounts that hold the members' shared state.
 //!
 //! | account | display name | meaning |
 //! |---|---|---|
@@ -15,7 +15,7 @@ use felix_model::{TenantId, TimeMs};
 
 use crate::failure::Failure;
 
-/// Before the installation had a tenant, a member's account had this role in the applications' tenant.
+/// The role of a member's account in the applications' tenant, in clusters that have no installation tenant yet.
 pub(crate) const OLD_OPERATOR_ROLE: &str = "role:operator";
 
 /// The accounts of one tenant.
@@ -99,7 +99,7 @@ impl Accounts<'_> {
         self.add_key(&account, key, None).await
     }
 
-    /// Members race each other, so a refusal only means that another one came first.
+    /// Returns whether the command changed anything. A refusal only means that another member won the race.
     async fn changed(&self, command: Command) -> Result<bool, Failure> {
         match self.authority.submit(command).await {
             Err(WriteFailed::Refused(_)) => Ok(false),

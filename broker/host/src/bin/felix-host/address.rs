@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// Members of the control plane know each other by this name and their number.
+/// The prefix that, with a member's number, names that member in its certificate.
 pub(crate) const MEMBER_PREFIX: &str = "felix-raft-";
 
-/// The default ports. A host with another port for clients moves all of them by the same amount.
+/// The default ports. A host with a different client port shifts all of them by the same amount.
 pub(crate) mod port {
     pub(crate) use felix_meta::installation::{
         CLIENT_PORT as CLIENTS, CONTROL_PLANE_PORT as CONTROL_PLANE, HOST_PORT as HOST,
@@ -36,7 +36,7 @@ impl FromStr for Name {
 
     fn from_str(text: &str) -> Result<Self, Failure> {
         let name = text.trim_end_matches('.').to_ascii_lowercase();
-        // A certificate for such a name would pass for a member of the control plane.
+        // A certificate with such a name could impersonate a member of the control plane.
         let reserved = name.starts_with(MEMBER_PREFIX);
         let unspecified = name.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
         if reserved || unspecified || ServerName::try_from(name.as_str()).is_err() {
@@ -63,7 +63,7 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// The same host as it reaches itself.
+    /// This host's loopback address.
     pub(crate) fn loopback(&self) -> Self {
         Self {
             name: Name(Ipv4Addr::LOCALHOST.to_string()),
@@ -71,7 +71,7 @@ impl Address {
         }
     }
 
-    /// Whether the name leads to an interface of this machine.
+    /// Whether the name resolves to an interface of this machine.
     pub(crate) fn is_local(&self) -> bool {
         UdpSocket::bind((self.name.0.as_str(), 0)).is_ok()
     }
@@ -102,7 +102,7 @@ impl Address {
     pub(crate) fn listen(&self, default: u16) -> SocketAddr {
         let any: IpAddr = match self.name.0.parse() {
             Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-            // A DNS name may lead to either family.
+            // A DNS name may resolve to IPv4 or IPv6.
             Err(_) if has_dual_stack() => Ipv6Addr::UNSPECIFIED.into(),
             Ok(IpAddr::V4(_)) | Err(_) => Ipv4Addr::UNSPECIFIED.into(),
         };
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_read_back_from_its_text_and_from_its_endpoint() {
+    fn an_address_round_trips_through_its_text_and_its_endpoint() {
         for (text, kafka) in [
             ("10.0.0.1", "10.0.0.1:9092"),
             ("fd00::1", "[fd00::1]:9092"),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_wildcards_bad_ports_and_the_names_of_members_are_no_addresses() {
+    fn paths_wildcards_bad_ports_and_member_names_are_invalid_addresses() {
         for text in [
             "",
             "a:",

@@ -1,6 +1,6 @@
 //! The routes of a host, for joining hosts, other hosts, `felixctl` and `felix-backup`.
 //!
-//! The control plane judges every token, and audits everything but reading.
+//! The control plane checks every token, and audits every operation except reads.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::registrar::{Application, Grant, Purpose};
 use crate::rotation::{Change, Renewal, Report};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
-/// Each copy for a backup takes room on the broker's disk.
+/// Each copy for a backup uses space on the broker's disk.
 const COPIES_MAX: usize = 2;
 /// How long a request other than a download may take.
 const REQUEST_TIME: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ pub(crate) fn router(host: Arc<Host>) -> Router {
         .with_state(host)
 }
 
-/// Somebody with `node.view` on the cluster. It has no `Debug`, because it holds a token.
+/// A caller with `node.view` on the cluster. It has no `Debug`, because it holds a token.
 pub(crate) struct Caller {
     pub(crate) token: String,
     from: Option<IpAddr>,
@@ -119,14 +119,14 @@ impl FromRequestParts<Arc<Host>> for Caller {
             token: token.unwrap_or_default().to_owned(),
             from: peer.map(|peer| peer.ip().to_canonical()),
         };
-        caller.must(host, HostOperation::View, "").await?;
+        caller.authorize(host, HostOperation::View, "").await?;
         Ok(caller)
     }
 }
 
 impl Caller {
     /// Succeeds once the control plane has allowed and audited an operation.
-    pub(crate) async fn must(
+    pub(crate) async fn authorize(
         &self,
         host: &Host,
         operation: HostOperation,
@@ -146,7 +146,7 @@ impl Caller {
                 tracing::info!(principal, from, ?operation, target, "a request was allowed");
                 Ok(())
             }
-            // A member of an older release lacks the route, but lists the members only with `node.manage`.
+            // Older members lack this route. Listing the members needs `node.manage`, so use that as the check.
             Err(failure) if failure.status == StatusCode::NOT_FOUND => {
                 let path = match is_audited {
                     true => "/v1/controlplane/members",
@@ -159,7 +159,7 @@ impl Caller {
         }
     }
 
-    /// The name of the broker whose token this is.
+    /// The name of the broker that this token belongs to.
     fn broker(&self, host: &Host) -> Result<NodeId, Failure> {
         #[derive(Deserialize)]
         struct Claims {
@@ -248,7 +248,7 @@ async fn invite(
         false => (HostOperation::InviteBroker, "broker"),
     };
     let target = format!("{}, within {} s", purpose.text(), life.as_secs());
-    caller.must(&host, operation, &target).await?;
+    caller.authorize(&host, operation, &target).await?;
     let command = member.invite(&purpose, life).await?;
     Ok(Json(json!({ "command": command, "role": role })))
 }
@@ -257,7 +257,7 @@ async fn join(
     State(host): State<Arc<Host>>,
     Json(application): Json<Application>,
 ) -> Result<Json<Grant>, Failure> {
-    // Its own task, so that a caller who hangs up does not leave a replacement half done.
+    // A separate task, so that a caller's disconnect cannot leave a replacement half done.
     let admitting = tokio::spawn(async move { host.member()?.admit(application).await });
     admitting.await.map_err(Failure::failed)?.map(Json)
 }
@@ -294,7 +294,7 @@ async fn change(
     Json(change): Json<Change>,
 ) -> Result<Json<Value>, Failure> {
     let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
-    caller.must(&host, operation, change.text()).await?;
+    caller.authorize(&host, operation, change.text()).await?;
     member.apply(change).await?;
     member.describe_certificates().await.map(Json)
 }
@@ -306,7 +306,7 @@ async fn authority_key(
 ) -> Result<Json<Option<String>>, Failure> {
     let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
     caller
-        .must(&host, operation, "fetch the new authority's key")
+        .authorize(&host, operation, "fetch the new authority's key")
         .await?;
     member.next_key(&id).map(Json)
 }

@@ -26,7 +26,7 @@ pub(crate) const TENANT: &str = "tenant.json";
 /// Gives the rough size of the archive, from which an upload chooses the size of its parts.
 const SIZE_HEADER: &str = "x-felix-log-bytes";
 const CHUNK_BYTES: usize = 256 * 1024;
-/// A reader that stalls for this long loses its copy, which others may be waiting behind.
+/// A download that stalls for this long is cancelled, because other downloads may be waiting for its slot.
 const STALL_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Deserialize)]
@@ -42,7 +42,9 @@ pub(crate) async fn shard(
     Json(asked): Json<Shard>,
 ) -> Result<Response, Failure> {
     let target = format!("shard {} of {}", asked.shard.0, asked.resource);
-    caller.must(&host, HostOperation::Download, &target).await?;
+    caller
+        .authorize(&host, HostOperation::Download, &target)
+        .await?;
     let copier = host.copier.clone();
     archive(&host, move |to| async move {
         let copied = copier.copy(&asked.resource, asked.shard, to).await;
@@ -57,7 +59,7 @@ pub(crate) async fn ledger(
 ) -> Result<Response, Failure> {
     host.member()?;
     caller
-        .must(&host, HostOperation::Download, "the ledger")
+        .authorize(&host, HostOperation::Download, "the ledger")
         .await?;
     let url = host.settings.address.control_plane("/v1/system/backup");
     let tenant = serde_json::to_vec(&host.settings.tenant).map_err(Failure::failed)?;
@@ -84,7 +86,7 @@ pub(crate) fn clear_staging(home: &Home) -> io::Result<()> {
     fs::create_dir(staging)
 }
 
-/// Answers with what `copy` writes into a new directory, and then removes the directory.
+/// Runs `copy` into a new directory, sends the directory as a tar archive, and then removes it.
 async fn archive<F>(host: &Host, copy: impl FnOnce(PathBuf) -> F) -> Result<Response, Failure>
 where
     F: Future<Output = Result<u64, Failure>> + Send + 'static,
@@ -109,7 +111,7 @@ where
     let chunks = futures_util::stream::poll_fn(move |context| {
         receiver.poll_recv(context).map(|chunk| chunk.map(Ok))
     });
-    // An error aborts the response, so that a part of an archive is never taken for all of it.
+    // An error aborts the response, so that a partial archive is never mistaken for a complete one.
     let end = futures_util::stream::once(async { packing.await?.map(|()| Bytes::new()) });
     let body = Body::from_stream(futures_util::StreamExt::chain(chunks, end));
     Ok(([(SIZE_HEADER, bytes.to_string())], body).into_response())

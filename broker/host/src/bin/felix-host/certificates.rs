@@ -49,8 +49,8 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// The signer, names and trusted authorities from [`Certificates`]. A host saves them, because it needs TLS before it
-/// can reach the control plane.
+/// The settings for issuing certificates: the signer, names and trusted authorities from [`Certificates`]. A host
+/// saves them, because it needs TLS before it can reach the control plane.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// 0 in a cluster that has no record of its certificates yet.
@@ -88,8 +88,8 @@ impl Terms {
         }
     }
 
-    /// Saves the terms with a certificate that was issued on them. After a crash in between, the older terms remain and
-    /// the host renews again.
+    /// Saves the terms and the certificate that was issued under them. If the host crashes between the two writes,
+    /// the old terms remain and it renews again.
     pub(crate) fn save(&self, home: &Home, certificate: &str) -> Result<(), Failure> {
         home.write(home::CA, &self.trusted_pem)?;
         home.write(home::CERTIFICATE, certificate)?;
@@ -108,19 +108,20 @@ impl Terms {
         names.insert(address.name.to_string());
         let mut usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         if let Some(number) = member {
-            // Every host reaches the control plane at the loopback address, so only a member may answer to it.
+            // Every host reaches the control plane at the loopback address, so only members' certificates may name
+            // it.
             names.insert(address.loopback().name.to_string());
             names.insert(format!("{MEMBER_PREFIX}{number}"));
             usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         }
         let mut params = valid_for(CertificateParams::new(Vec::from_iter(names))?, HOST_DAYS);
-        // By this subject, our clients know that the certificate must name the address that they dialled.
+        // This subject tells our clients that the certificate must name the address that they dialled.
         params
             .distinguished_name
             .push(DnType::CommonName, "Felix host");
         params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = usages;
-        // The default serial number comes from the key, which a renewal keeps.
+        // The default serial number is derived from the key, so it would repeat after a renewal.
         let serial = felix_auth::random_id().map_err(Failure::failed)?;
         params.serial_number = Some(serial.bytes().take(19).collect::<Vec<u8>>().into());
         let signer = KeyPair::from_pem(&home.read(&key_file(&self.signer))?)?;
@@ -145,7 +146,7 @@ pub(crate) fn create_authority(home: &Home, id: String) -> Result<CertificateAut
     Ok(CertificateAuthority { id, pem })
 }
 
-/// How long this host's certificate remains valid. Its file is written when it is issued.
+/// How many days this host's certificate remains valid, judged by the file's modification time.
 pub(crate) fn days_left(home: &Home) -> Result<u64, Failure> {
     let issued = home.path(home::CERTIFICATE).metadata()?.modified()?;
     let age = issued.elapsed().unwrap_or_default();
@@ -154,7 +155,7 @@ pub(crate) fn days_left(home: &Home) -> Result<u64, Failure> {
 
 fn authority(id: &str) -> CertificateParams {
     let mut params = valid_for(CertificateParams::default(), AUTHORITY_DAYS);
-    // Some TLS libraries try only the first trusted authority of a name.
+    // Some TLS libraries try only the first trusted authority with a given name, so each needs its own name.
     let name = format!("{AUTHORITY_NAME} {id}");
     params
         .distinguished_name

@@ -28,8 +28,8 @@ pub(crate) fn trusting_file(file: &Path) -> Result<Client, Failure> {
     Ok(builder().tls_backend_preconfigured(config).build()?)
 }
 
-/// Fetches the authority's certificate. The connection cannot be verified yet, so nothing secret is sent, and the
-/// answer counts only if the token names it.
+/// Fetches the authority's certificate. The connection cannot be verified yet, so the request holds no secret, and
+/// the certificate must match the token's fingerprint.
 pub(crate) async fn fetch_authority(
     member: &Address,
     token: &JoinToken,

@@ -80,7 +80,7 @@ impl From<std::io::Error> for Failure {
 
 impl From<rcgen::Error> for Failure {
     fn from(error: rcgen::Error) -> Self {
-        Self::failed(format!("a certificate cannot be made: {error}"))
+        Self::failed(format!("cannot create a certificate: {error}"))
     }
 }
 

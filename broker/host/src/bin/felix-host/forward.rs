@@ -1,5 +1,5 @@
-//! Gives a host that is no member a local address for the control plane, which keeps working when members fail or are
-//! replaced. Connections are passed on as they are, still encrypted.
+//! Forwards a local port to the control plane on hosts that are not members. The port keeps working when members
+//! fail or are replaced. Connections pass through still encrypted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,12 @@ use crate::home::{self, Home};
 
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 const LEARN_INTERVAL: Duration = Duration::from_secs(5);
-/// These two leave time for a heartbeat through another member before the broker is marked down, after 1.5 s.
+/// The probe interval and timeout leave time to send a heartbeat through another member before the broker is marked
+/// down, which takes 1.5 s.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-const PROBE_PATIENCE: Duration = Duration::from_millis(400);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Keeps choosing a member that is ready. The chosen one stays until it fails to answer and another one does.
+/// Picks a ready member. It switches only when that member fails to answer and another one answers.
 pub(crate) async fn choose(
     chosen: watch::Sender<Option<Address>>,
     home: Home,
@@ -39,14 +40,14 @@ pub(crate) async fn choose(
         if let Some(current) = &current {
             probes.spawn(probe(current.clone()));
         }
-        let answer = timeout(PROBE_PATIENCE, probes.join_next()).await;
+        let answer = timeout(PROBE_TIMEOUT, probes.join_next()).await;
         if !matches!(answer, Ok(Some(Ok(Ok(_))))) {
-            // Only members listen for other machines on that port.
+            // Only members expose that port to other machines, so only they can answer.
             match home.read_json::<Vec<Address>>(home::PEERS) {
                 Ok(peers) => peers
                     .into_iter()
                     .for_each(|peer| drop(probes.spawn(probe(peer)))),
-                Err(error) => tracing::error!(%error, "the list of hosts cannot be read"),
+                Err(error) => tracing::error!(%error, "cannot read the list of hosts"),
             }
             while let Some(answer) = probes.join_next().await {
                 if let Ok(Ok(ready)) = answer {
@@ -100,7 +101,7 @@ async fn forward(
 pub(crate) async fn learn_peers(host: Arc<Host>, token: Held) {
     loop {
         if let Err(error) = save_peers(&host, &token).await {
-            tracing::warn!(%error, "the list of hosts was not updated");
+            tracing::warn!(%error, "cannot update the list of hosts");
         }
         sleep(LEARN_INTERVAL).await;
     }

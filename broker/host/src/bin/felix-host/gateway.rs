@@ -7,7 +7,8 @@ use felix_model::TenantId;
 
 use crate::failure::Failure;
 
-/// Starts the gateway if it has a file or a provider. It reaches the cluster through this host's broker.
+/// Starts the gateway if a configuration file or an identity provider is set. It reaches the cluster through this
+/// host's broker.
 pub(crate) async fn start(
     file: Option<&Path>,
     tenant: &TenantId,

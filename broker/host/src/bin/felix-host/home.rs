@@ -13,26 +13,26 @@ use serde::{Deserialize, Serialize};
 use crate::address::Address;
 use crate::failure::Failure;
 
-/// The settings. A setup writes them last, so they also say that it is complete.
+/// The settings file. Setup writes it last, so its presence means that setup is complete.
 pub(crate) const SETTINGS: &str = "host.json";
 pub(crate) const CA: &str = "ca.pem";
-/// The terms on which the certificate was issued. Older releases did not write them.
+/// The [`Terms`](crate::certificates::Terms) under which the certificate was issued. Older releases lack this file.
 pub(crate) const TERMS: &str = "certificate.json";
 pub(crate) const CERTIFICATE: &str = "host.pem";
 pub(crate) const KEY: &str = "host.key";
 pub(crate) const NODE_TOKEN: &str = "node.token";
 pub(crate) const NODE_REFRESH_TOKEN: &str = "node.refresh";
 pub(crate) const BROKER: &str = "broker";
-/// The next two exist only on members, like the keys of the authority.
+/// This directory and `ADMIN_KEY` exist only on members, like the authority's keys.
 pub(crate) const CONTROL_PLANE: &str = "controlplane";
 pub(crate) const ADMIN_KEY: &str = "admin.key";
-/// On other hosts: the addresses at which to look for members.
+/// The addresses at which a host that is not a member looks for members.
 pub(crate) const PEERS: &str = "peers.json";
 /// Left by `felixctl cluster restore` for `init`.
 pub(crate) const RESTORED: &str = "restored";
 /// Holds each shard while it is sent to a backup.
 pub(crate) const STAGING: &str = "staging";
-/// Locked while `run` runs, and while it serves.
+/// `run` holds this lock while it runs, and `READY_LOCK` while it serves.
 pub(crate) const RUNNING_LOCK: &str = "running.lock";
 pub(crate) const READY_LOCK: &str = "ready.lock";
 
@@ -44,11 +44,12 @@ pub(crate) struct Settings {
     pub(crate) name: NodeId,
     pub(crate) address: Address,
     pub(crate) zone: Option<String>,
-    /// The first tenant for applications. Until `cluster finalize`, an upgraded cluster keeps its hosts there too.
+    /// The first tenant for applications. An upgraded cluster also keeps its hosts' accounts there until
+    /// `cluster finalize`.
     pub(crate) tenant: TenantId,
     /// Its number in the control plane.
     pub(crate) member: Option<u64>,
-    /// The member that admitted this one, until this one votes.
+    /// The member that admitted this host. It is cleared once this host becomes a voter.
     pub(crate) sponsor: Option<Address>,
 }
 

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::failure::Failure;
 use crate::home::{self, Home};
 
-/// Only operators and other hosts call, and rarely.
+/// Low limits, because only operators and other hosts call these routes, and rarely.
 const LIMITS: Limits = Limits {
     connections: 512,
     per_address: 32,

@@ -1,7 +1,8 @@
 //! `felix-host`: sets up and runs one machine of a cluster.
 //!
-//! Every host runs a broker and its Kafka listener. The first three are also *members* of the control plane: they hold
-//! the certificate authority and admit other hosts. Begin with `setup` for the first day and `run` for every other.
+//! Every host runs a broker and its Kafka listener. The first three are also *members* of the control plane: they
+//! hold the certificate authority and admit other hosts. `setup` creates or joins a cluster, and `run` starts the
+//! servers.
 
 mod accounts;
 mod address;
@@ -52,9 +53,9 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve; a new host first waits for `felixctl cluster init` or `felixctl cluster join`
+    /// Run the host; a new host first waits for `felixctl cluster init` or `felixctl cluster join`
     Run(run::ConfigFiles),
-    /// Serve as a pod of the Helm chart; a new host joins the other pods by itself
+    /// Run as a pod of the Helm chart; a new host joins the other pods automatically
     Pod {
         #[command(flatten)]
         options: Box<pod::Options>,
@@ -107,7 +108,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Logs to standard error from here on, beginning with the variables that a host ignores.
+/// Starts logging to standard error, and warns about environment variables that a host ignores.
 fn start_logging() {
     felix_process::log_to_stderr();
     let own = ["FELIX_HOST_", "FELIX_JOIN_", "FELIX_GATEWAY_CONFIG"]

@@ -54,7 +54,8 @@ impl Member {
         confirmed.map_err(|error| Failure::unavailable(error.to_string()))
     }
 
-    /// The accounts of hosts: in the installation's tenant if there is one, and else in the applications'.
+    /// The hosts' accounts. They are in the installation's tenant if it exists, otherwise in the applications'
+    /// tenant.
     pub(crate) fn accounts(&self) -> Accounts<'_> {
         let mut accounts = self.old_accounts();
         if self.authority().catalogue().installation().is_some() {
@@ -63,7 +64,7 @@ impl Member {
         accounts
     }
 
-    /// The accounts of the applications' tenant, where older releases kept those of hosts.
+    /// The accounts of the applications' tenant, where older releases kept the hosts' accounts.
     pub(crate) fn old_accounts(&self) -> Accounts<'_> {
         Accounts {
             authority: self.authority(),
@@ -71,7 +72,8 @@ impl Member {
         }
     }
 
-    /// The cluster's terms for certificates. This member's catalogue is older than its files for a moment after a start.
+    /// The cluster's certificate terms. Just after a start, the saved file can be newer than this member's
+    /// catalogue.
     pub(crate) fn terms(&self) -> Result<Terms, Failure> {
         let (saved, catalogue) = (Terms::saved(&self.home)?, self.authority().catalogue());
         let newer = catalogue.certificates();

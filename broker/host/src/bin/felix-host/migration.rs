@@ -1,7 +1,7 @@
 //! Moves the hosts of an upgraded cluster out of the applications' tenant, once `cluster finalize` allows it.
 //!
-//! Every member runs all steps until nothing is left, and each step can be repeated. So the migration finishes by itself
-//! after any interruption. Each member brings the key that it holds, and every other key is left behind. Brokers move
+//! Every member runs all steps until nothing is left, and each step can be repeated. So the migration finishes by
+//! itself after any interruption. Each member migrates its own key, and all other keys are dropped. Brokers move
 //! their sessions at their next refresh.
 
 use felix_auth::{Object, ServiceCredential};
@@ -23,7 +23,7 @@ impl Member {
         catalogue.installation().is_some() && self.old_rules(catalogue).is_empty()
     }
 
-    /// Whether this member has a step left. It also has one when its key was removed.
+    /// Whether this member has migration work left, which includes replacing a key that was removed.
     pub(crate) fn is_migrating(&self, catalogue: &Catalogue) -> bool {
         let features = catalogue.cluster().enabled_features();
         features.contains(INSTALLATION_TENANT)
@@ -46,7 +46,7 @@ impl Member {
         if self.is_separate(&catalogue) {
             return Ok(());
         }
-        // A member that is down keeps its number, and brings its key when it returns.
+        // A member that is down keeps its number, and migrates its key when it returns.
         for account in self.old_accounts().list(&catalogue, MEMBER_PREFIX) {
             let (name, host) = (&account.name, &account.display_name);
             accounts.create(name, host).await?;
@@ -62,7 +62,7 @@ impl Member {
         Ok(())
     }
 
-    /// Whether a member that runs has yet to bring its key, so that its administrator would be locked out.
+    /// Whether a running member has not migrated its key yet. Finishing now would lock out its administrator.
     pub(crate) fn awaits_keys(&self, catalogue: &Catalogue) -> bool {
         let members = self.accounts().list(catalogue, MEMBER_PREFIX);
         members.iter().any(|account| {
@@ -71,8 +71,8 @@ impl Member {
         })
     }
 
-    /// Removes hosts, invitations and every right on the cluster from the applications' tenant. The rules go last,
-    /// because they say that the migration is not done.
+    /// Removes hosts, invitations and every right on the cluster from the applications' tenant. The rules are
+    /// removed last, because their presence marks the migration as unfinished.
     pub(crate) async fn remove_old_hosts(&self) -> Result<(), Failure> {
         let (catalogue, old) = (self.catalogue().await?, self.old_accounts());
         if self.is_separate(&catalogue) {
@@ -93,7 +93,7 @@ impl Member {
         removals.extend(rules.map(|rule| Command::RemovePolicy(old.tenant.clone(), rule, now())));
         for removal in removals {
             match self.authority().submit(removal).await {
-                // It went with its account, or another member removed it.
+                // The entry was deleted with its account, or another member removed it.
                 Err(felix_controlplane::WriteFailed::Refused(_)) => {}
                 outcome => drop(outcome?),
             }
@@ -113,8 +113,8 @@ impl Member {
         rules.filter(is_about_cluster).cloned().collect()
     }
 
-    /// Brings the key in `admin.key` into the installation. If the account has its role already, an administrator
-    /// removed that key, so this makes another.
+    /// Adds the key in `admin.key` to the installation's tenant. If the account already has its role, an
+    /// administrator removed that key, so this generates a new one.
     async fn add_own_key(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let (accounts, account) = (self.accounts(), member_account(self.number));
         let (principal, entry) = (service_principal(&account), catalogue.installation());

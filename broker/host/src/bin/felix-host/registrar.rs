@@ -63,12 +63,12 @@ pub(crate) struct Application {
     pub(crate) name: NodeId,
     pub(crate) address: Address,
     pub(crate) public_key: PublicKey,
-    /// The host listens on its port, and asks the member to try its address.
+    /// Asks the member to test the address by connecting to the host, which is listening.
     #[serde(default)]
     pub(crate) call_back: bool,
 }
 
-/// What an admitted host is given.
+/// The certificate and credentials that an admitted host receives.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Grant {
     /// A replacement takes the name of the lost host, and with it its place in every replica set.
@@ -128,7 +128,7 @@ impl Member {
         self.accounts().list(catalogue, MEMBER_PREFIX).len() < MEMBERS
     }
 
-    /// Refuses an invitation that cannot be made.
+    /// Checks the lifetime and purpose of a requested invitation.
     pub(crate) fn check_invitation(
         &self,
         catalogue: &Catalogue,
@@ -137,7 +137,7 @@ impl Member {
     ) -> Result<(), Failure> {
         if life.is_zero() || life > DAY * INVITATION_DAYS_MAX {
             return Err(Failure::invalid(format!(
-                "an invitation lasts from a second to {INVITATION_DAYS_MAX} days; give another --ttl"
+                "an invitation must last between one second and {INVITATION_DAYS_MAX} days; give another --ttl"
             )));
         }
         match purpose {
@@ -180,7 +180,8 @@ impl Member {
         ))
     }
 
-    /// A token names the trusted authorities, so it is useless once they change.
+    /// Deletes all invitations. A join token holds a fingerprint of the trusted authorities, so it stops working
+    /// when they change.
     pub(crate) async fn end_invitations(&self) -> Result<(), Failure> {
         let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
         for account in accounts.list(&catalogue, INVITATION_PREFIX) {
@@ -205,7 +206,7 @@ impl Member {
         if !accounts.delete(&invitation.name).await? {
             return Err(bad_token());
         }
-        // A number is never used twice, so the lost member's account stays until the new one exists.
+        // Member numbers are never reused, so the lost member's account stays until the new one exists.
         let lost_member = self.member_named(&catalogue, &name);
         if let Purpose::Replace(lost) = &purpose {
             self.expel(lost, lost_member).await?;
@@ -289,7 +290,7 @@ impl Member {
         Ok(())
     }
 
-    /// Refuses an address with whose certificate the new host could pass for another, or for a member.
+    /// Refuses an address whose certificate would let the new host impersonate another host or a member.
     pub(crate) fn check_address(
         &self,
         catalogue: &Catalogue,
@@ -320,7 +321,7 @@ impl Member {
         account.and_then(member_number)
     }
 
-    /// Takes away a lost host's vote and its broker's credential.
+    /// Removes a lost host from the control plane, and revokes its broker's credential.
     async fn expel(&self, name: &NodeId, member: Option<u64>) -> Result<(), Failure> {
         if let Some(number) = member {
             let path = format!("/v1/controlplane/members/{number}");
@@ -385,7 +386,7 @@ impl Member {
             }
         }
         Err(Failure::failed(
-            "no service account can be created for a new member",
+            "cannot create a service account for the new member",
         ))
     }
 }

@@ -1,6 +1,7 @@
-//! Renews the certificates of hosts, and carries out changes of their names and authority.
+//! Renews the hosts' certificates, and applies changes to their shared names and their authority.
 //!
-//! The steps of a rotation are decided in [`felix_meta::Certificates`]. Members add only what needs a private key.
+//! [`felix_meta::Certificates`] decides the steps of a rotation. This module does only the work that needs a private
+//! key.
 
 use felix_controlplane::WriteFailed;
 use felix_meta::installation::MEMBER_PREFIX;
@@ -20,11 +21,11 @@ use crate::token::fingerprint;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) public_key: PublicKey,
-    /// The version of the terms in its files.
+    /// The version of the terms that the host has saved.
     pub(crate) saved: u64,
-    /// The version that all its servers have loaded.
+    /// The version of the terms that all its servers have loaded.
     pub(crate) served: u64,
-    /// Asks for a new certificate on the same terms.
+    /// Asks for a new certificate even if the terms are unchanged.
     pub(crate) renew: bool,
 }
 
@@ -49,7 +50,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// Names it in the audit, whose next row has the details.
+    /// The text for the audit record. The next audit record has the details.
     pub(crate) const fn text(&self) -> &'static str {
         match self {
             Self::Names { .. } => "change the shared names",
@@ -61,7 +62,7 @@ impl Change {
 }
 
 impl Member {
-    /// Takes the report of another host, or this one's own if `other` is `None`.
+    /// Handles another host's report, or this host's own if `other` is `None`.
     pub(crate) async fn take_report(
         &self,
         other: Option<&NodeId>,
@@ -77,7 +78,7 @@ impl Member {
             version: report.served,
         };
         let command = Command::Certificates(CertificateCommand::Report(name.clone(), record));
-        // Most reports change nothing, and this needs no word with the other members.
+        // Most reports change nothing, and this check needs no call to the other members.
         if let Ok(Decision::Change(_)) = catalogue.decide(&command) {
             self.authority().submit(command).await?;
         }
@@ -161,14 +162,14 @@ impl Member {
         }
     }
 
-    /// The key of the authority that a rotation leads to, for another member.
+    /// Returns the key of a rotation's new authority, for another member.
     pub(crate) fn next_key(&self, id: &str) -> Result<Option<String>, Failure> {
         let catalogue = self.authority().catalogue();
         let next = catalogue.certificates().and_then(|all| all.next());
         if next.is_none_or(|next| next.id != id) {
             return Err(Failure::conflict(
                 "conflict",
-                "no rotation leads to this authority",
+                "no rotation to this authority is in progress",
             ));
         }
         let file = key_file(id);
@@ -180,8 +181,8 @@ impl Member {
         key.transpose()
     }
 
-    /// Fetches the key of the authority that a rotation leads to. If the only member that had it was replaced, the
-    /// rotation is cancelled.
+    /// Fetches the key of a rotation's new authority. Cancels the rotation if the only member that had the key was
+    /// replaced.
     pub(crate) async fn fetch_next_key(&self) -> Result<(), Failure> {
         let catalogue = self.authority().catalogue();
         let next = catalogue.certificates().and_then(|all| all.next());
@@ -214,8 +215,8 @@ impl Member {
             .await
     }
 
-    /// The address for the certificate of a host that is no member. An operator can make a token for any broker, so this
-    /// refuses the names of members, and the addresses of other hosts.
+    /// The address to put in the certificate of a host that is not a member. An operator can mint a token for any
+    /// broker, so this refuses members' names and other hosts' addresses.
     fn address_of_broker(&self, catalogue: &Catalogue, name: &NodeId) -> Result<Address, Failure> {
         if self.member_named(catalogue, name).is_some() {
             let message = format!("{name} is a member, and issues its own certificate");
@@ -226,7 +227,7 @@ impl Member {
         Ok(address)
     }
 
-    /// Refuses a shared name with which any host could pass for a certain one.
+    /// Refuses a shared name that is one host's address, because every host could then impersonate that host.
     fn shared_name(&self, catalogue: &Catalogue, name: &Name) -> Result<String, Failure> {
         let hosts = catalogue.certificates().into_iter();
         let hosts = hosts.flat_map(|certificates| certificates.hosts.values());
@@ -242,7 +243,8 @@ impl Member {
     }
 }
 
-/// The address that a host was admitted with. One that is older than that record has the address that it registered.
+/// The address that a host was admitted with. For a host admitted before this was recorded, it is the address that
+/// its broker registered.
 fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
     let hosts = catalogue.certificates().map(|all| &all.hosts);
     let admitted = hosts.and_then(|hosts| Some(&hosts.get(name)?.address));
@@ -252,6 +254,6 @@ fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
 }
 
 fn not_finalized() -> Failure {
-    let message = "this needs every host on this release, and then `felixctl cluster finalize`";
+    let message = "upgrade every host to this release, then run `felixctl cluster finalize`";
     Failure::conflict("not_finalized", message)
 }

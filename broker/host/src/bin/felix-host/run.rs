@@ -160,7 +160,7 @@ impl Servers {
                 .spawn(forward::learn_peers(Arc::clone(&host), token.clone())),
         };
         if let Some(pod) = self.pod.clone() {
-            pod.attend(&host, &token, &mut self.tasks);
+            pod.start_tasks(&host, &token, &mut self.tasks);
         }
         self.tasks.spawn(upkeep::keep_certificate(host, token));
         self.ready = Some(lock(home, home::READY_LOCK).await?);
@@ -178,14 +178,14 @@ impl Servers {
         let member = Member::new(home, settings, self.control_plane.insert(control_plane))?;
         if let Some(sponsor) = &settings.sponsor {
             let vote = || get_vote(home, settings, sponsor, &member.http);
-            retry("a vote in the control plane", vote).await;
+            retry("the control plane to make this member a voter", vote).await;
             let settings = Settings {
                 sponsor: None,
                 ..settings.clone()
             };
             home.write_json(home::SETTINGS, &settings)?;
         }
-        // A new credential at every start lets a member return after any time away.
+        // A new credential at every start lets a member rejoin however long it was down.
         let credential = retry("the control plane", || member.credential(&settings.name)).await;
         home.save_credential(&credential)?;
         Ok(member)
@@ -207,7 +207,7 @@ impl Servers {
         self.tasks
             .spawn(forward::choose(choose, home.clone(), http.clone()));
         self.tasks.spawn(forward::serve(socket, chosen.clone()));
-        // If no member answers, the calls below keep saying so.
+        // If no member answers in time, the retries below log the failure.
         let _ = timeout(CHOICE_TIME, chosen.clone().wait_for(Option::is_some)).await;
         let ready = settings.address.control_plane("/v1/system/ready");
         retry("the control plane", || send(http.get(&ready))).await;
@@ -375,7 +375,7 @@ async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     }
 }
 
-/// A setup tests these locks by taking them for a moment, so one failure means nothing.
+/// A setup tests these locks by taking them briefly, so retry before giving up.
 async fn lock(home: &Home, name: &str) -> Result<File, Failure> {
     for _ in 0..10 {
         if let Some(lock) = home.try_lock(name)? {

@@ -69,7 +69,8 @@ pub(crate) async fn create(
     }
     let restoring = home.path(home::RESTORED).exists();
     let _lock = begin(home, if restoring { &[] } else { &[home::BROKER] })?;
-    let no_address = || Failure::invalid("say where other machines reach this one, with --address");
+    let no_address =
+        || Failure::invalid("give --address, the address at which other machines reach this one");
     let mut settings = Settings {
         format: home::FORMAT,
         name: host.name.map_or_else(machine_name, Ok)?,
@@ -82,7 +83,7 @@ pub(crate) async fn create(
     if restoring {
         settings.tenant = adopt_backup(home, &settings.name)?;
         println!(
-            "The backup decides the first tenant: it is {}.",
+            "The first tenant comes from the backup: {}.",
             settings.tenant
         );
     }
@@ -115,8 +116,8 @@ pub(crate) async fn join(
     token: &JoinToken,
     host: NewHost,
 ) -> Result<(), Failure> {
-    // An address of another machine is a mistake, unless the host is behind NAT. The member can tell which. If the host
-    // does not run yet, this command may not be on its network.
+    // An address that is not local is a mistake unless the host is behind NAT, so the member tests it. Skip the test
+    // if the host is not running yet, because this command may be on a different network.
     let is_running = home.try_lock(home::RUNNING_LOCK)?.is_none();
     let doubtful = host
         .address
@@ -129,7 +130,8 @@ pub(crate) async fn join(
     await_start(home, &apply(home, member, token, host, socket).await?).await
 }
 
-/// Spends an invitation, and saves what the member grants. With a socket, the member first tries the host's address.
+/// Uses an invitation, and saves what the member grants. If `socket` is given, the member first tests the host's
+/// address.
 pub(crate) async fn apply(
     home: &Home,
     member: Address,
@@ -230,7 +232,7 @@ fn adopt_backup(home: &Home, name: &NodeId) -> Result<TenantId, Failure> {
     home.read_json(&format!("{}/{}", home::RESTORED, crate::archive::TENANT))
 }
 
-/// A control plane that nobody else knows of yet.
+/// Starts a temporary control plane on a random loopback port.
 async fn start_private_control_plane(home: &Home) -> Result<ControlPlane, Failure> {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = felix_controlplane::Config {
@@ -291,7 +293,7 @@ async fn await_start(home: &Home, settings: &Settings) -> Result<(), Failure> {
     while home.try_lock(home::READY_LOCK)?.is_some() {
         if began.elapsed() > START_TIME {
             return Err(Failure::unavailable(format!(
-                "host {name} is set up but does not serve yet; `journalctl -u felix` says why"
+                "host {name} is set up but is not ready yet; see `journalctl -u felix`"
             )));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -321,10 +323,9 @@ fn machine_name() -> Result<NodeId, Failure> {
     })
 }
 
-/// This machine's address on the route to another. No packet is sent.
+/// The local address from which this machine reaches `other`. No packet is sent.
 fn address_towards(other: &Address) -> Result<Address, Failure> {
-    let unknown =
-        || Failure::invalid("this host's address cannot be found; give it with --address");
+    let unknown = || Failure::invalid("cannot detect this host's address; give it with --address");
     let target = other
         .with_port(port::HOST)
         .to_socket_addrs()?

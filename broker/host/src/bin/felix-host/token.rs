@@ -61,7 +61,7 @@ mod tests {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
 
         #[test]
-        fn a_token_is_read_back_as_written_and_a_cut_one_is_refused(cut in 0..130_usize, junk in ".{0,40}") {
+        fn a_token_round_trips_and_a_truncated_one_is_refused(cut in 0..130_usize, junk in ".{0,40}") {
             let key = ServiceCredential {
                 tenant: "acme.eu".parse().unwrap(),
                 key_id: "0".repeat(32),

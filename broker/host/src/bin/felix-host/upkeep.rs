@@ -20,11 +20,11 @@ use crate::member::Member;
 use crate::rotation::{Renewal, Report};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A member that hangs must not keep a host from the others for long.
+/// Short, so that a host soon tries another member when one hangs.
 const REPORT_TIME: Duration = Duration::from_secs(5);
-/// How long after its files were written every server of the host has loaded them.
+/// The time that every server of the host needs to reload changed certificate files.
 const LOAD_TIME: Duration = RELOAD_INTERVAL.saturating_add(Duration::from_secs(2));
-/// How long a migration waits for the keys of other members that run.
+/// How long a migration waits for the other running members to migrate their keys.
 const KEYS_TIME: Duration = Duration::from_secs(60);
 
 /// Repeats `step` for ever. A lasting failure is logged once a minute.
@@ -34,7 +34,7 @@ async fn repeat(what: &str, mut step: impl AsyncFnMut() -> Result<(), Failure>) 
         match step().await {
             Ok(()) => failures = 0,
             Err(error) => {
-                // One failure is usual while another host starts or stops.
+                // A single failure is normal while another host starts or stops.
                 if failures % 60 == 2 {
                     tracing::warn!(%error, "cannot {what}; trying again");
                 }
@@ -45,8 +45,8 @@ async fn repeat(what: &str, mut step: impl AsyncFnMut() -> Result<(), Failure>) 
     }
 }
 
-/// Runs a member's `start` with a certificate that it issues itself, because other members accept no call without a
-/// valid one. The start waits while the clock is wrong, so the certificate is issued again when the clock jumps.
+/// Runs a member's `start` with a certificate that it issues itself, because other members refuse calls without a
+/// valid one. `start` waits while the clock is wrong, so this issues a new certificate when the clock jumps.
 pub(crate) async fn with_own_certificate<T>(
     home: &Home,
     settings: &Settings,
@@ -66,9 +66,10 @@ pub(crate) async fn with_own_certificate<T>(
     }
 }
 
-/// Renews the certificate at once, then daily and whenever the terms change. The servers notice the files by themselves.
+/// Renews the certificate at once, then daily and whenever the terms change. The servers reload the files
+/// automatically.
 pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
-    // The wall clock, so that a certificate is also replaced when the clock was wrong and is corrected.
+    // Uses the wall clock, so that correcting a wrong clock also renews the certificate.
     let mut issued = Duration::MAX;
     let (mut written, mut served) = (Instant::now(), 0);
     let step = async move || {
@@ -144,7 +145,7 @@ pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
     repeat("update the host's accounts", step).await;
 }
 
-/// Gives the broker a new credential if its session has ended, or is not in the tenant of the hosts.
+/// Gives the broker a new credential if its session has ended or is not in the hosts' tenant.
 async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Claims {

@@ -1,8 +1,9 @@
-//! Makes an empty pod a host: it joins the cluster, or founds the first one.
+//! Sets up an empty pod as a host: it joins the cluster, or creates one.
 //!
-//! Only pod 0 founds, and only if no member ever marked the Secret and the pods that would be members are all empty. So
-//! the mark prevents a second cluster when volumes are lost, and the volumes do when the Secret is lost. Members set the
-//! mark before they invite, so an unfinished founding has no other hosts and can begin again.
+//! Only pod 0 creates a cluster, and only if the Secret has no `formed` mark and all future members are empty. The
+//! mark prevents a second cluster when the volumes are lost. The volumes prevent one when the Secret is lost.
+//! Members set the mark before they invite a pod, so a half-created cluster has no other hosts and can be created
+//! again.
 
 use std::time::Duration;
 
@@ -17,13 +18,13 @@ use crate::home::{self, Home};
 use crate::setup::{self, NewHost};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Marks a directory whose control plane is from a founding by this module.
+/// Marks a directory in which this module has started to create a cluster.
 const FOUNDING: &str = "founding";
-/// Marks a member whose context was saved once. After that, a person may change it.
+/// Marks a member whose context was already saved, so that later starts keep an operator's changes.
 const CONTEXT_SAVED: &str = "context-saved";
 
 impl Pod {
-    /// Returns once the host is set up. A person may do that too, such as after a restore.
+    /// Returns once the host is set up. An operator may also set it up by hand, such as after a restore.
     pub(super) async fn enrol(&self, home: &Home) {
         let mut waiting = Waiting::default();
         while !home.path(home::SETTINGS).exists() {
@@ -37,7 +38,7 @@ impl Pod {
     }
 
     async fn try_enrol(&self, home: &Home) -> Result<(), Failure> {
-        // A host keeps the address that it joins with, so a wrong one must not get that far.
+        // A host keeps the address that it joins with, so check the address first.
         let address = &self.options.address;
         if let Err(error) = lookup_host(address.with_port(port::HOST)).await {
             return Err(Failure::unavailable(format!(
@@ -48,7 +49,7 @@ impl Pod {
         let (release, name) = (&options.release, &options.name);
         let (request, invitation) = (format!("{name}{REQUEST}"), format!("{name}{INVITATION}"));
         if let Some(command) = secret.data.get(&invitation) {
-            // It is removed first, so that the pod asks for another after any failure.
+            // Remove the invitation first, so that the pod requests a new one after any failure.
             let removal = [(invitation.as_str(), None)];
             if self.kubernetes.change(&secret, &removal).await? {
                 self.join(home, command).await?;
@@ -62,8 +63,9 @@ impl Pod {
         }
         if secret.data.contains_key(FORMED) {
             return Err(Failure::unavailable(format!(
-                "the Secret {release}-cluster records a cluster, so it waits for a member's invitation; if most \
-                 members have lost their volumes, restore a backup, or delete that Secret to give the cluster up"
+                "the Secret {release}-cluster records a cluster, so this pod waits for a \
+                 member's invitation; if most members have lost their volumes, restore a \
+                 backup, or delete that Secret to abandon the cluster"
             )));
         }
         if options.founders == 0 {
@@ -88,7 +90,7 @@ impl Pod {
         }
         home.write(FOUNDING, "")?;
         if ledger.exists() {
-            // This refuses a directory that a person is setting up, or has set up meanwhile.
+            // This fails if an operator is setting up the directory, or has set it up meanwhile.
             let _lock = setup::begin(home, &[home::BROKER])?;
             std::fs::remove_dir_all(ledger)?;
         }

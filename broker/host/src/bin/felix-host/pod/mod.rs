@@ -1,6 +1,6 @@
-//! Runs a host as a pod of the Helm chart, where no person sets it up.
+//! Runs a host as a pod of the Helm chart, without manual setup.
 //!
-//! Pods talk through the Secret `RELEASE-cluster`. `enrol` is the side of an empty pod, and `publish` that of a member.
+//! Pods talk through the Secret `RELEASE-cluster`. Empty pods run `enrol`, and members run `publish`.
 //!
 //! | key | written by | meaning |
 //! |---|---|---|
@@ -34,7 +34,7 @@ const INVITATION: &str = ".invitation";
 /// The options that the Helm chart passes to a pod.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// The Helm release, which begins the names of the pods and Secrets
+    /// The Helm release, which is the prefix of the pod and Secret names
     #[arg(long)]
     release: String,
     /// The pod's name
@@ -49,7 +49,7 @@ pub(crate) struct Options {
     /// Take the zone from the label of this Kubernetes node, at every start
     #[arg(long, value_name = "NODE")]
     zone_of: Option<String>,
-    /// Found a cluster if none was formed and this many first pods are empty; 0 never does
+    /// Create a cluster if none exists and this many of the first pods are empty; 0 never creates one
     #[arg(long, value_name = "PODS", default_value_t = 0)]
     founders: usize,
     /// A DNS name or IP address for all hosts, such as a Service's; can be repeated
@@ -61,7 +61,7 @@ pub(crate) struct Options {
     /// The address of the Kubernetes API server
     #[arg(long, env = "KUBERNETES_SERVICE_HOST")]
     api_host: String,
-    /// Its port
+    /// The port of the Kubernetes API server
     #[arg(long, env = "KUBERNETES_SERVICE_PORT")]
     api_port: u16,
     /// The directory with the service account's token, ca.crt and namespace
@@ -102,17 +102,26 @@ impl Pod {
                     home.write_json(home::SETTINGS, &settings)?;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the zone stays as it is until the next start")
+                    tracing::warn!(%error, "cannot read the zone; keeping the current one until the next start")
                 }
             }
         }
         Ok(())
     }
 
-    /// Keeps the readiness of a running host current, and on a member the Secrets too.
-    pub(crate) fn attend(self: Arc<Self>, host: &Arc<Host>, token: &Held, tasks: &mut JoinSet<()>) {
+    /// Starts the tasks that update the host's readiness and, on a member, the Secrets.
+    pub(crate) fn start_tasks(
+        self: Arc<Self>,
+        host: &Arc<Host>,
+        token: &Held,
+        tasks: &mut JoinSet<()>,
+    ) {
         let is_ready = Arc::clone(&self.is_ready);
-        tasks.spawn(probes::judge(Arc::clone(host), token.clone(), is_ready));
+        tasks.spawn(probes::update_readiness(
+            Arc::clone(host),
+            token.clone(),
+            is_ready,
+        ));
         if let Standing::Member(member) = &host.standing {
             tasks.spawn(self.publish(Arc::clone(member)));
         }

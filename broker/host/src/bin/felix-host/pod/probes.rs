@@ -1,7 +1,7 @@
 //! Answers the kubelet's probes.
 //!
-//! `can-stop` fails for every other broker while one is behind. Taken as readiness, that would empty the Service. So the
-//! pod that is behind is the unready one, and the disruption budget then protects the others.
+//! While one broker is behind, `can-stop` fails for all the others. Using it for readiness would remove them all
+//! from the Service. Instead, the pod that is behind reports unready, and the disruption budget protects the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,8 +51,9 @@ pub(super) async fn serve(
     })
 }
 
-/// Keeps `is_ready` current. It stays as it is while the control plane does not answer, because the broker serves on.
-pub(super) async fn judge(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool>) {
+/// Keeps `is_ready` current. It does not change while the control plane is unreachable, because the broker keeps
+/// serving.
+pub(super) async fn update_readiness(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool>) {
     let (mut waiting, mut has_caught_up) = (Waiting::default(), false);
     loop {
         let outcome = match obstacle(&host, &token, has_caught_up).await {
@@ -73,20 +74,20 @@ pub(super) async fn judge(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool
     }
 }
 
-/// Why the pod is not ready.
+/// Returns the reason that the pod is not ready, if there is one.
 async fn obstacle(
     host: &Host,
     token: &Held,
     has_caught_up: bool,
 ) -> Result<Option<&'static str>, Failure> {
     let path = format!("/v1/nodes/{}", host.settings.name);
-    let node: Value = ask(host, token, &path).await?;
+    let node: Value = get_json(host, token, &path).await?;
     if node.pointer("/placement/routable") != Some(&Value::Bool(true)) {
         return Ok(Some("its broker is marked down"));
     }
     if !has_caught_up {
-        // This waits for reports that were made after the start.
-        let answer: Value = ask(host, token, &format!("{path}/can-stop")).await?;
+        // Wait until the leaders have reported on this broker since it started.
+        let answer: Value = get_json(host, token, &format!("{path}/can-stop")).await?;
         let obstacles = answer.get("obstacles").and_then(Value::as_array);
         let obstacles = obstacles.into_iter().flatten();
         let mut codes = obstacles.filter_map(|it| it.get("code")?.as_str());
@@ -94,11 +95,11 @@ async fn obstacle(
             return Ok(Some("the leaders have not reported on its copies"));
         }
     }
-    let lagging: LaggingCopies = ask(host, token, "/v1/placement/lagging").await?;
+    let lagging: LaggingCopies = get_json(host, token, "/v1/placement/lagging").await?;
     let behind = lagging.items.iter().flat_map(|shard| &shard.brokers);
     let mut behind = behind.map(|BrokerId(id)| u64::from(*id));
     let own = node.pointer("/node/broker_id").and_then(Value::as_u64);
-    // Under overload all brokers fall behind. One unready pod is enough to use up the budget.
+    // Under overload all brokers fall behind. Only the first reports unready, which already uses up the budget.
     let is_behind = match has_caught_up {
         true => behind.min().is_some_and(|id| Some(id) == own),
         false => behind.any(|id| Some(id) == own),
@@ -106,7 +107,11 @@ async fn obstacle(
     Ok(is_behind.then_some("its copies are catching up"))
 }
 
-async fn ask<T: DeserializeOwned>(host: &Host, token: &Held, path: &str) -> Result<T, Failure> {
+async fn get_json<T: DeserializeOwned>(
+    host: &Host,
+    token: &Held,
+    path: &str,
+) -> Result<T, Failure> {
     let request = host.http.get(host.settings.address.control_plane(path));
     call(request.bearer_auth(token.token())).await
 }

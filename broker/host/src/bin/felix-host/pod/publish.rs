@@ -1,4 +1,4 @@
-//! Answers empty pods, and keeps the chart's Secrets current. Every member does this, and the first to write wins.
+//! Invites empty pods, and keeps the chart's Secrets current. Every member does this, and the first write wins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,10 @@ impl Pod {
             let outcome = self.answer_pods(&member).await;
             pods.note("cannot invite empty pods yet", outcome);
             let outcome = self.share_names(&member).await;
-            names.note("cannot put the Service in certificates yet", outcome);
+            names.note(
+                "cannot add the Service's names to the certificates yet",
+                outcome,
+            );
             let outcome = self.publish_authority(&member).await;
             authority.note("cannot publish the authority yet", outcome);
             if self.options.backup_key {
@@ -65,7 +68,7 @@ impl Pod {
         outcome
     }
 
-    /// Adds the names that the cluster was not founded with.
+    /// Adds any configured shared names that the cluster's certificates lack.
     async fn share_names(&self, member: &Member) -> Result<(), Failure> {
         let (shared, wanted) = (member.terms()?.names, self.options.shared_name.iter());
         let mut add: Vec<String> = wanted.map(ToString::to_string).collect();
@@ -161,7 +164,7 @@ async fn invite(member: &Member, pod: &str, address: &str) -> Result<Option<Stri
     Ok(Some(invited.command))
 }
 
-/// The host with this address. A person may have given it another name than its pod's.
+/// The host with this address. An operator may have named it differently from its pod.
 fn host_at(catalogue: &Catalogue, address: &Address) -> Option<NodeId> {
     let endpoint = address.with_port(port::CLIENTS);
     let mut specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
