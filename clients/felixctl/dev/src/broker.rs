@@ -10,10 +10,10 @@ use super::ports::BrokerPorts;
 use super::{certificate, seed};
 use crate::failure::Failure;
 
-/// Name of the cluster: a directory of another one is refused rather than mixed up.
+/// The cluster's name. A broker refuses a data directory that belongs to another cluster.
 const CLUSTER: &str = "dev";
 
-/// Everything but the tokens that a broker needs to start.
+/// The settings that a broker needs to start, apart from its tokens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct BrokerPlan {
     pub name: String,
@@ -28,7 +28,7 @@ impl BrokerPlan {
         &self,
         [client, controlplane, node]: [Held; 3],
     ) -> Result<Broker, Failure> {
-        // Quotas and the meaning of acks come from the environment, as for a broker on its own.
+        // Quotas and ack settings come from the environment, as for a separate broker.
         let from_environment =
             felix_broker::Config::load(None).map_err(|error| Failure::usage(error.to_string()))?;
         let broker = felix_broker::Config {

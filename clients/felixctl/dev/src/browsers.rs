@@ -1,4 +1,4 @@
-//! What a development node has for browsers: the gateway, the whiteboard it serves, and the template that makes boards.
+//! Starts the development gateway, serves the whiteboard, and creates the template for boards.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,54 +13,54 @@ use rust_embed::RustEmbed;
 use super::provider::CLIENT_ID;
 use super::seed;
 
-/// What a board is to browsers.
+/// The gateway's scope definition for a board.
 const SCOPE: &str = include_str!("board.toml");
 /// Name of the template that makes boards.
 const TEMPLATE: &str = "board";
-/// What the names of a board's streams and caches begin with.
+/// The prefix of the names of a board's streams and caches.
 const PREFIX: &str = "board-";
 
-/// The whiteboard as it was compiled; empty where it was not.
+/// The whiteboard's built files. Empty if the whiteboard was not built.
 #[derive(RustEmbed)]
 #[folder = "../../typescript/examples/whiteboard/dist"]
 #[allow_missing = true]
 struct Whiteboard;
 
-/// Why boards cannot be made.
+/// Why the template for boards could not be set.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateFailed {
     /// The control plane refused or did not answer.
-    #[error("the template of boards cannot be set: {0}")]
+    #[error("cannot set the template for boards: {0}")]
     Call(#[from] CallFailed),
-    /// The names are good; this says that a rule for names changed.
-    #[error("a name of the template is refused: {0}")]
+    /// A built-in name is invalid, which happens only if the naming rules change.
+    #[error("the template has an invalid name: {0}")]
     Name(#[from] BadName),
 }
 
-/// Where the gateway finds what is behind it.
-pub(super) struct Behind<'a> {
+/// The addresses of the servers that the gateway uses.
+pub(super) struct Upstreams<'a> {
     pub(super) brokers: &'a [String],
     pub(super) ca: &'a Path,
     pub(super) controlplane_url: &'a str,
     pub(super) issuer: &'a str,
 }
 
-/// Starts the gateway, with the console allowed to change things: it is the developer's own node.
+/// Starts the gateway. The console may make changes, because this is the developer's own node.
 pub(super) async fn start(
     listen: SocketAddr,
-    behind: &Behind<'_>,
+    upstreams: &Upstreams<'_>,
 ) -> Result<Running, StartRefused> {
     let config = Config {
         listen,
         tenant: seed::TENANT.to_owned(),
         namespace: seed::NAMESPACE.to_owned(),
-        oidc_issuer: behind.issuer.to_owned(),
+        oidc_issuer: upstreams.issuer.to_owned(),
         oidc_client_id: CLIENT_ID.to_owned(),
         console_writes: true,
-        brokers: behind.brokers.to_vec(),
+        brokers: upstreams.brokers.to_vec(),
         broker_name: "localhost".to_owned(),
-        broker_ca: Some(behind.ca.to_owned()),
-        controlplane_url: behind.controlplane_url.to_owned(),
+        broker_ca: Some(upstreams.ca.to_owned()),
+        controlplane_url: upstreams.controlplane_url.to_owned(),
         ..Config::default()
     };
     let embedding = Embedding {
@@ -70,7 +70,7 @@ pub(super) async fn start(
     felix_gateway::start(config, embedding).await
 }
 
-/// The developer's own streams: all but those of boards.
+/// The developer's streams, excluding those that belong to boards.
 #[derive(Debug)]
 pub(super) struct OwnStreams(pub(super) Authority);
 
@@ -94,7 +94,7 @@ fn find(name: &str) -> Option<Page> {
     })
 }
 
-/// Sets the template of boards, unless there is one of the name: what a developer changed since is his.
+/// Sets the template for boards unless it already exists, so that a developer's changes are kept.
 pub(super) async fn template(api: &Api, copies: u32) -> Result<(), TemplateFailed> {
     let tenant: TenantId = seed::TENANT.parse()?;
     let namespace: Namespace = seed::NAMESPACE.parse()?;

@@ -1,5 +1,5 @@
-//! The development node's own certificate authority, kept in its data directory so that clients
-//! that trusted it yesterday trust it today, and a server certificate issued at every start.
+//! Manages the development node's certificates. The authority is kept in the data directory, so clients still trust
+//! it after a restart. The server certificate is new at every start.
 
 use std::fs;
 use std::io;
@@ -12,12 +12,12 @@ use rcgen::{
 
 use felix_process::write_private;
 
-/// Names the server certificate is good for: this machine and nothing else.
+/// The names in the server certificate. All are loopback names.
 const NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// Name of the authority, which clients show when they refuse it.
+/// The authority's name, which clients show when they reject it.
 const AUTHORITY: &str = "Felix development CA (this machine only)";
 
-/// Why there is no certificate.
+/// Why the certificates could not be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateFailed {
     /// A file of the data directory could not be read or written.
@@ -25,11 +25,11 @@ pub enum CertificateFailed {
     Io {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A key could not be made or read.
-    #[error("the development certificate cannot be made: {0}")]
+    /// A key or certificate could not be generated or parsed.
+    #[error("cannot create the development certificate: {0}")]
     Made(#[from] rcgen::Error),
 }
 
@@ -39,7 +39,7 @@ impl CertificateFailed {
     }
 }
 
-/// Where the certificates are.
+/// The paths of the certificate files.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Files {
     /// The authority, which clients trust.
@@ -50,7 +50,7 @@ pub struct Files {
     pub key: PathBuf,
 }
 
-/// Makes the authority if the directory has none, and a new server certificate in any case.
+/// Creates the authority if the directory has none, and always issues a new server certificate.
 ///
 /// # Errors
 /// When files cannot be read or written, or the authority's key is damaged.
@@ -74,8 +74,8 @@ pub fn prepare(directory: &Path) -> Result<Files, CertificateFailed> {
     Ok(files)
 }
 
-/// The authority's key is what is kept. Its certificate is written once, beside it; everything in
-/// it but the key is the same for every development node.
+/// Loads or creates the authority. Only its key is read back, because the rest of its certificate is the same on
+/// every development node.
 fn authority(ca: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, CertificateFailed> {
     let mut params = CertificateParams::default();
     params
@@ -92,8 +92,7 @@ fn authority(ca: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, Cer
     }
     let key = KeyPair::generate()?;
     let certificate = params.self_signed(&key)?;
-    // The key goes first: a certificate without its key would be taken for a complete pair by
-    // nobody, and made again.
+    // Write the key first. If the process dies between the two writes, the next start creates both again.
     write(key_file, &key.serialize_pem())?;
     write(ca, &certificate.pem())?;
     Ok(Issuer::new(params, key))

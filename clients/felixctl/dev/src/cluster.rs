@@ -33,7 +33,7 @@ const PARENT_LOCK: &str = "parent.lock";
 const BROKERS_LOCK: &str = "brokers.lock";
 const TOKENS: &str = "tokens.json";
 
-/// How often a process looks at the files of the others.
+/// How often a process checks the shared files.
 pub(super) const POLL: Duration = Duration::from_millis(100);
 /// How long brokers get to stop cleanly.
 const STOP_TIME: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ pub(super) struct Cluster {
     directory: PathBuf,
     parent_lock: File,
     tasks: JoinSet<()>,
-    /// Each says whether its broker stopped with an error.
+    /// Each task returns whether its broker stopped with an error.
     children: JoinSet<bool>,
 }
 
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     pub(super) async fn stop(mut self) -> Result<(), Failure> {
-        // A broker that ended earlier has said why.
+        // A broker that exited earlier has already printed its error.
         while self.children.try_join_next().is_some() {}
         self.parent_lock.unlock()?;
         brokers_stopped(&self.directory).await?;
@@ -203,7 +203,8 @@ pub async fn run_broker(
     Ok(timeout(STOP_TIME, broker.stop()).await.map_err(late)??)
 }
 
-/// The first broker has the directory of the single node, so no other data is worth waiting for.
+/// Assigns the existing streams to the first broker as soon as it registers. It has the single node's directory, so
+/// no other broker holds data.
 async fn adopt(authority: Authority) {
     let mut changes = authority.watch();
     let first = seed::broker_name(0);

@@ -6,9 +6,9 @@
 pub struct Failure {
     /// Decides the exit status.
     pub kind: FailureKind,
-    /// What happened.
+    /// The error message.
     pub message: String,
-    /// What to do about it.
+    /// Advice for the user.
     pub hint: Option<String>,
 }
 
@@ -17,7 +17,7 @@ pub struct Failure {
 pub enum FailureKind {
     /// An argument or a setting is invalid.
     Usage,
-    /// Another process is in the way, or missing.
+    /// Another process holds a port or directory, or a required process is not running.
     Conflict,
     /// Anything else.
     Other,
@@ -45,7 +45,7 @@ impl Failure {
         self
     }
 
-    /// Every server's error for a taken port or directory says "in use".
+    /// Classifies a server's start error. Every server says "in use" when its port or directory is taken.
     fn of_server(message: String) -> Self {
         if !message.contains("in use") {
             return Self::failed(message);

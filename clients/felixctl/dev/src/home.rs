@@ -1,4 +1,4 @@
-//! The development node's directory: kept, or gone with the process.
+//! The development node's directory, which is either persistent or temporary.
 
 use std::fs;
 use std::io;
@@ -20,7 +20,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// Opens or creates a directory that is kept.
+    /// Opens or creates a persistent directory.
     ///
     /// # Errors
     /// When it cannot be created.
@@ -34,8 +34,8 @@ impl Home {
         })
     }
 
-    /// Creates a directory that goes with the process. After a kill -9 it stays in the system's
-    /// temporary directory, which is swept by the system.
+    /// Creates a directory that is removed on drop. After a `kill -9` it stays until the system cleans its temporary
+    /// directory.
     ///
     /// # Errors
     /// When it cannot be created.
@@ -56,7 +56,7 @@ impl Home {
         &self.path
     }
 
-    /// The directory, unless it goes with the process.
+    /// The directory, or `None` if it is temporary.
     #[must_use]
     pub fn kept_path(&self) -> Option<&Path> {
         (!self.ephemeral).then_some(self.path.as_path())
@@ -69,7 +69,7 @@ impl Home {
         pieces.any(|piece| fs::remove_file(piece.path()).is_ok())
     }
 
-    /// The secret of the bootstrap listener, made at the first start and kept.
+    /// Returns the bootstrap listener's secret, which is generated at the first start and saved.
     ///
     /// # Errors
     /// When it cannot be read or written.
@@ -93,13 +93,13 @@ impl Home {
 impl Drop for Home {
     fn drop(&mut self) {
         if self.ephemeral {
-            // The node has stopped; what cannot be removed now never will be.
+            // The node has stopped, so there is no later chance to retry.
             let _ = fs::remove_dir_all(&self.path);
         }
     }
 }
 
-/// Keys and tokens lie below, so nobody else may look in.
+/// Creates a directory that only its owner can open, because it holds keys and tokens.
 fn create_private(path: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ephemeral_directory_is_gone_afterwards_and_a_kept_one_is_not() {
+    fn only_an_ephemeral_directory_is_removed_on_drop() {
         let home = Home::ephemeral().expect("a directory");
         let path = home.path().to_owned();
         assert!(path.is_dir() && home.kept_path().is_none());

@@ -30,7 +30,7 @@ pub use ports::{NoRoom, Ports};
 pub use provider::{CLIENT_ID, Provider, ProviderFailed};
 pub use ready::{Ready, ReadyNode};
 
-/// File of the data directory that holds the secret of the bootstrap listener.
+/// The file in the data directory that holds the bootstrap listener's secret.
 pub const BOOTSTRAP_SECRET_FILE: &str = "bootstrap.secret";
-/// File of the data directory that says where the bootstrap listener is while the node runs.
+/// The file in the data directory that holds the bootstrap listener's URL while the node runs.
 pub const BOOTSTRAP_URL_FILE: &str = "bootstrap.url";

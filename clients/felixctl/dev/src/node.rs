@@ -1,5 +1,4 @@
-//! The servers of a development node, started one after the other and stopped the other way
-//! round.
+//! Starts the servers of a development node in order, and stops them in reverse order.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +8,7 @@ use felix_controlplane::ControlPlane;
 use felix_controlplane_client::{Api, Held, TokenSource};
 
 use super::broker::BrokerPlan;
-use super::browsers::{self, Behind};
+use super::browsers::{self, Upstreams};
 use super::cluster::Cluster;
 use super::home::Home;
 use super::ports::Ports;
@@ -41,10 +40,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts the control plane, fills it, starts the broker. Both answer when this returns.
+    /// Starts the control plane, creates the sample content, and starts the broker. Both are serving when this
+    /// returns.
     ///
     /// # Errors
-    /// When one of them cannot start; nothing is left running then.
+    /// When a server cannot start. Nothing is left running in that case.
     pub async fn start(home: Home, ports: &Ports) -> Result<(Self, Ready), Failure> {
         Self::start_with(home, ports, None).await
     }
@@ -118,13 +118,13 @@ impl Node {
             .iter()
             .map(|node| (node.address.clone(), node.kafka_address.clone()))
             .unzip();
-        let behind = Behind {
+        let upstreams = Upstreams {
             brokers: &addresses,
             ca: &tls.ca,
             controlplane_url: &controlplane_url,
             issuer: &issuer,
         };
-        let gateway = browsers::start(ports.gateway, &behind)
+        let gateway = browsers::start(ports.gateway, &upstreams)
             .await
             .map_err(|error| start_failed("the gateway", &error))?;
         gateway.share_streams(browsers::OwnStreams(controlplane.authority().clone()));
@@ -168,19 +168,19 @@ impl Node {
         ))
     }
 
-    /// The tokens in force, for who passes them on.
+    /// The current tokens for brokers and for the control plane.
     pub fn tokens(&self) -> (Held, Held) {
         (self.kept.client.clone(), self.kept.controlplane.clone())
     }
 
-    /// Stops the broker, which answers what it accepted and flushes, then the control plane.
+    /// Stops the broker, which answers accepted requests and flushes, and then the control plane.
     ///
     /// # Errors
-    /// When something that was accepted could not be made safe.
+    /// When accepted records could not be flushed.
     pub async fn stop(self) -> Result<(), Failure> {
-        // The address is good only while the node runs.
+        // The URL is valid only while the node runs.
         let _ = fs::remove_file(&self.url_file);
-        // Those in front go first, so that what they passed on is still answered.
+        // Stop the front servers first, so that the broker still answers the requests that they forwarded.
         self.gateway.shutdown().await;
         self.provider.shutdown().await;
         let stopped = match self.brokers {
@@ -215,8 +215,8 @@ fn broker_count(controlplane: &ControlPlane, asked: Option<u16>) -> Result<u16, 
     Ok(asked.unwrap_or(least))
 }
 
-/// How long tokens live and which providers may be asked come from the environment, as for a
-/// control plane on its own; where things are is this process's to say.
+/// Token lifetimes and allowed providers come from the environment, as for a separate control plane. This process
+/// sets the addresses and directories.
 fn controlplane_config(
     home: &Home,
     ports: &Ports,
@@ -233,7 +233,7 @@ fn controlplane_config(
         bootstrap_bind_addr: ports.bootstrap,
         bootstrap_token: felix_controlplane::Secret(secret.to_owned()),
         bootstrap_dev_tokens: true,
-        // Nobody balances load over a development node.
+        // A development node has no load balancer to wait for.
         shutdown_predrain_ms: 0,
         ..from_environment
     })

@@ -1,4 +1,4 @@
-//! Where the development node listens: always on this machine, at ports that one flag moves.
+//! Chooses the development node's ports. They are all on loopback, and `--port-base` moves them together.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -43,16 +43,16 @@ pub(super) struct BrokerPorts {
 /// How many ports a node has.
 const PORTS: u16 = 9;
 
-/// Why the ports cannot be where they were asked to be.
+/// The base port is too high for all the ports to fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--port-base {base} leaves no room for {PORTS} ports below 65536")]
 pub struct NoRoom {
-    /// The base asked for.
+    /// The requested base port.
     pub base: u16,
 }
 
 impl Ports {
-    /// The well-known ports, or nine in a row from `base`, or any free ones when it is 0.
+    /// Returns the default ports, or nine consecutive ports from `base`, or any free ports if `base` is 0.
     ///
     /// # Errors
     /// When nine ports from `base` would run past 65535.
@@ -89,8 +89,9 @@ impl Ports {
         })
     }
 
-    /// The first broker has the ports of the single node. All further ports follow in a row, from nine above its
-    /// client port. A cluster's ports are never 0, because a restarted broker must get the same ones.
+    /// Assigns ports to each broker. The first broker keeps the single node's ports. The remaining ports are
+    /// consecutive, starting nine above its client port. They are never 0, because a restarted broker must get the
+    /// same ones.
     pub(super) fn of_brokers(&self, count: u16) -> Result<Vec<BrokerPorts>, Failure> {
         let Self {
             broker,
@@ -138,9 +139,10 @@ impl Ports {
     }
 }
 
-/// Unused ports below the range that systems hand out by themselves, so that they stay free while a broker is down.
+/// Unused ports below the system's ephemeral range, so that they stay free while a broker is down.
 ///
-/// They come in blocks. The first port of each stays bound until this process ends, which keeps other clusters out.
+/// They are reserved in blocks. The first port of each block stays bound until this process ends, which keeps other
+/// clusters out.
 fn free_ports() -> impl Iterator<Item = u16> {
     const BLOCK: u16 = 16;
     const BLOCKS: u16 = 600;
@@ -182,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn two_clusters_get_no_port_twice_although_none_is_in_use() {
+    fn clusters_never_share_a_port_even_if_it_is_unbound() {
         let ports = (0..100).flat_map(|_| free_ports().take(15));
         assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 1500);
     }
 
     #[test]
-    fn a_base_at_the_very_end_is_refused() {
+    fn a_base_port_that_is_too_high_is_refused() {
         assert!(Ports::choose(Some(65_527)).is_ok());
         assert_eq!(Ports::choose(Some(65_528)), Err(NoRoom { base: 65_528 }));
     }

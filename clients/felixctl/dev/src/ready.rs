@@ -33,17 +33,17 @@ pub struct Ready {
     pub broker_admin_url: String,
     /// The listener that mints tokens.
     pub bootstrap_url: String,
-    /// Where Kafka clients connect: `host:port` of each listener, separated by commas.
+    /// The `host:port` of each Kafka listener, separated by commas.
     pub kafka_bootstrap: String,
-    /// Where browsers and their programs connect.
+    /// The gateway's URL.
     pub gateway_url: String,
-    /// The console, for people.
+    /// The console's URL.
     pub console_url: String,
-    /// The whiteboard, for people.
+    /// The whiteboard's URL.
     pub whiteboard_url: String,
-    /// The development identity provider, as its tokens name it.
+    /// The issuer URL of the development identity provider.
     pub issuer_url: String,
-    /// Where the data is; null when it goes with the process.
+    /// The data directory, or null if it is temporary.
     pub data_dir: Option<PathBuf>,
     /// The brokers and their processes.
     pub nodes: Vec<ReadyNode>,
@@ -60,9 +60,9 @@ pub struct ReadyNode {
     pub kafka_address: String,
     /// Its metrics and administration listener.
     pub admin_url: String,
-    /// Its latest process.
+    /// The id of its latest process.
     pub pid: u32,
-    /// Where its logs are.
+    /// The directory that holds its logs.
     pub data_dir: PathBuf,
     /// The arguments that start it again, program first.
     pub command: Vec<String>,
@@ -139,8 +139,8 @@ impl Ready {
         }
     }
 
-    /// Writes the ready file. It appears whole or not at all, so whoever waits for it can read it
-    /// at once, and only its owner can, because it holds tokens.
+    /// Writes the ready file atomically, so a waiting script never reads a partial file. Only the owner can read it,
+    /// because it holds tokens.
     ///
     /// # Errors
     /// When it cannot be written.

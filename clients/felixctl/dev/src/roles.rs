@@ -1,8 +1,7 @@
-//! What the people of the development provider may do.
+//! Grants roles to the users of the development provider.
 //!
-//! Everybody may use and manage the one namespace and look at the node; who is in the group of administrators may do
-//! what the developer's own token may. The provider's address is part of its name, so a node that moved its ports trusts
-//! the new one and forgets the old one.
+//! Every user may use and manage the namespace, and view the node. Administrators have the same rights as the
+//! developer's token. The issuer URL includes the port, so a node whose ports changed replaces the old issuer.
 
 use felix_auth::TENANT_ADMIN_ROLE;
 use felix_controlplane::{ControlPlane, WriteFailed};
@@ -13,10 +12,10 @@ use felix_model::{TenantId, TimeMs};
 use super::provider::{ADMINS, CLIENT_ID, PEOPLE};
 use super::seed::{NAMESPACE, OPERATOR_ROLE, TENANT};
 
-/// The role of everybody.
+/// The role that every user has.
 const PEOPLE_ROLE: &str = "role:dev-people";
 
-/// Lets the people of the provider in.
+/// Trusts the provider and grants roles to its groups.
 ///
 /// # Errors
 /// When the control plane cannot write.
@@ -72,7 +71,7 @@ fn groupings(issuer: &str) -> [Grouping; 3] {
     ]
 }
 
-/// Providers of ours at other ports of this machine.
+/// Development issuers from earlier runs on other ports.
 fn outdated(controlplane: &ControlPlane, issuer: &str) -> Vec<String> {
     let catalogue = controlplane.authority().catalogue();
     let entry = catalogue.tenant(TENANT);

@@ -1,5 +1,5 @@
-//! What a new development node has in it: a tenant, its people, a namespace, a stream, two caches.
-//! All of it is asked for again at every start; what is there already stays as it is.
+//! Creates a development node's sample content: a tenant, its principals, a namespace, a stream and two caches. This
+//! runs at every start and leaves existing items unchanged.
 
 use felix_controlplane::{CallRefused, ControlPlane, DevTokens};
 use felix_controlplane_client::{Api, CallFailed};
@@ -15,32 +15,32 @@ pub const NAMESPACE: &str = "default";
 pub const STREAM: &str = "orders";
 /// The caches.
 const CACHES: [&str; 2] = ["config", "stats"];
-/// Who a developer is.
+/// The developer's principal.
 pub const DEVELOPER: &str = "p:dev";
-/// Who the broker is.
+/// The broker's principal.
 const BROKER: &str = "p:broker";
-/// What lets somebody operate the cluster.
+/// The role for operating the cluster.
 pub const OPERATOR_ROLE: &str = "role:operator";
-/// Life of every token handed out, in seconds: 30 days, good only from this machine.
+/// The lifetime of every token in seconds (30 days). The tokens work only from this machine.
 const TOKEN_SECONDS: u64 = 30 * 24 * 3600;
 
-/// Why the node could not be filled.
+/// Why the sample content could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedFailed {
     /// The control plane refused or did not answer.
-    #[error("the development content cannot be made: {0}")]
+    #[error("cannot create the development content: {0}")]
     Call(#[from] CallFailed),
     /// The control plane refused a call from inside the process.
-    #[error("the development content cannot be made: {0}")]
+    #[error("cannot create the development content: {0}")]
     Refused(#[from] CallRefused),
-    /// The control plane could not write what people may do.
+    /// The control plane could not store the users' roles.
     #[error("cannot set up the development sign-in: {0}")]
     Roles(#[from] felix_controlplane::WriteFailed),
     /// The template of boards could not be set.
     #[error(transparent)]
     Template(#[from] super::browsers::TemplateFailed),
-    /// The names of the development content are good; this says that a rule for names changed.
-    #[error("a name of the development content is refused: {0}")]
+    /// A built-in name is invalid, which happens only if the naming rules change.
+    #[error("the development content has an invalid name: {0}")]
     Name(#[from] BadName),
 }
 
@@ -60,9 +60,9 @@ impl std::fmt::Debug for Tokens {
     }
 }
 
-/// Makes the tenant with its first key and its people, and their tokens.
+/// Creates the tenant with its first key and its principals, and returns their tokens.
 ///
-/// `issuer` is the provider whose people are let in.
+/// The users of `issuer` are allowed to sign in.
 ///
 /// # Errors
 /// When the control plane refuses.
@@ -93,7 +93,7 @@ pub(super) async fn people(
     tokens(&controlplane.dev_tokens())
 }
 
-/// Mints the tokens anew.
+/// Mints new tokens.
 ///
 /// # Errors
 /// When the control plane refuses.
@@ -115,8 +115,7 @@ pub(super) fn tokens(mint: &DevTokens) -> Result<Tokens, SeedFailed> {
     })
 }
 
-/// The developer is administrator of the tenant and operator of the cluster; the broker may only
-/// look.
+/// The developer administers the tenant and operates the cluster. The broker may only view the cluster.
 pub fn initialize_spec() -> InitializeSpec {
     let policy = |subject: &str, action: &str| Policy {
         subject: subject.to_owned(),
@@ -147,8 +146,8 @@ pub fn initialize_spec() -> InitializeSpec {
     }
 }
 
-/// Makes the namespace, the stream and the caches. What a developer changed since is his: a stream
-/// of the name that is set up otherwise stays so.
+/// Creates the namespace, the stream and the caches. Existing ones keep their settings, so a developer's changes
+/// survive a restart.
 ///
 /// # Errors
 /// When the control plane refuses for another reason.
@@ -159,21 +158,21 @@ pub async fn content(api: &Api, copies: u32) -> Result<(), SeedFailed> {
         namespace: namespace.clone(),
         display_name: None,
     };
-    there(api.create_namespace(&tenant, &spec).await)?;
-    there(
+    ignore_conflict(api.create_namespace(&tenant, &spec).await)?;
+    ignore_conflict(
         api.create_stream(&tenant, &namespace, &stream(STREAM, copies)?)
             .await,
     )?;
     for name in CACHES {
         let spec = cache(name, copies)?;
-        there(api.create_cache(&tenant, &namespace, &spec).await)?;
+        ignore_conflict(api.create_cache(&tenant, &namespace, &spec).await)?;
     }
     super::browsers::template(api, copies).await?;
     Ok(())
 }
 
-/// Something of the name that is there already is as good as made.
-fn there<T>(made: Result<T, CallFailed>) -> Result<(), SeedFailed> {
+/// Treats "already exists" as success.
+fn ignore_conflict<T>(made: Result<T, CallFailed>) -> Result<(), SeedFailed> {
     match made {
         Ok(_) | Err(CallFailed::Refused { status: 409, .. }) => Ok(()),
         Err(failed) => Err(failed.into()),

@@ -1,4 +1,4 @@
-//! The tokens that this process uses itself, kept good for as long as it runs.
+//! Renews this process's own tokens for as long as it runs.
 
 use felix_controlplane::DevTokens;
 use felix_controlplane_client::Held;
@@ -6,24 +6,24 @@ use tokio::task::JoinHandle;
 
 use super::seed;
 
-/// Tokens that are replaced before they run out, and when the key that signed them was retired. The control plane is
-/// in this process, so that nothing needs to be kept to mint the next ones.
+/// Tokens that are replaced before they expire, and when their signing key is retired. The control plane is in this
+/// process, so minting them needs no refresh token.
 #[derive(Debug)]
 pub(super) struct Kept {
     /// For clients of the broker.
     pub client: Held,
     /// For callers of the control plane.
     pub controlplane: Held,
-    /// For those who follow the catalogue.
+    /// For the servers that follow the catalogue.
     pub node: Held,
     keeping: JoinHandle<()>,
 }
 
-/// Whether there are new ones.
+/// Mints new tokens, and returns whether that succeeded.
 fn renew(mint: &DevTokens, (client, controlplane, node): &(Held, Held, Held)) -> bool {
     match seed::tokens(mint) {
         Ok(next) => {
-            // The client's is what others wait for, so it comes last.
+            // Other tasks wait for the client token to change, so replace it last.
             node.replace(&next.node);
             controlplane.replace(&next.controlplane);
             client.replace(&next.client);
@@ -38,7 +38,7 @@ fn renew(mint: &DevTokens, (client, controlplane, node): &(Held, Held, Held)) ->
 }
 
 impl Kept {
-    /// Keeps these tokens.
+    /// Starts renewing these tokens.
     pub(super) fn new(first: &seed::Tokens, mint: DevTokens) -> Self {
         let (client, controlplane, node) = (
             Held::new(&first.client),
@@ -47,7 +47,7 @@ impl Kept {
         );
         let held = (client.clone(), controlplane.clone(), node.clone());
         let keeping = tokio::spawn(async move {
-            // Those who follow are refused first when a key is retired, and all were minted at one time.
+            // Watch only the node token. It is refused first when a key is retired, and all three expire together.
             let renew = || std::future::ready(renew(&mint, &held));
             held.2.keep_fresh(renew).await;
         });
@@ -64,10 +64,10 @@ impl Kept {
         [&self.client, &self.controlplane, &self.node].map(Held::clone)
     }
 
-    /// Renews them no more. The control plane may stop when this returns.
+    /// Stops renewing. The control plane can shut down once this returns.
     pub(super) async fn end(mut self) {
         self.keeping.abort();
-        // It was told to end, and says so.
+        // The error only reports the cancellation.
         let _ = (&mut self.keeping).await;
     }
 }

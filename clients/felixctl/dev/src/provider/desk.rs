@@ -1,4 +1,4 @@
-//! Codes and refresh tokens: what was given out, and what is given for it. No clock and no randomness of its own.
+//! Tracks and redeems authorization codes and refresh tokens. The caller supplies the time and the random values.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,45 +9,45 @@ use sha2::{Digest as _, Sha256};
 use super::people::Person;
 use super::request::Grantable;
 
-/// Seconds a code is good for: a browser takes it where it belongs at once.
+/// A code's lifetime in seconds. It is short, because a browser redeems a code at once.
 const CODE_SECONDS: u64 = 60;
-/// Seconds a sign-in can be continued for without a use.
+/// How many seconds an unused refresh token stays valid.
 const REFRESH_SECONDS: u64 = 30 * 24 * 3600;
-/// Codes that wait to be redeemed; one more drops the oldest.
+/// The most codes that are kept. Adding another drops the oldest.
 const CODES_MAX: usize = 256;
-/// Sign-ins that can be continued; one more drops the oldest.
+/// The most sign-ins that can be refreshed. Adding another drops the oldest.
 const SIGN_INS_MAX: usize = 4096;
 /// A code verifier has from 43 to 128 characters (RFC 7636 section 4.1).
 const VERIFIER_CHARS: std::ops::RangeInclusive<usize> = 43..=128;
 
-/// Why nothing is given for a code or a refresh token. All look alike to whoever asks (RFC 6749 section 5.2).
+/// Why a code or a refresh token was refused. The client gets the same error code for all (RFC 6749 section 5.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoTokens {
-    #[error("the code is unknown, was used before, or waited longer than {CODE_SECONDS} s")]
+    #[error("the code is unknown, already used, or older than {CODE_SECONDS} s")]
     Code,
     #[error("the redirect address is not the one the code was sent to")]
     Redirect,
-    #[error("the code verifier does not fit the challenge")]
+    #[error("the code verifier does not match the challenge")]
     Verifier,
-    #[error("the refresh token is unknown, was used before, or the person signed out")]
+    #[error("the refresh token is unknown or already used, or the user signed out")]
     Refresh,
 }
 
-/// A sign-in, as ID tokens tell of it.
+/// A sign-in, with the details that go into its ID tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SignedIn {
     pub(super) person: Person,
     pub(super) sign_in: String,
     pub(super) at: u64,
     pub(super) scope: String,
-    /// Of the first ID token alone.
+    /// Only the first ID token carries the nonce.
     pub(super) nonce: Option<String>,
 }
 
 #[derive(Debug)]
-enum Given {
+enum CodeState {
     Waiting(Box<Code>),
-    /// What was given for it belongs to this sign-in.
+    /// The code was used. This holds the id of its sign-in.
     Spent(String),
 }
 
@@ -59,24 +59,24 @@ struct Code {
 }
 
 #[derive(Debug)]
-struct Continued {
+struct Session {
     signed_in: SignedIn,
-    /// Hash of the one refresh token that is good.
+    /// The hash of the only valid refresh token.
     digest: [u8; 32],
     until: u64,
 }
 
-/// Everything that was given out. Codes and tokens are kept as hashes.
+/// The issued codes and refresh tokens, stored as hashes.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
-    codes: BTreeMap<[u8; 32], Given>,
+    codes: BTreeMap<[u8; 32], CodeState>,
     codes_by_age: VecDeque<[u8; 32]>,
-    sign_ins: BTreeMap<String, Continued>,
+    sign_ins: BTreeMap<String, Session>,
     sign_ins_by_age: VecDeque<String>,
 }
 
 impl Desk {
-    /// Takes note of a code that is sent to a browser. `code` and `sign_in` are random.
+    /// Records a code that is sent to a browser. `code` and `sign_in` are random.
     pub(super) fn give_code(
         &mut self,
         code: &str,
@@ -107,11 +107,12 @@ impl Desk {
             signed_in,
             until,
         };
-        self.codes.insert(digest, Given::Waiting(Box::new(code)));
+        self.codes
+            .insert(digest, CodeState::Waiting(Box::new(code)));
     }
 
-    /// Redeems a code. It is spent afterwards, also when it was refused; and when it comes a second time, what was given
-    /// for it is taken back (RFC 6749 section 4.1.2), because one of the two was stolen.
+    /// Redeems a code. Even a refused attempt uses the code up. A second attempt means that the code was stolen, so
+    /// it ends the sign-in (RFC 6749 section 4.1.2).
     pub(super) fn redeem(
         &mut self,
         code: &str,
@@ -122,14 +123,14 @@ impl Desk {
     ) -> Result<SignedIn, NoTokens> {
         let digest = digest(code);
         let held = match self.codes.remove(&digest) {
-            Some(Given::Waiting(held)) => held,
-            Some(Given::Spent(sign_in)) => {
+            Some(CodeState::Waiting(held)) => held,
+            Some(CodeState::Spent(sign_in)) => {
                 self.end(&sign_in);
                 return Err(NoTokens::Code);
             }
             None => return Err(NoTokens::Code),
         };
-        let spent = Given::Spent(held.signed_in.sign_in.clone());
+        let spent = CodeState::Spent(held.signed_in.sign_in.clone());
         self.codes.insert(digest, spent);
         if now >= held.until {
             return Err(NoTokens::Code);
@@ -144,7 +145,7 @@ impl Desk {
         Ok(held.signed_in)
     }
 
-    /// Continues a sign-in with the next refresh token. One that was used before ends the sign-in.
+    /// Replaces a refresh token with the next one. Reusing an old token ends the sign-in.
     pub(super) fn refresh(
         &mut self,
         presented: &str,
@@ -165,7 +166,7 @@ impl Desk {
         })
     }
 
-    /// Ends a sign-in; nothing is given for its refresh token any more.
+    /// Ends a sign-in, which invalidates its refresh token.
     pub(super) fn end(&mut self, sign_in: &str) {
         self.sign_ins.remove(sign_in);
     }
@@ -180,7 +181,7 @@ impl Desk {
         self.sign_ins_by_age
             .retain(|one| self.sign_ins.contains_key(one));
         let sign_in = signed_in.sign_in.clone();
-        let continued = Continued {
+        let continued = Session {
             digest: digest(&refresh_token(&sign_in, refresh)),
             until: now.saturating_add(REFRESH_SECONDS),
             signed_in,
@@ -190,7 +191,7 @@ impl Desk {
     }
 }
 
-/// A refresh token: which sign-in it continues, and what only its holder knows.
+/// Formats a refresh token: the sign-in's id, then a secret.
 pub(super) fn refresh_token(sign_in: &str, secret: &str) -> String {
     format!("{sign_in}.{secret}")
 }
@@ -210,7 +211,7 @@ fn digest(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// Compares in a time that tells nothing of where the two differ.
+/// Compares in constant time.
 fn same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len()
         && one

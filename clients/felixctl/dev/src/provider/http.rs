@@ -1,4 +1,4 @@
-//! The endpoints.
+//! The provider's HTTP endpoints.
 
 use std::sync::Arc;
 
@@ -27,13 +27,13 @@ use super::request::{
 };
 use super::{CLIENT_ID, State, pages};
 
-/// Bytes of a form at most.
+/// The largest form, in bytes.
 const FORM_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of randomness in a code and in a refresh token.
 const SECRET_BYTES: usize = 32;
-/// Bytes of randomness in the name of a sign-in.
+/// Bytes of randomness in a sign-in's id.
 const SIGN_IN_BYTES: usize = 12;
-/// Nothing but the style sheet is loaded; a form leads here and from here to this machine.
+/// Pages may load only the style sheet. Forms may post and redirect only to this machine.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; style-src 'self'; form-action 'self' http://127.0.0.1:* http://localhost:*; \
      frame-ancestors 'none'; base-uri 'none'",
@@ -50,20 +50,20 @@ pub(super) fn router(state: AppState) -> Router {
         .route("/token", axum::routing::post(token))
         .route("/end-session", get(end_session))
         .route("/style.css", get(style))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "nothing is here") })
+        .fallback(|| async { (StatusCode::NOT_FOUND, "not found") })
         .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
         .layer(from_fn_with_state(Arc::clone(&state), guard))
         .with_state(state)
 }
 
-/// Refuses requests that mean another host, and says on every answer how it may be used. A page of another site that
-/// made its own name lead to this machine sends its own name as host.
+/// Refuses requests for another host name, and adds security headers to every response. The host check stops DNS
+/// rebinding: another site's page still sends its own name as `Host`.
 async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
     let name = host.and_then(|host| host.strip_suffix(&format!(":{}", state.address.port())));
     if !name.is_some_and(|name| HOSTS.contains(&name)) {
-        let text = "this is another machine's name; the development sign-in answers to its own address only";
+        let text = "wrong host name; open the development sign-in at its loopback address";
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
     }
     let origin = own_origin(headers);
@@ -93,7 +93,7 @@ async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) ->
     response
 }
 
-/// The origin of a page on this machine: only such pages may read what is answered.
+/// Returns the request's origin if it is on this machine. Only those pages may read responses.
 fn own_origin(headers: &HeaderMap) -> Option<HeaderValue> {
     let origin = headers.get(ORIGIN)?;
     loopback(origin.to_str().ok()?).map(|_| origin.clone())
@@ -140,13 +140,13 @@ async fn jwks(Shared(state): Shared<AppState>) -> Json<Value> {
     Json(state.keys.jwks())
 }
 
-/// Shows the page, or signs in who is named when the program asks for no page.
+/// Shows the sign-in page. With `prompt=none`, signs in the user that `login_hint` names.
 async fn authorize(
     Shared(state): Shared<AppState>,
     asked: Result<Query<AuthorizeParams>, QueryRejection>,
 ) -> Response {
     let Ok(Query(asked)) = asked else {
-        return refused("The request cannot be read; a parameter may come twice.");
+        return refused("The request is invalid; a parameter may be repeated.");
     };
     let request = match asked.request() {
         Ok(request) => request,
@@ -158,11 +158,11 @@ async fn authorize(
     match choice {
         Ok((_, Choice::Open)) => Html(pages::choose(&asked)).into_response(),
         Ok((grantable, Choice::Made(person))) => grant(&state, &request, person, grantable),
-        Err(denied) => to(&request.denied(&state.issuer, denied)),
+        Err(denied) => redirect_to(&request.denied(&state.issuer, denied)),
     }
 }
 
-/// What was chosen on the page. The parameters come with it and are looked at as if for the first time.
+/// Handles the form of the sign-in page. The form repeats the request's parameters, so they are validated again.
 async fn decide(
     Shared(state): Shared<AppState>,
     asked: Result<Form<AuthorizeParams>, FormRejection>,
@@ -179,20 +179,23 @@ async fn decide(
         .and_then(|grantable| Ok((grantable, asked.chosen()?)));
     match chosen {
         Ok((grantable, person)) => grant(&state, &request, person, grantable),
-        Err(Denied::Nobody) => Html(pages::choose(&asked)).into_response(),
-        Err(denied) => to(&request.denied(&state.issuer, denied)),
+        Err(Denied::InvalidName) => Html(pages::choose(&asked)).into_response(),
+        Err(denied) => redirect_to(&request.denied(&state.issuer, denied)),
     }
 }
 
 fn grant(state: &State, request: &Authorize, person: Person, grantable: Grantable) -> Response {
     let (Some(code), Some(sign_in)) = (random(SECRET_BYTES), random(SIGN_IN_BYTES)) else {
-        return out_of_order();
+        return internal_error();
     };
-    tracing::info!(who = person.name(), "the development provider signs in");
+    tracing::info!(
+        who = person.name(),
+        "the development provider signed a user in"
+    );
     let mut desk = state.desk.lock();
     desk.give_code(&code, &sign_in, person, grantable, now());
     drop(desk);
-    to(&request.granted(&state.issuer, &code))
+    redirect_to(&request.granted(&state.issuer, &code))
 }
 
 /// The form of the token endpoint.
@@ -214,22 +217,25 @@ async fn token(
     form: Result<Form<TokenForm>, FormRejection>,
 ) -> Response {
     let Ok(Form(form)) = form else {
-        return no_tokens(
+        return token_error(
             "invalid_request",
-            "the form cannot be read; a field may come twice",
+            "the form is invalid; a field may be repeated",
         );
     };
     if form.client_secret.is_some() || headers.contains_key(AUTHORIZATION) {
-        return no_tokens("invalid_client", "this client has no password");
+        return token_error(
+            "invalid_client",
+            "this client has no secret; do not send one",
+        );
     }
     if form.client_id.as_deref() != Some(CLIENT_ID) {
-        return no_tokens(
+        return token_error(
             "invalid_client",
             "this provider knows one client, `felix-dev`",
         );
     }
     let Some(secret) = random(SECRET_BYTES) else {
-        return out_of_order();
+        return internal_error();
     };
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let given = match form.grant_type.as_deref() {
@@ -244,9 +250,9 @@ async fn token(
             desk.refresh(&text(&form.refresh_token), &secret, now())
         }
         _ => {
-            return no_tokens(
+            return token_error(
                 "unsupported_grant_type",
-                "codes and refresh tokens are redeemed here",
+                "grant_type must be authorization_code or refresh_token",
             );
         }
     };
@@ -261,9 +267,9 @@ fn tokens(state: &State, signed_in: &SignedIn, secret: &str) -> Response {
     let id_token = state
         .keys
         .id_token(&state.issuer, CLIENT_ID, signed_in, now(), seconds);
-    // Nothing is behind the access token: everything there is to know is in the ID token.
+    // The access token grants nothing. The ID token holds all the claims.
     let (Ok(id_token), Some(access_token)) = (id_token, random(SECRET_BYTES)) else {
-        return out_of_order();
+        return internal_error();
     };
     Json(json!({
         "token_type": "Bearer",
@@ -276,7 +282,7 @@ fn tokens(state: &State, signed_in: &SignedIn, secret: &str) -> Response {
     .into_response()
 }
 
-/// The query of the end of a session.
+/// The query parameters of the end-session endpoint.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Ended {
@@ -306,19 +312,19 @@ async fn end_session(
         .into_response();
     };
     let Some(mut back) = loopback(back) else {
-        return refused("Browsers are sent back to addresses of this machine only.");
+        return refused("The redirect address must be on this machine.");
     };
     if let Some(state) = &asked.state {
         back.query_pairs_mut().append_pair("state", state);
     }
-    to(&back)
+    redirect_to(&back)
 }
 
 fn grant_refused(refused: NoTokens) -> Response {
-    no_tokens("invalid_grant", &refused.to_string())
+    token_error("invalid_grant", &refused.to_string())
 }
 
-fn no_tokens(error: &str, description: &str) -> Response {
+fn token_error(error: &str, description: &str) -> Response {
     let status = match error {
         "invalid_client" => StatusCode::UNAUTHORIZED,
         _ => StatusCode::BAD_REQUEST,
@@ -328,11 +334,11 @@ fn no_tokens(error: &str, description: &str) -> Response {
 }
 
 fn refused(text: &str) -> Response {
-    let page = pages::says("This sign-in cannot go on", text);
+    let page = pages::says("Sign-in failed", text);
     (StatusCode::BAD_REQUEST, Html(page)).into_response()
 }
 
-fn out_of_order() -> Response {
+fn internal_error() -> Response {
     (
         StatusCode::INTERNAL_SERVER_ERROR,
         "cannot generate or sign a token",
@@ -340,8 +346,8 @@ fn out_of_order() -> Response {
         .into_response()
 }
 
-/// 303, so that a form that was posted is not posted on.
-fn to(url: &Url) -> Response {
+/// Redirects with 303, so that the browser does not post the form again.
+fn redirect_to(url: &Url) -> Response {
     (StatusCode::SEE_OTHER, [(LOCATION, url.as_str().to_owned())]).into_response()
 }
 

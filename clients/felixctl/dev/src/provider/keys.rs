@@ -18,10 +18,10 @@ use felix_process::write_private;
 
 /// Name of the key's file.
 const KEY_FILE: &str = "provider.key";
-/// Bytes of a point of P-256 written out: a mark and two numbers.
+/// The length of an uncompressed P-256 point: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;
 
-/// What an ID token says.
+/// The claims of an ID token.
 #[derive(Debug, Serialize)]
 pub(super) struct Claims<'a> {
     iss: &'a str,
@@ -39,10 +39,10 @@ pub(super) struct Claims<'a> {
     groups: Vec<&'static str>,
 }
 
-/// What is believed of an ID token that comes back when somebody signs out.
+/// The claims that are read from the `id_token_hint` of a sign-out.
 #[derive(Debug, Deserialize)]
 pub(super) struct Hint {
-    /// Which sign-in it tells of.
+    /// The sign-in's id.
     pub(super) sid: String,
 }
 
@@ -64,7 +64,7 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// The key of a directory; made when there is none.
+    /// Loads the key from a directory, or generates it if there is none.
     pub(super) fn kept(directory: &Path) -> Result<Self, ProviderFailed> {
         let file = directory.join(KEY_FILE);
         let failed = |source| ProviderFailed::KeyFile {
@@ -141,7 +141,7 @@ impl Keys {
         jsonwebtoken::encode(&header, &claims, &self.signing)
     }
 
-    /// Reads an ID token of ours, whether it has run out or not: signing out late is signing out.
+    /// Verifies an ID token from this provider. An expired token is accepted, so that a late sign-out still works.
     pub(super) fn hint(&self, issuer: &str, client: &str, token: &str) -> Option<Hint> {
         let mut rules = Validation::new(Algorithm::ES256);
         rules.validate_exp = false;
@@ -152,7 +152,7 @@ impl Keys {
     }
 }
 
-/// The key's name: what it is (RFC 7638).
+/// The key's id, which is its thumbprint (RFC 7638).
 fn thumbprint(x: &str, y: &str) -> String {
     let members = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
     URL_SAFE_NO_PAD.encode(Sha256::digest(members.as_bytes()))

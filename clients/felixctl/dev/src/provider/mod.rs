@@ -1,15 +1,14 @@
-//! An identity provider for one developer and this machine: people without passwords.
+//! A development identity provider that signs users in without passwords, on this machine only.
 //!
-//! It speaks what the real ones speak: OpenID Connect discovery, the authorization code flow with PKCE, refresh tokens
-//! that are good once, `iss` in the answer (RFC 9207), and end of session. So the gateway, the pages and
-//! `felixctl login` work against it as they will against a company's provider, and nothing in them is for development
-//! only.
+//! It supports OpenID Connect discovery, the authorization code flow with PKCE, single-use refresh tokens, `iss` in
+//! the response (RFC 9207), and sign-out. So the gateway, the pages and `felixctl login` use it exactly as they use
+//! a production provider.
 //!
-//! What never lives here: a listener that others can reach. It binds a loopback address, answers only requests that
-//! name one as their host, and sends browsers back only to loopback addresses. Whoever can run programs on this machine
-//! can be anybody it knows; its page and its log say so.
+//! Other machines can never reach it. It binds a loopback address, accepts only loopback host names, and redirects
+//! only to loopback addresses. Any program on this machine can sign in as any user, and the sign-in page and the log
+//! warn of that.
 //!
-//! Begin with [`Provider::start`]; [`desk`] has what is decided, [`request`] what is asked.
+//! Start at [`Provider::start`]. [`request`] validates requests, and [`desk`] tracks codes and refresh tokens.
 
 mod desk;
 mod http;
@@ -32,29 +31,30 @@ use tokio::task::JoinHandle;
 
 pub(super) use people::{ADMINS, PEOPLE};
 
-/// The one program that it knows: pages, gateway and felixctl alike. It has no password, as none of them could keep one.
+/// The only client id, shared by the pages, the gateway and `felixctl`. It has no secret, because they could not
+/// keep one.
 pub const CLIENT_ID: &str = "felix-dev";
 
-/// Seconds an ID token is good for: short, so that renewal is seen to work while developing.
+/// An ID token's lifetime in seconds. It is short, so that developers see renewal working.
 const ID_TOKEN_SECONDS: u64 = 900;
 
 /// Why the provider cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderFailed {
-    /// It would be reachable from elsewhere.
+    /// Other machines could reach the address.
     #[error(
         "the development provider signs anybody in, so it listens on loopback addresses only, not on {address}"
     )]
     NotLoopback {
-        /// What was asked for.
+        /// The requested address.
         address: SocketAddr,
     },
-    /// The system refused the address.
+    /// The address could not be bound.
     #[error("the development provider cannot listen on {address}: {source}")]
     Listen {
-        /// What was asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Its key could not be read or written.
@@ -62,15 +62,15 @@ pub enum ProviderFailed {
     KeyFile {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Its key could not be made or is damaged.
+    /// Its key could not be generated, or is damaged.
     #[error("the development provider has no key: {0}")]
     Key(#[from] rcgen::Error),
 }
 
-/// What the handlers share.
+/// The state that the handlers share.
 #[derive(Debug)]
 struct State {
     issuer: String,
@@ -89,7 +89,8 @@ pub struct Provider {
 }
 
 impl Provider {
-    /// Listens, with the key of the directory, which is made at the first start and which only its owner may read.
+    /// Starts listening. The signing key is created in `directory` at the first start, and only its owner can read
+    /// it.
     pub async fn start(address: SocketAddr, directory: &Path) -> Result<Self, ProviderFailed> {
         Self::with_life(address, directory, ID_TOKEN_SECONDS).await
     }
@@ -117,12 +118,12 @@ impl Provider {
         let router = http::router(Arc::clone(&state));
         let serving = tokio::spawn(async move {
             let ended = async move {
-                // A sender that is gone says the same as one that spoke.
+                // A dropped sender also stops the server.
                 let _ = stopped.await;
             };
             let served = axum::serve(listener, router).with_graceful_shutdown(ended);
             if let Err(error) = served.await {
-                tracing::warn!(%error, "the development provider ended");
+                tracing::warn!(%error, "the development provider stopped with an error");
             }
         });
         tracing::warn!(
@@ -136,18 +137,18 @@ impl Provider {
         })
     }
 
-    /// What it calls itself: `http://127.0.0.1:PORT`.
+    /// The issuer URL: `http://127.0.0.1:PORT`.
     #[must_use]
     pub fn issuer(&self) -> &str {
         &self.state.issuer
     }
 
-    /// Stops listening and answers what was asked.
+    /// Stops listening and finishes the requests in progress.
     pub async fn shutdown(self) {
-        // Nobody to tell is as good as told.
+        // This fails only if the server has already stopped.
         let _ = self.stop.send(());
         let mut serving = self.serving;
-        // A browser that keeps its connection open would hold up the end.
+        // A browser that keeps its connection open would delay the shutdown.
         let ended = tokio::time::timeout(std::time::Duration::from_secs(1), &mut serving).await;
         if ended.is_err() {
             serving.abort();

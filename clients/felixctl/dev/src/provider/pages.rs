@@ -6,7 +6,7 @@ use super::request::AuthorizeParams;
 /// The one style sheet, served beside the pages so that none needs inline styles.
 pub(super) const STYLE: &str = include_str!("style.css");
 
-/// The page on which somebody says who he is.
+/// The page on which the user picks or types a name.
 pub(super) fn choose(asked: &AuthorizeParams) -> String {
     let hidden: String = asked
         .carried()
@@ -51,7 +51,7 @@ pub(super) fn choose(asked: &AuthorizeParams) -> String {
     )
 }
 
-/// A page that says something.
+/// A page with a title and one paragraph.
 pub(super) fn says(title: &str, text: &str) -> String {
     let (title, text) = (escape(title), escape(text));
     page(&title, &format!("<h1>{title}</h1>\n<p>{text}</p>"))
@@ -75,7 +75,7 @@ machine only. Never use it for anything that matters.</footer>
     )
 }
 
-/// Text for HTML, attributes included.
+/// Escapes text for HTML, including attribute values.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,31 +1,32 @@
-//! Who can sign in: three people with names, and anybody else under the name he types.
+//! The users who can sign in: three built-in ones, and any other name that is typed in.
 
-/// Group of everybody.
+/// The group that every user belongs to.
 pub(crate) const PEOPLE: &str = "people";
-/// Group of those who may also administer.
+/// The administrators' group.
 pub(crate) const ADMINS: &str = "admins";
 
-/// Who is offered by name. The first one administers.
+/// The users that the sign-in page offers. The first one is an administrator.
 pub(super) const KNOWN: [&str; 3] = ["Ada", "Grace", "Linus"];
 
-/// Characters of a name at most.
+/// The longest name, in characters.
 const NAME_CHARS_MAX: usize = 64;
 
-/// Somebody who signs in.
+/// A user who signs in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Person {
     name: String,
 }
 
-/// Why a name is nobody's.
+/// The name is not a valid user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a name has 1 to {NAME_CHARS_MAX} letters, digits, spaces, `.`, `-` and `_`, and a letter or digit first"
+    "a name must have 1 to {NAME_CHARS_MAX} letters, digits, spaces, `.`, `-` or `_`, and start \
+     with a letter or digit"
 )]
 pub(super) struct BadPerson;
 
 impl Person {
-    /// The person of a name. Spaces around it and the case of a known name do not matter.
+    /// Parses a user's name. Surrounding spaces are ignored, and so is the case of a built-in name.
     pub(super) fn named(name: &str) -> Result<Self, BadPerson> {
         let name = name.trim();
         let allowed = |c: char| c.is_alphanumeric() || matches!(c, ' ' | '.' | '-' | '_');
@@ -38,22 +39,21 @@ impl Person {
         Ok(Self { name })
     }
 
-    /// His name for people.
+    /// The display name.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    /// What identifies him: his name in small letters, with `-` for spaces.
+    /// The `sub` claim: the name in lower case, with `-` for spaces.
     pub(super) fn subject(&self) -> String {
         self.name.to_lowercase().replace(' ', "-")
     }
 
-    /// An address that nobody has: `example.com` is kept for such.
+    /// An address at `example.com`, which is reserved for examples.
     pub(super) fn email(&self) -> String {
         format!("{}@example.com", self.subject())
     }
 
-    /// His groups.
     pub(super) fn groups(&self) -> Vec<&'static str> {
         match KNOWN.first() {
             Some(first) if *first == self.name => vec![PEOPLE, ADMINS],

@@ -1,7 +1,7 @@
-//! What the authorization endpoint is asked, and which of it is refused.
+//! Validates requests to the authorization endpoint.
 //!
-//! There are two kinds of refusal. While it is not sure who asks, the browser is sent nowhere: a page says what is wrong.
-//! Afterwards the program is told, at its own address (OpenID Connect Core 3.1.2.6).
+//! If the client or the redirect address is invalid, the browser shows an error page and is not redirected. Any
+//! other error is sent to the client's redirect address (OpenID Connect Core 3.1.2.6).
 
 use reqwest::Url;
 use serde::Deserialize;
@@ -9,14 +9,14 @@ use serde::Deserialize;
 use super::CLIENT_ID;
 use super::people::Person;
 
-/// Bytes of a value at most; a `state` may carry an address to come back to.
+/// The longest parameter value, in bytes. It is generous because `state` may hold a return address.
 const VALUE_BYTES_MAX: usize = 2048;
-/// What this machine is called.
+/// The loopback host names.
 pub(super) const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 /// Characters of a SHA-256 in base64url.
 const CHALLENGE_CHARS: usize = 43;
 
-/// The parameters as they come. Those of OpenID Connect that are not here are not supported and need not be.
+/// The raw request parameters. Other OpenID Connect parameters are optional and not supported.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AuthorizeParams {
@@ -33,34 +33,34 @@ pub(super) struct AuthorizeParams {
     pub(super) response_mode: Option<String>,
     pub(super) request: Option<String>,
     pub(super) request_uri: Option<String>,
-    /// Who was chosen on the page.
+    /// The user that was picked on the page.
     pub(super) person: Option<String>,
     /// The name that was typed on the page.
     pub(super) name: Option<String>,
 }
 
-/// Why the browser is sent nowhere.
+/// An error that is shown on a page, because redirecting the browser is not safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoSuchProgram {
-    /// The client is another than the one there is.
-    #[error("this provider knows one program, `{CLIENT_ID}`")]
+pub(super) enum InvalidRequest {
+    /// The client id is unknown.
+    #[error("unknown client; use `{CLIENT_ID}`")]
     Client,
-    /// The address is none of this machine.
+    /// The redirect address is not on this machine.
     #[error(
-        "browsers are sent back to http addresses of this machine only: http://127.0.0.1:PORT/…"
+        "the redirect address must be an http address on this machine: http://127.0.0.1:PORT/…"
     )]
     Redirect,
-    /// A value is longer than any that is meant.
+    /// A parameter is too long.
     #[error("`{0}` is longer than {VALUE_BYTES_MAX} bytes")]
     TooLong(&'static str),
 }
 
-/// Why the program does not get a code.
+/// An error that is sent to the client in place of a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denied {
-    #[error("only the code flow is served")]
+    #[error("only the code flow is supported")]
     ResponseType,
-    #[error("the answer comes in the query only")]
+    #[error("only `response_mode=query` is supported")]
     ResponseMode,
     #[error(
         "PKCE is required: `code_challenge` of 43 characters with `code_challenge_method=S256`"
@@ -74,10 +74,10 @@ pub(super) enum Denied {
     RequestUri,
     #[error("`prompt=none` cannot be combined with other values")]
     Prompt,
-    #[error("nobody is signed in here; `prompt=none` needs a `login_hint` that names somebody")]
+    #[error("no user is signed in; `prompt=none` needs a user's name in `login_hint`")]
     LoginRequired,
     #[error("the name is not valid")]
-    Nobody,
+    InvalidName,
     #[error("the user cancelled")]
     Cancelled,
 }
@@ -91,16 +91,16 @@ impl Denied {
             Self::NoOpenId => "invalid_scope",
             Self::RequestObject => "request_not_supported",
             Self::RequestUri => "request_uri_not_supported",
-            Self::LoginRequired | Self::Nobody => "login_required",
+            Self::LoginRequired | Self::InvalidName => "login_required",
             Self::Cancelled => "access_denied",
         }
     }
 }
 
-/// A request of the one program, to be answered at an address of this machine.
+/// A request with a valid client id and a loopback redirect address.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// As it was written: at the token endpoint it must be the same, byte for byte.
+    /// The original text, which the token request must repeat byte for byte.
     pub(super) redirect_uri: String,
     redirect: Url,
     pub(super) state: Option<String>,
@@ -115,28 +115,28 @@ pub(super) struct Grantable {
     pub(super) challenge: String,
 }
 
-/// Who is meant, before anybody was shown a page.
+/// Whether the request already names the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// This one, without asking.
+    /// Sign this user in without showing a page.
     Made(Person),
-    /// The page is to be shown.
+    /// Show the sign-in page.
     Open,
 }
 
 impl AuthorizeParams {
-    /// Finds out who asks, and where the answer goes.
-    pub(super) fn request(&self) -> Result<Request, NoSuchProgram> {
+    /// Validates the client id and the redirect address.
+    pub(super) fn request(&self) -> Result<Request, InvalidRequest> {
         for (name, value) in self.named() {
             if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
-                return Err(NoSuchProgram::TooLong(name));
+                return Err(InvalidRequest::TooLong(name));
             }
         }
         if self.client_id.as_deref() != Some(CLIENT_ID) {
-            return Err(NoSuchProgram::Client);
+            return Err(InvalidRequest::Client);
         }
         let redirect_uri = self.redirect_uri.as_deref().unwrap_or_default();
-        let redirect = loopback(redirect_uri).ok_or(NoSuchProgram::Redirect)?;
+        let redirect = loopback(redirect_uri).ok_or(InvalidRequest::Redirect)?;
         Ok(Request {
             redirect_uri: redirect_uri.to_owned(),
             redirect,
@@ -144,7 +144,7 @@ impl AuthorizeParams {
         })
     }
 
-    /// Whether the request may be granted to somebody.
+    /// Validates the rest of the request, apart from the user.
     pub(super) fn grantable(&self, request: &Request) -> Result<Grantable, Denied> {
         if self.request.is_some() {
             return Err(Denied::RequestObject);
@@ -179,7 +179,7 @@ impl AuthorizeParams {
         })
     }
 
-    /// Whether it is said already who signs in.
+    /// Decides whether to show the sign-in page.
     pub(super) fn choice(&self) -> Result<Choice, Denied> {
         let prompts: Vec<&str> = self
             .prompt
@@ -197,18 +197,17 @@ impl AuthorizeParams {
         Ok(Choice::Made(person))
     }
 
-    /// Who was chosen on the page: a button, or the name that was typed.
+    /// The user from the page: either a button or the typed name.
     pub(super) fn chosen(&self) -> Result<Person, Denied> {
         match self.person.as_deref() {
             Some("") => Err(Denied::Cancelled),
-            Some(person) => Person::named(person).map_err(|_| Denied::Nobody),
-            None => {
-                Person::named(self.name.as_deref().unwrap_or_default()).map_err(|_| Denied::Nobody)
-            }
+            Some(person) => Person::named(person).map_err(|_| Denied::InvalidName),
+            None => Person::named(self.name.as_deref().unwrap_or_default())
+                .map_err(|_| Denied::InvalidName),
         }
     }
 
-    /// What the page hands back as it came.
+    /// The parameters that the page's form sends back unchanged.
     pub(super) fn carried(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let on_page = ["prompt", "login_hint", "person", "name"];
         self.named()
@@ -242,12 +241,12 @@ impl AuthorizeParams {
 }
 
 impl Request {
-    /// Where the browser goes with a code.
+    /// The redirect URL that delivers a code.
     pub(super) fn granted(&self, issuer: &str, code: &str) -> Url {
         self.answer(issuer, &[("code", code)])
     }
 
-    /// Where the browser goes without one.
+    /// The redirect URL that delivers an error.
     pub(super) fn denied(&self, issuer: &str, denied: Denied) -> Url {
         let said = denied.to_string();
         self.answer(
@@ -270,7 +269,7 @@ impl Request {
     }
 }
 
-/// The address, when it is one of this machine that a program can listen on. The port is anybody's (RFC 8252 7.3).
+/// Parses a loopback `http` URL. Any port is allowed (RFC 8252 section 7.3).
 pub(super) fn loopback(text: &str) -> Option<Url> {
     if text.len() > VALUE_BYTES_MAX {
         return None;
@@ -278,7 +277,7 @@ pub(super) fn loopback(text: &str) -> Option<Url> {
     let url: Url = text.parse().ok()?;
     let host = url.host_str().is_some_and(|host| HOSTS.contains(&host));
     let plain = url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
-    // The text itself is what is compared later, so it must say plainly what it means.
+    // The raw text is compared later, so it must name the host without relying on URL normalisation.
     let as_written = HOSTS.iter().any(|host| {
         let rest = text
             .strip_prefix("http://")

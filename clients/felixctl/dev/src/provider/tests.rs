@@ -1,4 +1,4 @@
-//! What the provider grants and what it refuses, over HTTP as programs see it.
+//! Tests the provider over HTTP.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// The good request, with changes; an empty value leaves the parameter out.
+    /// A valid request with `changes` applied. An empty value omits the parameter.
     fn asked(&self, changes: &[(&str, &str)]) -> Url {
         let challenge = challenge();
         let mut fields: BTreeMap<&str, &str> = BTreeMap::from([
@@ -144,7 +144,7 @@ fn claims(token: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_code_brings_tokens_that_say_who_and_for_whom() {
+async fn a_code_yields_an_id_token_with_the_user_and_audience() {
     let world = World::new().await;
     let came = world.authorize(&[]).await;
     assert_eq!(came.status, 303);
@@ -168,7 +168,7 @@ async fn a_code_brings_tokens_that_say_who_and_for_whom() {
 }
 
 #[tokio::test]
-async fn what_is_published_verifies_what_is_signed_and_the_key_outlives_a_restart() {
+async fn the_signing_key_is_private_and_survives_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let any = "127.0.0.1:0".parse().expect("an address");
     let first = Provider::start(any, directory.path())
@@ -205,7 +205,7 @@ async fn an_address_that_others_can_reach_is_refused() {
 }
 
 #[tokio::test]
-async fn another_program_and_another_machine_are_told_nothing_at_their_address() {
+async fn an_unknown_client_or_remote_redirect_address_gets_no_redirect() {
     let world = World::new().await;
     for change in [
         ("client_id", "other"),
@@ -228,7 +228,7 @@ async fn another_program_and_another_machine_are_told_nothing_at_their_address()
 }
 
 #[tokio::test]
-async fn each_thing_that_a_request_must_have_is_missed_by_its_code() {
+async fn each_invalid_parameter_gets_its_own_error_code() {
     let world = World::new().await;
     for (change, code) in [
         (("response_type", "token"), "unsupported_response_type"),
@@ -257,7 +257,7 @@ async fn each_thing_that_a_request_must_have_is_missed_by_its_code() {
 }
 
 #[tokio::test]
-async fn a_code_is_good_once_and_its_second_use_takes_back_what_was_given() {
+async fn reusing_a_code_revokes_its_refresh_token() {
     let world = World::new().await;
     let code = world.code(&[]).await;
     let given = world.redeem(&code, &[]).await.json();
@@ -277,7 +277,7 @@ async fn a_code_is_good_once_and_its_second_use_takes_back_what_was_given() {
 }
 
 #[tokio::test]
-async fn a_code_goes_to_the_address_and_the_verifier_it_was_made_for() {
+async fn a_code_needs_its_original_redirect_address_and_verifier() {
     let world = World::new().await;
     for change in [
         ("redirect_uri", "http://127.0.0.1:4567/callback/"),
@@ -299,7 +299,7 @@ async fn a_code_goes_to_the_address_and_the_verifier_it_was_made_for() {
 }
 
 #[tokio::test]
-async fn the_token_endpoint_knows_one_client_without_a_password() {
+async fn the_token_endpoint_accepts_only_the_public_client() {
     let world = World::new().await;
     let code = world.code(&[]).await;
     for change in [
@@ -335,12 +335,12 @@ async fn the_token_endpoint_knows_one_client_without_a_password() {
     assert_eq!(
         world.redeem(&code, &[]).await.status,
         200,
-        "the code was not spent by these"
+        "the refused requests must not use up the code"
     );
 }
 
 #[tokio::test]
-async fn a_refresh_token_is_good_once_and_its_second_use_ends_the_sign_in() {
+async fn reusing_a_refresh_token_ends_the_sign_in() {
     let world = World::new().await;
     let first = world.redeem(&world.code(&[]).await, &[]).await.json();
     let refresh = async |token: &Value| {
@@ -368,7 +368,7 @@ async fn a_refresh_token_is_good_once_and_its_second_use_ends_the_sign_in() {
 }
 
 #[tokio::test]
-async fn signing_out_ends_the_sign_in_and_leads_back_to_this_machine_only() {
+async fn signing_out_ends_the_sign_in_and_redirects_only_to_loopback() {
     let world = World::new().await;
     let given = world.redeem(&world.code(&[]).await, &[]).await.json();
     let url = format!("{}/end-session", world.provider.issuer());
@@ -404,7 +404,7 @@ async fn signing_out_ends_the_sign_in_and_leads_back_to_this_machine_only() {
 }
 
 #[tokio::test]
-async fn the_page_offers_people_says_what_it_is_and_runs_nothing() {
+async fn the_sign_in_page_lists_users_and_runs_no_scripts() {
     let world = World::new().await;
     let evil = "\"><script>alert(1)</script>";
     let page = world
@@ -447,7 +447,7 @@ async fn the_page_offers_people_says_what_it_is_and_runs_nothing() {
 }
 
 #[tokio::test]
-async fn a_page_of_another_site_reads_nothing_and_no_other_name_leads_here() {
+async fn other_origins_and_host_names_are_refused() {
     let world = World::new().await;
     let url = format!(
         "{}/.well-known/openid-configuration",
@@ -482,7 +482,7 @@ async fn a_page_of_another_site_reads_nothing_and_no_other_name_leads_here() {
 }
 
 #[test]
-fn codes_and_sign_ins_are_bounded_and_run_out() {
+fn codes_and_sign_ins_are_bounded_and_expire() {
     let mut desk = Desk::default();
     let give = |desk: &mut Desk, number: usize, now: u64| {
         let grantable = Grantable {
@@ -514,7 +514,7 @@ fn codes_and_sign_ins_are_bounded_and_run_out() {
     assert_eq!(
         redeem(&mut desk, "c298", 60),
         Err(NoTokens::Code),
-        "a minute is over"
+        "the code expires after a minute"
     );
     let life = 30 * 24 * 3600;
     assert!(desk.refresh("s299.r", "r2", 59 + life - 1).is_ok());
@@ -535,7 +535,7 @@ fn codes_and_sign_ins_are_bounded_and_run_out() {
 }
 
 #[test]
-fn names_are_people_and_nothing_else() {
+fn user_names_are_normalised_and_validated() {
     let ada = Person::named(" ada ").expect("a person");
     assert_eq!((ada.name(), ada.subject().as_str()), ("Ada", "ada"));
     assert_eq!(ada.groups(), ["people", "admins"]);
@@ -550,7 +550,7 @@ fn names_are_people_and_nothing_else() {
 }
 
 #[test]
-fn only_http_addresses_of_this_machine_are_led_back_to() {
+fn only_loopback_http_addresses_are_valid_redirects() {
     for good in [
         "http://127.0.0.1:1/",
         "http://localhost/cb?x=1",
