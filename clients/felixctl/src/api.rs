@@ -20,16 +20,16 @@ use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 use crate::trust::{self, Tls};
 
-/// Pages of one listing at most: a server that never stops saying "there is more" is ended here.
+/// The most pages that one listing reads, in case a server never stops returning a cursor.
 const PAGES_MAX: u32 = 10_000;
-/// A server that says `busy` has not tried, so it is asked again after these waits.
+/// The waits between retries after `busy`. A retry is safe, because the server did nothing.
 const BUSY_WAITS: [Duration; 3] = [
     Duration::from_millis(250),
     Duration::from_millis(500),
     Duration::from_secs(1),
 ];
 
-/// A control plane, or any other of our HTTP listeners, and the credential shown to it.
+/// A client for the control plane or another Felix HTTP listener, with its credential.
 #[derive(Clone, Debug)]
 pub struct Api {
     http: Client,
@@ -40,12 +40,12 @@ pub struct Api {
     who: &'static str,
 }
 
-/// What a server said when it was asked to create something.
+/// The result of a create request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Created {
-    /// It did.
+    /// The server created it.
     New,
-    /// The same thing was there already.
+    /// It already existed with the same settings.
     Unchanged,
 }
 
@@ -60,11 +60,11 @@ impl Created {
 }
 
 impl Api {
-    /// Speaks to the listener at `url`, which `who` names in messages, or to any in a comma-separated
-    /// list. An `https` listener is trusted as `tls` says. Nothing is connected yet.
+    /// Creates a client for `url`, which may be a comma-separated list. `who` names the server in messages, and
+    /// `tls` applies to `https` addresses. This does not connect yet.
     ///
     /// # Errors
-    /// When the address is none that can be spoken to.
+    /// When an address is not an HTTP or HTTPS URL.
     pub fn new(
         url: &str,
         token: Option<Secret>,
@@ -82,7 +82,7 @@ impl Api {
             .connect_timeout(timeout.min(Duration::from_secs(5)))
             .timeout(timeout)
             .build()
-            .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot create the HTTP client: {error}")))?;
         Ok(Self {
             http,
             addresses: Addresses::of(url),
@@ -93,8 +93,8 @@ impl Api {
         })
     }
 
-    /// Asks this source for another token when the first one is refused: its key may have been
-    /// retired, or its session may have got new roles.
+    /// Gets a new token from `source` if the first one is refused. Its key may have been retired, or its session may
+    /// have gained roles.
     #[must_use]
     pub fn renewed_by(mut self, source: Arc<Source>) -> Self {
         self.renewal = Some(source);
@@ -108,13 +108,16 @@ impl Api {
         }
     }
 
-    /// Shows one more header with every request.
+    /// Adds a header to every request.
     ///
     /// # Errors
-    /// When the value cannot stand in a header.
+    /// When the value is not valid in a header.
     pub fn with_header(mut self, name: &'static str, value: &str) -> Result<Self, Failure> {
-        let mut value = HeaderValue::from_str(value)
-            .map_err(|_| Failure::usage(format!("the value for {name} is unreadable")))?;
+        let mut value = HeaderValue::from_str(value).map_err(|_| {
+            Failure::usage(format!(
+                "the value for {name} is not valid in an HTTP header"
+            ))
+        })?;
         value.set_sensitive(true);
         self.header = Some((HeaderName::from_static(name), value));
         Ok(self)
@@ -125,7 +128,7 @@ impl Api {
         Ok(self.send(&route.request).await?.1)
     }
 
-    /// Sends a request and parses its answer. `unreadable` words the failure to parse it.
+    /// Sends a request and parses its answer. `unreadable` builds the message for a parse error.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         route: Route<T>,
@@ -149,7 +152,7 @@ impl Api {
                 cursor => page = route.request.page(cursor),
             }
         }
-        let message = format!("the listing of {} does not end", route.request.target);
+        let message = format!("the listing of {} has too many pages", route.request.target);
         Err(Failure::failed(message))
     }
 
@@ -167,7 +170,7 @@ impl Api {
         Ok(items)
     }
 
-    /// Creates something; a server that has the very same answers with it.
+    /// Sends a create request. If an identical item exists, the server returns that item.
     pub(crate) async fn make<T>(&self, route: Route<T>) -> Result<(Created, Value), Failure> {
         Ok(match self.send(&route.request).await? {
             (StatusCode::CREATED, answer) => (Created::New, answer),
@@ -176,7 +179,7 @@ impl Api {
     }
 
     async fn send(&self, request: &Request) -> Result<(StatusCode, Value), Failure> {
-        // A URL resolves dots, so the request would reach another route.
+        // URL parsing resolves `.` and `..`, so the request would reach another route.
         let path = request.target.split('?').next().unwrap_or_default();
         if let Some(name) = path.split('/').find(|part| matches!(*part, "." | "..")) {
             return Err(Failure::usage(format!("{name:?} is not a valid name")));
@@ -194,7 +197,7 @@ impl Api {
                     Some(wait) => tokio::time::sleep(wait).await,
                     None => return Err(failure),
                 },
-                // The credential is looked at first, so nothing was done.
+                // The server checks the credential first, so a retry is safe.
                 Some("unauthorized" | "revoked" | "forbidden") => match renewal.take() {
                     Some(source) => match Box::pin(source.next_token()).await {
                         Ok(another) if Some(&another) != token.as_ref() => token = Some(another),
@@ -244,7 +247,8 @@ impl Api {
         match failed {
             HttpFailed::Refused(status, body) => self.refused(status, body, writes),
             HttpFailed::Certificate { code, detail } => {
-                let message = format!("{who} refuses this client in the handshake: {detail}");
+                let message =
+                    format!("{who} refused this client during the TLS handshake: {detail}");
                 let failure = Failure::new(Exit::Refused, message);
                 failure.with_code(code).with_hint(CERTIFICATE_HINT)
             }
@@ -289,21 +293,21 @@ impl Api {
             }
         }
         if status == StatusCode::UNAUTHORIZED {
-            // The control plane looks at the credential before it looks for the tenant, so a
-            // tenant that does not exist says the same as a bad token.
+            // The control plane checks the credential before the tenant, so an unknown tenant looks like a bad
+            // token.
             failure = failure.with_hint(
                 "the token is wrong or expired, or the tenant does not exist; \
-                 `felixctl token decode` shows what it says",
+                 `felixctl token decode` shows its claims",
             );
         }
         failure
     }
 }
 
-/// What to do when no server answers.
+/// The hint for when no server answers.
 pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts a node; `felixctl context show` lists the addresses in use";
 
-/// The advice that fits the reason why no connection was made.
+/// Chooses the hint for a failed connection.
 pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
     if reason.contains("UnknownIssuer") || reason.contains("BadSignature") {
         "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE` with a context that works, such as a member's"
@@ -316,7 +320,7 @@ pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
     }
 }
 
-/// What to do when a server wants another certificate.
+/// The hint for when a server refuses the client certificate.
 pub(crate) const CERTIFICATE_HINT: &str =
     "give --client-cert-file and --client-key-file, signed by an authority that the server trusts";
 
@@ -411,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_no_refusal_of_ours_is_still_understood() {
+    fn an_error_without_a_felix_body_still_gets_an_exit_status() {
         let failure = api().refused(StatusCode::BAD_GATEWAY, None, true);
         assert_eq!(failure.exit, Exit::Unavailable);
         assert_eq!(
@@ -433,11 +437,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_to_a_closed_port_did_nothing_and_says_so() {
+    async fn a_write_to_a_closed_port_is_reported_as_unavailable() {
         let failure = api()
             .call(routes::delete_tenant("x"))
             .await
-            .expect_err("nobody listens");
+            .expect_err("the port is closed");
         assert_eq!(failure.exit, Exit::Unavailable);
     }
 }

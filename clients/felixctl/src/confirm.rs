@@ -1,10 +1,10 @@
-//! Asking before something is destroyed.
+//! Asks for confirmation before something is destroyed.
 
 use std::io::{self, BufRead, IsTerminal as _, Write};
 
 use crate::exit::{Exit, Failure};
 
-/// Whether the person said beforehand that he does not want to be asked.
+/// Whether to ask for confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asking {
     /// Ask on a terminal; without one, refuse.
@@ -19,11 +19,11 @@ impl From<bool> for Asking {
     }
 }
 
-/// Asks for the name of what is about to be destroyed, so that a wrong terminal or a reflex does
-/// not do it. Without a terminal there is nobody to ask, and the command is refused.
+/// Asks the user to type the name of the item to destroy, which guards against a wrong terminal or a reflex. Without
+/// a terminal, the command is refused.
 ///
 /// # Errors
-/// When the answer is another one, there is nobody to ask, or the terminal fails.
+/// When the answer is wrong, there is no terminal, or the terminal fails.
 pub fn destroy(what: &str, name: &str, asking: Asking) -> Result<(), Failure> {
     if asking == Asking::Never {
         return Ok(());
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_name_itself_goes_on() {
+    fn only_the_exact_name_confirms() {
         assert!(answer("orders\n").is_ok());
         for typed in ["", "\n", "y\n", "yes\n", "Orders\n", "orders2\n"] {
             assert_eq!(answer(typed).expect_err(typed).exit, Exit::Failed);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn yes_is_never_asked() {
+    fn the_yes_flag_skips_the_prompt() {
         assert!(destroy("stream orders", "orders", Asking::from(true)).is_ok());
     }
 }

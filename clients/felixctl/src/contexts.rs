@@ -1,5 +1,5 @@
-//! The file of named connection settings. It holds tokens, so only its owner may read it, and a
-//! crash in the middle of a write must leave the old file or the new one, never half of either.
+//! Reads and writes the file of named connection settings. It holds tokens, so only its owner may read it. Writes
+//! are atomic, so a crash leaves either the old file or the new one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,10 +24,10 @@ pub struct Contexts {
     pub contexts: BTreeMap<String, Connection>,
 }
 
-/// Why the contexts could not be read, changed or kept.
+/// Why the contexts could not be read, changed or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextsRefused {
-    /// The file is no TOML, or has a key that means nothing.
+    /// The file is not valid TOML, or has an unknown key.
     #[error("{file} is invalid: {why}", file = file.display())]
     Malformed {
         /// The file.
@@ -43,13 +43,13 @@ pub enum ContextsRefused {
         /// Names close to it.
         matches: Vec<String>,
     },
-    /// A context of this name exists and was not to be replaced.
+    /// A context of this name already exists.
     #[error("context {name} already exists")]
     Exists {
         /// The name.
         name: String,
     },
-    /// A name that would be awkward in a file and in a shell.
+    /// The name has characters that are awkward in a file name or a shell.
     #[error("{name:?} is not a valid context name; use letters, digits, - _ and .")]
     BadName {
         /// The name.
@@ -60,7 +60,7 @@ pub enum ContextsRefused {
     Io {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -105,8 +105,8 @@ impl Contexts {
         })
     }
 
-    /// Expands `~` in every path, and starts relative paths at the directory of the contexts
-    /// `file`. A relative path that exists only from the working directory stays as it is.
+    /// Expands `~` in every path, and resolves relative paths against the directory of the contexts `file`. A
+    /// relative path that exists only under the working directory stays as it is.
     #[must_use]
     pub fn with_full_paths(mut self, file: &Path) -> Self {
         for context in self.contexts.values_mut() {
@@ -137,7 +137,7 @@ impl Contexts {
         self
     }
 
-    /// Writes the file in one step, readable by its owner only.
+    /// Writes the file atomically, readable only by its owner.
     ///
     /// # Errors
     /// When the directory or the file cannot be written.
@@ -162,10 +162,10 @@ impl Contexts {
             })
     }
 
-    /// Adds a context. The first one is selected by itself.
+    /// Adds a context. It is selected if no other is.
     ///
     /// # Errors
-    /// When the name is taken and `replace` is not asked for, or is no good name.
+    /// When the name is invalid, or is in use and `taken` is [`Taken::Refuse`].
     pub fn add(
         &mut self,
         name: &str,
@@ -193,17 +193,17 @@ impl Contexts {
     /// Selects a context.
     ///
     /// # Errors
-    /// When there is none of this name.
+    /// When it does not exist.
     pub fn select(&mut self, name: &str) -> Result<(), ContextsRefused> {
         self.get(name)?;
         self.current = Some(name.to_owned());
         Ok(())
     }
 
-    /// Forgets a context; if it was selected, none is.
+    /// Removes a context, and clears the selection if it was selected.
     ///
     /// # Errors
-    /// When there is none of this name.
+    /// When it does not exist.
     pub fn remove(&mut self, name: &str) -> Result<(), ContextsRefused> {
         self.get(name)?;
         self.contexts.remove(name);
@@ -214,12 +214,12 @@ impl Contexts {
     }
 }
 
-/// What to do when a name is taken.
+/// Whether to replace a context that has the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// Say so and change nothing.
+    /// Fail and change nothing.
     Refuse,
-    /// Put the new one in its place.
+    /// Replace the existing context.
     Replace,
 }
 
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_the_selected_context_selects_none() {
+    fn removing_the_selected_context_clears_the_selection() {
         let mut contexts = Contexts::default();
         contexts
             .add("dev", connection("a"), Taken::Refuse)

@@ -1,4 +1,4 @@
-//! What a finished command tells the shell, and what a failed one tells the person.
+//! Defines the exit statuses and the error that a failed command prints.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -10,24 +10,24 @@ use crate::output::{escape, escape_json, escape_line};
 /// The exit status of every command. A status never changes its meaning; scripts rely on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// The command did what it was asked.
+    /// The command succeeded.
     Ok = 0,
-    /// It failed for a reason that none of the other statuses names.
+    /// It failed for a reason that no other status covers.
     Failed = 1,
-    /// The arguments, the settings or the input could not be understood; nothing was sent.
+    /// The arguments, the settings or the input were invalid. Nothing was sent.
     Usage = 2,
     /// A tenant, namespace, stream, cache, context or file that was named does not exist.
     NotFound = 3,
-    /// The server understood and said no: credential, permission or a limit.
+    /// The server refused because of a credential, a permission or a limit.
     Refused = 4,
-    /// Nobody answered, or the answer was "not now". Trying again later is safe.
+    /// No server answered, or the server was temporarily unavailable. Retrying later is safe.
     Unavailable = 5,
-    /// A write may or may not have been made. Trying again blindly could make it twice.
+    /// A write may or may not have been made. Retrying without a check could duplicate it.
     OutcomeUnknown = 6,
-    /// What exists contradicts what was asked: a name already taken, an offset already used, a version that has
-    /// changed, a claim that has lapsed.
+    /// The request conflicts with the current state: a name or offset is taken, a version has changed, or a claim
+    /// has expired.
     Conflict = 7,
-    /// The person pressed Ctrl-C.
+    /// The user pressed Ctrl-C.
     Interrupted = 130,
 }
 
@@ -58,17 +58,17 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command failed, in the form in which it is shown: one sentence, what to do next, and the
-/// exit status. It is the last stop of every typed error of the client and the control plane.
+/// A command's error as it is shown: a message, a hint and the exit status. Every error from the client and the
+/// control plane is converted to this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The status the process ends with.
+    /// The process's exit status.
     pub exit: Exit,
     /// One sentence in plain words.
     pub message: String,
-    /// The server's own code (`not_found`, `overloaded`, …) when a server said no.
+    /// The server's error code (`not_found`, `overloaded`, …), if a server refused.
     pub code: Option<String>,
-    /// What the person could do next.
+    /// Advice for the user.
     pub hint: Option<String>,
     /// More fields of the JSON error, such as `current_version`.
     pub details: Box<Map<String, Value>>,
@@ -77,7 +77,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure with a status and a sentence.
+    /// A failure with an exit status and a message.
     #[must_use]
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self {
@@ -90,19 +90,19 @@ impl Failure {
         }
     }
 
-    /// Arguments, settings or input that could not be understood.
+    /// A failure caused by invalid arguments, settings or input.
     #[must_use]
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
 
-    /// A failure that no other status names.
+    /// A failure that no other status covers.
     #[must_use]
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(Exit::Failed, message)
     }
 
-    /// The person pressed Ctrl-C.
+    /// The user pressed Ctrl-C.
     #[must_use]
     pub fn interrupted() -> Self {
         Self::new(Exit::Interrupted, "interrupted")
@@ -115,7 +115,7 @@ impl Failure {
         self
     }
 
-    /// Adds what the person could do next.
+    /// Adds advice for the user.
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -143,7 +143,7 @@ impl Failure {
         self
     }
 
-    /// The lines shown on standard error for a person.
+    /// Formats the failure as text for standard error.
     #[must_use]
     pub fn for_people(&self) -> String {
         let mut text = format!("error: {}", escape_line(self.message.as_bytes()));
@@ -163,7 +163,7 @@ impl Failure {
         escape(text.as_bytes())
     }
 
-    /// The one line shown on standard error when `--json` was asked for.
+    /// Formats the failure as one line of JSON, for `--json`.
     #[must_use]
     pub fn for_machines(&self) -> String {
         let mut object = Map::clone(&self.details);

@@ -1,11 +1,11 @@
-//! What the libraries underneath have to say, on standard error, when somebody wants to hear it.
+//! Sends the libraries' logs to standard error.
 
 use std::io::{IsTerminal as _, Write as _};
 
 use crate::cli::Command;
 
-/// Starts logging as loud as `-v` asked: a command is silent but for its own words, `dev` passes on
-/// the warnings of its servers. `RUST_LOG` overrules both.
+/// Starts logging at the level that `-v` sets. By default, commands log only errors, and `dev` also logs its
+/// servers' warnings. `RUST_LOG` overrides both.
 pub(crate) fn start(command: &Command, verbose: u8) {
     let level = match (command, verbose) {
         (Command::Dev(_) | Command::DevBroker { .. }, 0) => "warn",
@@ -18,11 +18,12 @@ pub(crate) fn start(command: &Command, verbose: u8) {
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false);
-    // A process that runs several command lines, as tests do, keeps its first logging.
+    // A process that runs several command lines, as tests do, keeps the first logger.
     let _ = logging.try_init();
 }
 
-/// Warns of the variables that `dev` ignores. Other commands run in any shell, so they warn only of near misses.
+/// Warns about environment variables that `dev` ignores. Other commands run in any shell, so they warn only about
+/// likely typos.
 pub(crate) fn warn_of_unknown_variables(command: &Command) {
     let is_dev = matches!(command, Command::Dev(_));
     if matches!(command, Command::DevBroker { .. }) {

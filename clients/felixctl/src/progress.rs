@@ -1,20 +1,20 @@
-//! Progress of long work: a bar on standard error where a person is looking, silence on a pipe.
+//! Draws progress bars on standard error, if it is a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// What the numbers of a bar count.
+/// The unit that a bar counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// Bytes.
     Bytes,
-    /// Records, files, samples: things.
+    /// Items such as records, files or samples.
     Things,
 }
 
-/// A bar for work whose size may be known. It draws on standard error, so what a command prints
-/// can be piped while the bar is seen; nothing is drawn when standard error is no terminal.
+/// A bar for work with an optional total. It draws on standard error, so it stays visible when the output is piped.
+/// It is hidden when standard error is not a terminal.
 #[must_use]
 pub fn bar(title: &str, total: Option<u64>, unit: Unit) -> ProgressBar {
     let target = ProgressDrawTarget::stderr_with_hz(8);
@@ -25,7 +25,7 @@ pub fn bar(title: &str, total: Option<u64>, unit: Unit) -> ProgressBar {
         (None, Unit::Bytes) => "{msg} {spinner} {bytes} {bytes_per_sec}",
         (None, Unit::Things) => "{msg} {spinner} {human_pos} {per_sec}",
     };
-    // The templates are the four above; a test keeps them good.
+    // A test checks that the four templates above are valid.
     let style =
         ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     bar.set_style(style);
@@ -37,7 +37,7 @@ pub(crate) fn output_is_file() -> bool {
     std::fs::metadata("/dev/stdout").is_ok_and(|it| it.is_file())
 }
 
-/// A bar that fills by itself over a known time, for measurements that simply last.
+/// A bar for a measurement of known duration, counted in milliseconds.
 #[must_use]
 pub fn clock(title: &str, total: Duration) -> ProgressBar {
     let ms = u64::try_from(total.as_millis()).unwrap_or(u64::MAX);
@@ -56,13 +56,13 @@ mod tests {
 
     #[test]
     fn a_bar_on_a_pipe_draws_nothing() {
-        // Under the test runner standard error is no terminal.
+        // Under the test runner, standard error is not a terminal.
         let bar = bar("copying", Some(10), Unit::Bytes);
         assert!(bar.is_hidden() || !std::io::IsTerminal::is_terminal(&std::io::stderr()));
     }
 
     #[test]
-    fn every_template_is_good() {
+    fn every_template_is_valid() {
         for template in [
             "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}",
             "{msg} {wide_bar} {human_pos}/{human_len} {per_sec} {eta}",

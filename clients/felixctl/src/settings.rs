@@ -1,5 +1,5 @@
-//! The connection settings in force: flag before environment before context before credentials file
-//! before default, and where each one came from.
+//! Resolves the connection settings and records the origin of each. The order of precedence is flag, environment,
+//! context, credentials file, default.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,13 +22,13 @@ use crate::trust::{Identity, Tls};
 /// No server accepts a larger token.
 pub(crate) const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 
-/// Where a setting came from.
+/// The origin of a setting, from the lowest precedence to the highest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-    /// Nobody said it.
+    /// It is not set.
     Unset,
-    /// The program's own choice.
+    /// The built-in default.
     Default,
     /// The credentials file.
     Credentials,
@@ -40,7 +40,7 @@ pub enum Origin {
     Flag,
 }
 
-/// Names of the connection settings, as the flags have them with `_` for `-`.
+/// The names of the connection settings: the flags' names, with `_` for `-`.
 const NAMES: [&str; 16] = [
     "brokers",
     "tenant",
@@ -67,28 +67,28 @@ pub struct Setting {
     pub setting: &'static str,
     /// Its value; tokens are redacted.
     pub value: Option<String>,
-    /// Where it came from.
+    /// Its origin.
     pub origin: Origin,
 }
 
-/// The settings in force.
+/// The effective connection settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Name of the context used, when one is.
+    /// The name of the context in use, if any.
     pub context: Option<String>,
     connection: Connection,
     credentials: Option<CredentialsFile>,
     origins: BTreeMap<&'static str, Origin>,
 }
 
-/// Which of the settings on the command line came from a flag and which from the environment.
+/// Records which settings came from a flag and which from the environment.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
     origins: BTreeMap<&'static str, Origin>,
 }
 
 impl Given {
-    /// Looks through what clap found, down to the last subcommand.
+    /// Reads each setting's origin from clap's matches for the innermost subcommand.
     #[must_use]
     pub fn from_matches(matches: &ArgMatches) -> Self {
         let mut leaf = matches;
@@ -97,7 +97,7 @@ impl Given {
         }
         let mut origins = BTreeMap::new();
         for name in NAMES {
-            // Asking for an argument that a command does not have panics in clap, so ask first.
+            // clap panics on an argument that the command does not have, so check first.
             let source = leaf
                 .try_contains_id(name)
                 .is_ok()
@@ -111,8 +111,7 @@ impl Given {
         Self { origins }
     }
 
-    /// The part of a connection that flags gave, with relative paths made absolute: what
-    /// `context add` saves.
+    /// The settings that came from flags, with paths made absolute. `context add` saves these.
     #[must_use]
     pub fn only_flags(&self, connection: &Connection) -> Connection {
         let flag = |name: &str| self.origins.get(name) == Some(&Origin::Flag);
@@ -152,8 +151,8 @@ impl Given {
 }
 
 impl Settings {
-    /// Merges what was given with the context that was named, or else with the credentials file
-    /// or the selected context. A file and a context could belong to different clusters.
+    /// Merges the flags and environment with the named context, or else with either the credentials file or the
+    /// selected context. Those two are not combined, because they could belong to different clusters.
     ///
     /// # Errors
     /// When a context was named that does not exist, or the credentials file cannot be used.
@@ -252,7 +251,7 @@ impl Settings {
             origins,
         );
         fill(&mut own.ca_file, saved.ca_file, "ca_file", origins);
-        // Of two pairs no pair is made: a certificate that was said more directly brings its key.
+        // Take the certificate and its key from the same source, so that they match.
         if own.client_cert_file.is_none() && own.client_key_file.is_none() {
             fill(
                 &mut own.client_cert_file,
@@ -282,8 +281,8 @@ impl Settings {
         fill(&mut own.sign_in, saved.sign_in, "sign_in", origins);
     }
 
-    /// A token and a file with a token are two ways to say one thing: the one that was said more
-    /// directly wins, so that `--token-file` is not overruled by a token in the context.
+    /// Keeps either a token or its token file, whichever has the higher precedence. So `--token-file` overrides a
+    /// token in the context.
     fn keep_one_token(&mut self) {
         for (text, file) in [
             ("token", "token_file"),
@@ -311,7 +310,7 @@ impl Settings {
     /// The brokers to try.
     ///
     /// # Errors
-    /// When nobody said where brokers are.
+    /// When none is configured.
     pub fn brokers(&self) -> Result<&[String], Failure> {
         match self.connection.brokers.as_deref() {
             Some(brokers) if !brokers.is_empty() => Ok(brokers),
@@ -327,7 +326,7 @@ impl Settings {
             .ok_or_else(|| unset("tenant", "--tenant"))
     }
 
-    /// The namespace to act in; `default` unless somebody said otherwise.
+    /// The namespace to act in, or `default` if none is set.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.connection.namespace.as_deref().unwrap_or("default")
@@ -386,7 +385,7 @@ impl Settings {
         }
     }
 
-    /// How the control plane is trusted, and what is presented to it.
+    /// The trusted authorities and the client certificate for the control plane.
     pub fn controlplane_tls(&self) -> Result<Tls, Failure> {
         let own = self.connection.controlplane_ca_file.as_deref();
         // Without an authority of its own, the control plane may have a public certificate.
@@ -407,8 +406,8 @@ impl Settings {
         })
     }
 
-    /// What proves who is asking, for an audience. What was said more directly wins: a flag before
-    /// the environment before the context; of two things said alike, the one that renews itself.
+    /// The credential for an audience. A flag overrides the environment, which overrides the context. At equal
+    /// precedence, a sign-in or a service account's key overrides a plain token.
     pub fn credential(&self, audience: Audience) -> Result<Credential<'_>, Failure> {
         Ok(self.credential_with_origin(audience)?.1)
     }
@@ -442,7 +441,7 @@ impl Settings {
                 "service_account_key_file",
             ),
         ];
-        // Of several that are said equally directly, the last one is taken.
+        // `max_by_key` returns the last of equal maximums, so the order above breaks ties.
         said.into_iter()
             .filter_map(|(credential, name)| Some((self.origin(name), credential?)))
             .max_by_key(|(origin, _)| *origin)
@@ -452,7 +451,7 @@ impl Settings {
             })
     }
 
-    /// How the context's `login` signed in.
+    /// The options of the context's `login`.
     #[must_use]
     pub fn sign_in(&self) -> Option<&SignIn> {
         self.connection.sign_in.as_ref()
@@ -461,7 +460,7 @@ impl Settings {
     /// The control plane's addresses, separated by commas.
     ///
     /// # Errors
-    /// When nobody said where it is.
+    /// When none is configured.
     pub fn controlplane_urls(&self) -> Result<&str, Failure> {
         self.connection
             .controlplane_url
@@ -470,16 +469,16 @@ impl Settings {
             .ok_or_else(|| unset("control plane address", "--controlplane-url"))
     }
 
-    /// The first of the control plane's addresses, without a slash at its end.
+    /// The control plane's first address, without a trailing slash.
     pub fn controlplane_url(&self) -> Result<&str, Failure> {
         let first = Addresses::split(self.controlplane_urls()?).next();
         Ok(first.unwrap_or_default())
     }
 
-    /// Address of the broker's metrics and administration listener.
+    /// The address of the broker's metrics and administration listener.
     ///
     /// # Errors
-    /// When nobody said where it is.
+    /// When it is not configured.
     pub fn broker_admin_url(&self) -> Result<&str, Failure> {
         self.connection
             .broker_admin_url
@@ -541,12 +540,12 @@ impl Settings {
     }
 }
 
-/// What proves who is asking.
+/// A credential that identifies the caller.
 #[derive(Clone, Copy, Debug)]
 pub enum Credential<'a> {
-    /// A token that somebody gave.
+    /// A token that the user supplied.
     Token(&'a Secret),
-    /// A file with a token, which somebody else renews.
+    /// A file with a token, which another program renews.
     TokenFile(&'a Path),
     /// The tokens of `login`.
     SignIn(&'a SignIn),
@@ -575,7 +574,7 @@ fn fill<T>(
 pub fn read_token(file: &Path) -> Result<Secret, Failure> {
     let not_a_token =
         |why: &str| Failure::usage(format!("{} is not a token: {why}", file.display()));
-    // Room for UTF-16 and for what surrounds the token.
+    // Allow extra space for UTF-16 and for text around the token.
     match crate::text::read(file, 4 * TOKEN_BYTES_MAX) {
         Ok(text) => bare_token(&text).map_err(not_a_token),
         Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
@@ -588,7 +587,7 @@ pub fn read_token(file: &Path) -> Result<Secret, Failure> {
     }
 }
 
-/// A token without what gets copied along with it: spaces, quotes, `Bearer` or a byte-order mark.
+/// Strips the text that is often copied with a token: spaces, quotes, `Bearer` or a byte-order mark.
 ///
 /// # Errors
 /// When the rest cannot be a token.

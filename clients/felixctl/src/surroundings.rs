@@ -1,19 +1,18 @@
-//! What the process is told by its surroundings, read in this one place: where the person keeps
-//! configuration and data, and whether colours are wanted.
+//! Reads the configuration directory, the data directory and `NO_COLOR` from the environment.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use crate::exit::Failure;
 
-/// The part of the environment that is no connection setting.
+/// The environment's settings, apart from the connection settings.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// Directory for configuration: `$XDG_CONFIG_HOME`, else what the system has for it.
+    /// The configuration directory: `$XDG_CONFIG_HOME`, or else the system's default.
     pub config_home: Option<PathBuf>,
-    /// Directory for data: `$XDG_DATA_HOME`, else what the system has for it.
+    /// The data directory: `$XDG_DATA_HOME`, or else the system's default.
     pub data_home: Option<PathBuf>,
-    /// Whether `NO_COLOR` is set to anything but nothing.
+    /// Whether `NO_COLOR` is set and not empty.
     pub no_color: bool,
 }
 
@@ -24,7 +23,7 @@ impl Surroundings {
         Self::from_lookup(|name| std::env::var_os(name))
     }
 
-    /// Reads an environment given as a function, which is what tests do.
+    /// Reads the environment through a function, for tests.
     #[must_use]
     pub fn from_lookup(lookup: impl Fn(&str) -> Option<OsString>) -> Self {
         let set = |name: &str| lookup(name).filter(|value| !value.is_empty());
@@ -39,8 +38,7 @@ impl Surroundings {
         } else {
             (under_home(".config"), under_home(".local/share"))
         };
-        // A relative directory here would mean another place in every working directory, and the
-        // specification of these variables says to ignore it.
+        // Ignore relative paths, as the XDG specification requires. They would depend on the working directory.
         let absolute = |name: &str| path(name).filter(|path| path.is_absolute());
         Self {
             config_home: absolute("XDG_CONFIG_HOME").or(config),
@@ -49,10 +47,10 @@ impl Surroundings {
         }
     }
 
-    /// The file with the contexts.
+    /// The path of the contexts file.
     ///
     /// # Errors
-    /// When the person has no home directory at all.
+    /// When the user has no home directory.
     pub fn config_file(&self) -> Result<PathBuf, Failure> {
         let home = self.config_home.as_ref().ok_or_else(|| {
             Failure::usage("there is no home directory to keep contexts in")
@@ -61,10 +59,10 @@ impl Surroundings {
         Ok(home.join("felixctl").join("config.toml"))
     }
 
-    /// The directory of the development node.
+    /// The development node's directory.
     ///
     /// # Errors
-    /// When the person has no home directory at all.
+    /// When the user has no home directory.
     pub fn dev_dir(&self) -> Result<PathBuf, Failure> {
         let home = self.data_home.as_ref().ok_or_else(|| {
             Failure::usage("there is no home directory to keep data in")
@@ -111,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_home_the_person_is_told_what_to_set() {
+    fn a_missing_home_directory_is_a_usage_error() {
         assert_eq!(
             with(&[]).config_file().expect_err("no home").exit,
             crate::exit::Exit::Usage

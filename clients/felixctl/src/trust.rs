@@ -12,11 +12,11 @@ use crate::exit::Failure;
 /// Files for connections to an `https` listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The authority of its certificate, when it is not the machine's.
+    /// The authority that signed its certificate, if the machine does not already trust it.
     pub ca_file: Option<PathBuf>,
-    /// Whether the machine's authorities are trusted beside that file.
+    /// Whether to trust the machine's authorities as well as that file.
     pub system_roots: bool,
-    /// What this side presents.
+    /// The client certificate.
     pub identity: Option<Identity>,
 }
 
@@ -36,12 +36,12 @@ pub(crate) fn client_config(url: &str, files: &Tls) -> Result<ClientConfig, Fail
         roots = tls::read_roots(file).map_err(|error| Failure::usage(error.to_string()))?;
     }
     if (files.ca_file.is_none() || files.system_roots) && url.contains("https://") {
-        // Some machines have one odd certificate among two hundred good ones.
+        // Skip certificates that cannot be parsed, because some machines have one in their store.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {
             return Err(
                 Failure::usage("this machine has no certificate authorities")
-                    .with_hint("name the control plane's with --ca-file"),
+                    .with_hint("give the control plane's authority with --ca-file"),
             );
         }
     }
@@ -90,7 +90,7 @@ pub(crate) fn trust_brokers(
     })
 }
 
-/// Each certificate of a file as PEM, and nothing else that the file holds.
+/// Returns each certificate in a file as PEM, and drops the file's other contents.
 pub(crate) fn read_certificates(file: &Path) -> Result<Vec<String>, Failure> {
     let all = tls::read_certificates(file).map_err(|error| Failure::usage(error.to_string()))?;
     let pem = |der: &[u8]| {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_to_present_must_be_readable_and_fit_its_key() {
+    fn a_client_certificate_must_be_readable_and_match_its_key() {
         let directory = tempfile::tempdir().expect("a directory");
         let files = crate::dev::certificates(directory.path()).expect("certificates");
         let with = |cert_file: &Path, key_file: &Path| Tls {

@@ -1,4 +1,4 @@
-//! Measurements.
+//! The arguments of `felixctl bench`.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ Each figure measures the whole system, with encryption and the client
 included. Figures vary between machines, so compare runs made back to back."
 )]
 pub struct Bench {
-    /// What to measure
+    /// The benchmark to run
     #[command(subcommand)]
     pub command: BenchCommand,
 }
 
-/// What to measure.
+/// The benchmarks.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BenchCommand {
     /// Time from publish to delivery at every subscriber, one record at a time
     Latency(Latency),
-    /// Deliveries a second to many subscribers, published in batches
+    /// Deliveries per second to many subscribers, published in batches
     Fanout(Fanout),
-    /// Acknowledged records a second into a durable stream
+    /// Acknowledged records per second into a durable stream
     Ingest(Ingest),
-    /// Gets or puts a second of a cache on disk, and how long one takes
+    /// Throughput and latency of gets or puts on a durable cache
     Cache(CacheBench),
-    /// Additions a second to the counters of a cache on disk
+    /// Additions per second to the counters of a durable cache
     Counter(CounterBench),
-    /// Records a second that the workers of a group take and acknowledge
+    /// Records per second that a group's workers claim and acknowledge
     Group(GroupBench),
     /// How long a watch takes to deliver every current value, and then the first change
     Watch(WatchBench),
@@ -52,7 +52,7 @@ pub struct Common {
     /// Use this existing stream [default: a new one, removed afterwards]
     #[arg(long, value_name = "STREAM")]
     pub stream: Option<String>,
-    /// Threads of the client; one is best where broker and client share two processors
+    /// Client threads; one is best when the broker and the client share two cores
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub threads: usize,
 }
@@ -69,8 +69,8 @@ pub struct Latency {
     /// Connections the subscribers share
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub sub_connections: usize,
-    /// Publish at this steady rate and count waiting for the previous record as latency
-    /// (0 = the next record goes out when the last was delivered)
+    /// Publish at this steady rate, and count time spent waiting for the previous record as latency (0 = send each
+    /// record once the last is delivered)
     #[arg(long, default_value_t = 0, value_name = "PER_SECOND")]
     pub rate: u64,
     /// Measure on a durable stream
@@ -78,7 +78,7 @@ pub struct Latency {
     pub durable: bool,
 }
 
-/// Deliveries a second to many subscribers, published in batches.
+/// Deliveries per second to many subscribers, published in batches.
 #[derive(Clone, Debug, Args)]
 pub struct Fanout {
     /// Options that all benchmarks share.
@@ -93,8 +93,8 @@ pub struct Fanout {
     /// Records in a batch
     #[arg(long, default_value_t = 64, value_name = "N")]
     pub batch: usize,
-    /// Records that may be published and not yet received by the slowest subscriber
-    /// [default: 8192 at fan-out 1, fewer the more subscribers]
+    /// How many records the publisher may be ahead of the slowest subscriber [default: 8192 at fan-out 1, fewer with
+    /// more subscribers]
     #[arg(long, value_name = "N")]
     pub window: Option<u64>,
     /// Measure on a durable stream
@@ -102,7 +102,7 @@ pub struct Fanout {
     pub durable: bool,
 }
 
-/// Acknowledged records a second into a durable stream.
+/// Acknowledged records per second into a durable stream.
 #[derive(Clone, Debug, Args)]
 pub struct Ingest {
     /// Options that all benchmarks share.
@@ -131,13 +131,13 @@ pub struct Ingest {
     pub memory: bool,
 }
 
-/// Gets or puts a second of a cache on disk, and how long one takes.
+/// Throughput and latency of gets or puts on a durable cache.
 #[derive(Clone, Debug, Args)]
 pub struct CacheBench {
     /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
-    /// What to do
+    /// The operation to measure
     #[arg(long, default_value = "get", value_parser = ["get", "put"], value_name = "OPERATION")]
     pub operation: String,
     /// Clients, each with one call in flight
@@ -151,7 +151,7 @@ pub struct CacheBench {
     pub keys: u64,
 }
 
-/// Additions a second to the counters of a cache on disk.
+/// Additions per second to the counters of a durable cache.
 #[derive(Clone, Debug, Args)]
 pub struct CounterBench {
     /// Options that all benchmarks share.
@@ -171,7 +171,7 @@ pub struct CounterBench {
     pub keys: u64,
 }
 
-/// Records a second that the workers of a group take and acknowledge.
+/// Records per second that a group's workers claim and acknowledge.
 #[derive(Clone, Debug, Args)]
 pub struct GroupBench {
     /// Options that all benchmarks share.

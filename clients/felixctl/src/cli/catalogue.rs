@@ -1,4 +1,4 @@
-//! What the control plane keeps: tenants, namespaces, streams, caches.
+//! The arguments of the commands for tenants, namespaces, streams and caches.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub struct StreamCreate {
     /// [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
-    /// What an in-memory stream does with a reader that cannot keep up [default: drop_new]
+    /// How an in-memory stream handles a reader that cannot keep up [default: drop_new]
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
     /// How long to keep records
@@ -106,13 +106,13 @@ pub struct StreamCreate {
 pub struct StreamSet {
     /// The stream
     pub stream: String,
-    /// How long to keep records; "default" removes the bound
+    /// How long to keep records; "default" removes the limit
     #[arg(long, value_name = "TIME|default")]
     pub retention_age: Option<String>,
-    /// How many bytes a shard may keep; "default" removes the bound
+    /// How many bytes a shard may keep; "default" removes the limit
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
-    /// Let retention remove old events that an older release kept because the stream has commits; state stays
+    /// Let retention remove old events from a stream with commits, which older releases kept; state is not removed
     #[arg(long)]
     pub retention_covers_commits: bool,
     /// Copies of each shard; new ones are filled while the stream is in use
@@ -127,7 +127,7 @@ pub struct StreamSet {
     /// When written records are flushed to the disk
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
-    /// What an in-memory stream does with a reader that cannot keep up
+    /// How an in-memory stream handles a reader that cannot keep up
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
     /// Delete old records by retention, or keep the latest record of each key

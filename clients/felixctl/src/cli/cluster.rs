@@ -14,10 +14,10 @@ pub enum BrokerCommand {
         /// The broker
         name: String,
     },
-    /// Say whether every durable shard stays served if a broker stops now
+    /// Check that every durable shard stays available if a broker stops now
     #[command(after_help = "\
-It fails, with the reasons, while a shard needs this broker: it has fewer than three copies, or too
-few of the others are current.
+It fails and lists the reasons while a shard needs this broker: the shard has fewer than three
+copies, or too few of the others are current.
 
 Examples:
   felixctl broker can-stop dev-2 --wait")]
@@ -25,7 +25,7 @@ Examples:
     /// Move a broker's shards to other brokers, so that it can be stopped
     #[command(after_help = "\
 Followers stay if there is no spare broker for them. In-memory streams and caches restart empty
-elsewhere. The broker stays drained, also after a restart, until `felixctl broker restore`.
+elsewhere. The broker stays drained, even after a restart, until `felixctl broker restore`.
 
 Examples:
   felixctl broker drain dev-2 --wait")]
@@ -42,7 +42,7 @@ Examples:
         /// The broker
         name: String,
     },
-    /// Remove a drained or dead broker for good, and rebuild its replicas elsewhere
+    /// Permanently remove a drained or dead broker, and rebuild its replicas elsewhere
     #[command(visible_alias = "rm")]
     Remove {
         /// The broker
@@ -94,7 +94,7 @@ pub enum ShardCommand {
     Info(ShardName),
     /// Make another broker a shard's leader, copying the shard to it if needed
     #[command(after_help = "\
-If the broker has no copy, it takes over that of the old leader. An in-memory shard restarts empty.
+If the broker has no copy, it replaces the old leader's copy. An in-memory shard restarts empty.
 
 Examples:
   felixctl shard move orders --shard 2 --to dev-3 --wait")]
@@ -111,9 +111,9 @@ Examples:
     },
     /// List the moves in progress
     Moves,
-    /// Take back a shard's move
+    /// Cancel a shard's move
     Cancel(ShardName),
-    /// Start no more moves for drains, lost brokers and rebalancing
+    /// Stop starting moves for drains, lost brokers and rebalancing
     Pause,
     /// Let moves start again
     Resume,
@@ -126,7 +126,7 @@ Examples:
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
     },
-    /// Serve a shard from its live replicas when the others are gone for good
+    /// Serve a shard from its live replicas when the others are permanently lost
     Promote {
         /// The shard.
         #[command(flatten)]
@@ -153,8 +153,8 @@ pub struct ShardName {
 /// How a new stream or cache is replicated.
 #[derive(Clone, Debug, Args)]
 pub struct Replication {
-    /// Copies of each shard, the leader's included [default: 3 if durable and there are three or
-    /// more brokers, else 1]
+    /// Copies of each shard, including the leader's [default: 3 if durable and there are three or more brokers, else
+    /// 1]
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
     /// Consistency level to record; at either level, a majority of the copies stores each write [default: quorum

@@ -1,4 +1,4 @@
-//! Publishing and reading.
+//! The arguments of `pub`, `sub` and `read`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct Pub {
     pub stream: String,
     /// The record's value [default: one record per line of standard input]
     pub data: Option<String>,
-    /// Where the records come from.
+    /// The source of the records.
     #[command(flatten)]
     pub source: Source,
     /// Key of every record; records of one key keep their order
@@ -68,7 +68,7 @@ impl Pub {
     }
 }
 
-/// Where published records come from.
+/// The source of the records to publish.
 #[derive(Clone, Debug, Default, Args)]
 #[group(multiple = false)]
 pub struct Source {
@@ -86,12 +86,12 @@ pub struct Source {
     pub ndjson: bool,
 }
 
-/// When a publish is answered.
+/// When the broker acknowledges a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AckWord {
-    /// When each record is safe, as the stream defines safe
+    /// When each record is stored as the stream's settings require
     Message,
-    /// When each batch is safe; fastest with many records
+    /// When each batch is stored; fastest with many records
     Batch,
     /// Never; a lost record goes unnoticed
     None,
@@ -130,7 +130,7 @@ pub struct Sub {
     /// Streams to follow; 'orders.*' means all existing streams with that prefix
     #[arg(required = true)]
     pub stream: Vec<String>,
-    /// Where to begin: latest, earliest, an offset, or a time such as -10m or yesterday
+    /// The start position: latest, earliest, an offset, or a time such as -10m or yesterday
     #[arg(
         long,
         default_value = "latest",
@@ -154,7 +154,7 @@ Examples:
 pub struct Read {
     /// Stream to read
     pub stream: String,
-    /// Where to begin: earliest, an offset, or a time such as -10m or yesterday
+    /// The start position: earliest, an offset, or a time such as -10m or yesterday
     #[arg(
         long,
         default_value = "earliest",

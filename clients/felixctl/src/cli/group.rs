@@ -14,25 +14,25 @@ pub struct GroupOf {
     pub stream: String,
     /// The group
     pub group: String,
-    /// Only this shard (all of them otherwise)
+    /// Only this shard [default: all]
     #[arg(long, value_name = "N")]
     pub shard: Option<u32>,
 }
 
-/// One shard of a group, and records of it.
+/// Records in one shard of a group.
 #[derive(Clone, Debug, Args)]
 pub struct GroupClaims {
     /// The stream
     pub stream: String,
     /// The group
     pub group: String,
-    /// The records: OFFSET, or OFFSET:ATTEMPT for one of its deliveries
+    /// The records: OFFSET, or OFFSET:ATTEMPT for a specific delivery
     #[arg(required = true, value_name = "OFFSET[:ATTEMPT]")]
     pub records: Vec<String>,
     /// The shard
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub shard: u32,
-    /// Who holds them, if they were polled under a name
+    /// The consumer name that they were polled under, if any
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
 }
@@ -45,19 +45,19 @@ pub enum GroupCommand {
     Ls {
         /// Only this stream
         stream: Option<String>,
-        /// Only this shard (all of them otherwise)
+        /// Only this shard [default: all]
         #[arg(long, value_name = "N", requires = "stream")]
         shard: Option<u32>,
     },
-    /// Show how a group is doing, shard by shard
+    /// Show a group's position and lag for each shard
     #[command(visible_alias = "info")]
     Describe(GroupOf),
-    /// Create a group where it shall begin; one that has begun stays where it is
+    /// Create a group at a start position; an existing group does not move
     Create {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// Where it begins: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
+        /// The start position: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
         #[arg(
             long,
             default_value = "earliest",
@@ -77,49 +77,49 @@ pub enum GroupCommand {
         /// The group
         group: String,
     },
-    /// Move a group, and void its claims
+    /// Move a group to another position, and cancel its claims
     Seek {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// Where to: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
+        /// The new position: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
         #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
         to: Start,
     },
-    /// Forget a group: its position, claims and dead letters
+    /// Delete a group with its position, claims and dead letters
     Delete {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Take records to work on, and print them
+    /// Claim records and print them
     Poll(GroupPoll),
-    /// Finish records
+    /// Acknowledge records as done
     Ack(GroupClaims),
-    /// Give records back
+    /// Return records for redelivery
     Nack {
-        /// Which records.
+        /// The records.
         #[command(flatten)]
         claims: GroupClaims,
-        /// Hand them out again after this long
+        /// Redeliver them after this long
         #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
         delay: Option<Duration>,
     },
-    /// Hold records for longer
+    /// Extend the claims on records
     Extend {
-        /// Which records.
+        /// The records.
         #[command(flatten)]
         claims: GroupClaims,
-        /// How long from now on
+        /// How long the claims last from now
         #[arg(long, value_parser = crate::parse::duration, default_value = "30s", value_name = "TIME")]
         visibility: Duration,
     },
-    /// Work on a group's records until Ctrl-C
+    /// Process a group's records until Ctrl-C
     Consume(GroupConsume),
-    /// List, redrive and discard what could not be processed
+    /// List, redrive and discard dead letters
     #[command(subcommand)]
     DeadLetters(DeadLettersCommand),
 }
@@ -138,7 +138,7 @@ pub struct GroupPolicy {
     pub stream: String,
     /// The group
     pub group: String,
-    /// Attempts before a job becomes a dead letter, the first included
+    /// Attempts before a job becomes a dead letter, including the first
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub attempts: Option<u32>,
     /// Delay after the first failed attempt
@@ -201,7 +201,7 @@ fn rate(text: &str) -> Result<Rate, &'static str> {
     parsed.ok_or("write jobs per period, such as 10/s or 500/15m")
 }
 
-/// Take records to work on.
+/// Claim records and print them.
 #[derive(Clone, Debug, Args)]
 pub struct GroupPoll {
     /// The stream
@@ -223,21 +223,21 @@ pub struct GroupPoll {
     /// Poll under this name
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
-    /// Finish what is printed at once
+    /// Acknowledge the records as soon as they are printed
     #[arg(long)]
     pub ack: bool,
 }
 
-/// What happens to a record that was printed.
+/// Whether printed records are acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AckMode {
-    /// It is finished
+    /// Acknowledge each record
     Auto,
-    /// Nothing: it comes again when its claim lapses
+    /// Do not acknowledge; the record is redelivered when its claim expires
     None,
 }
 
-/// Work on a group's records.
+/// Process a group's records.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -255,10 +255,10 @@ pub struct GroupConsume {
     pub stream: String,
     /// The group
     pub group: String,
-    /// Name of this worker; after a restart it gets back first what it held [default: a random one]
+    /// Name of this worker; after a restart, it first gets the records that it held [default: a random one]
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
-    /// What happens to a record that was printed
+    /// Whether to acknowledge printed records
     #[arg(long, value_enum, default_value_t = AckMode::Auto, value_name = "WHEN")]
     pub ack: AckMode,
     /// Run this with the shell for each record; when it fails the record is retried
@@ -281,37 +281,37 @@ pub struct GroupConsume {
     pub count: Option<u64>,
 }
 
-/// Commands on what could not be processed.
+/// Commands on dead letters.
 #[derive(Debug, Subcommand)]
 pub enum DeadLettersCommand {
-    /// List what was set aside
+    /// List the dead letters
     #[command(visible_alias = "list")]
     Ls {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// At most this many of a shard
+        /// Show at most this many for each shard
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: usize,
     },
-    /// Hand out again what was set aside
+    /// Deliver dead letters to the group again
     Redrive {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// Which records; all of them otherwise
+        /// Only these records [default: all]
         #[arg(long = "offset", value_name = "OFFSET")]
         offsets: Vec<u64>,
     },
-    /// Drop what was set aside
+    /// Delete dead letters
     Discard {
-        /// Which group.
+        /// The group.
         #[command(flatten)]
         group: GroupOf,
-        /// Which records; all of them otherwise
+        /// Only these records [default: all]
         #[arg(long = "offset", value_name = "OFFSET")]
         offsets: Vec<u64>,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },

@@ -1,11 +1,11 @@
-//! Keeps the help of a command short: what it does, its own options and examples.
+//! Builds each command's help from its description, its own options and examples.
 
 use clap::{Arg, ArgAction, Command};
 
 /// Examples for the commands that have none in their definition.
 const EXAMPLES: &str = include_str!("examples.txt");
 const FOOTER: &str = "See `felixctl --help` for --json, --context and the connection options.";
-/// The commands of `felix-pipeline`, which need not be installed for this help.
+/// Lists the commands of `felix-pipeline`, so that this help works without that program.
 pub(super) const PIPELINE_COMMANDS: &str = "\
 Pipeline commands (each has its own --help):
   run      Run a pipeline
@@ -19,7 +19,7 @@ Pipeline commands (each has its own --help):
   migrate  Convert a StreamForge file
   schema   Print the JSON Schema of pipeline files";
 
-/// The command line as help shows it. Only `felixctl --help` lists the global options.
+/// Adds examples to each command's help, and hides the global options. Only `felixctl --help` lists those.
 #[must_use]
 pub fn with_short_help(root: Command) -> Command {
     // clap does not copy a global option into a command that already has one of that name.

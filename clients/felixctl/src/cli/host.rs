@@ -41,7 +41,7 @@ administrator, and prints the commands for the next two hosts.")]
         after_help = "Examples:\n  felixctl cluster invite\n  felixctl cluster invite --replace kestrel"
     )]
     Invite {
-        /// The new machine takes the name and the place of this lost host
+        /// Replace this lost host; the new machine takes its name and its role
         #[arg(long, value_name = "NAME")]
         replace: Option<String>,
         /// A member also runs the control plane and gets the authority's key [default: member, until there are three]
@@ -63,7 +63,7 @@ administrator, and prints the commands for the next two hosts.")]
         #[arg(long, value_name = "NAME")]
         remove: Vec<String>,
     },
-    /// Replace the certificate authority without a stop
+    /// Replace the certificate authority without downtime
     #[command(after_help = "\
 Examples:
   felixctl cluster rotate-ca
@@ -124,7 +124,7 @@ pub struct NewHost {
     /// The rack or availability zone
     #[arg(long, env = "FELIX_NODE_ZONE")]
     pub zone: Option<String>,
-    /// Where it keeps its data.
+    /// The host's directory.
     #[command(flatten)]
     pub home: HostDir,
 }
@@ -140,7 +140,7 @@ pub struct HostDir {
 /// The arguments of another program.
 #[derive(Clone, Debug, Args)]
 pub struct Passed {
-    /// Passed on as they are; `help` lists them
+    /// Arguments to pass on unchanged; `help` lists them
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub args: Vec<OsString>,
 }

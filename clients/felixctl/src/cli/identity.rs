@@ -19,8 +19,8 @@ Examples:
   felixctl login --context prod --controlplane-url https://felix.example.com:8443 --tenant acme \\
     --brokers felix.example.com:5000 --issuer https://login.example.com --client-id felixctl
 
-How you signed in is remembered in the context, so the next time `felixctl login` is enough. The
-tokens are kept beside the contexts in a file that only you may read, and renewed as needed.")]
+The context remembers these options, so next time `felixctl login` is enough. The tokens are
+kept beside the contexts in a file that only you may read, and renewed as needed.")]
 pub struct Login {
     /// The identity provider's exact issuer URL [default: as last time]
     #[arg(long, value_name = "URL")]
@@ -37,7 +37,7 @@ pub struct Login {
     /// Ask for an access token for this audience, and exchange that
     #[arg(long, value_name = "AUDIENCE")]
     pub audience: Option<String>,
-    /// Which token is exchanged [default: access-token with --audience, else id-token]
+    /// The token to exchange [default: access-token with --audience, else id-token]
     #[arg(long, value_enum, value_name = "WHICH")]
     pub exchange: Option<Upstream>,
     /// Redirect address [default: http://127.0.0.1:8250/callback, then ports 8251 and 8252]
@@ -54,12 +54,12 @@ pub struct Login {
 /// Commands on rules and roles.
 #[derive(Debug, Subcommand)]
 pub enum RbacCommand {
-    /// List the actions of rules, their objects, and the ready roles that have them
+    /// List the actions that rules can allow, their objects, and the ready roles that include them
     Actions,
-    /// Rules: which role may do what
+    /// Manage the rules that say what each role may do
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Role assignments
+    /// Manage role assignments
     #[command(subcommand)]
     Grouping(GroupingCommand),
 }
@@ -89,7 +89,7 @@ pub enum PolicyCommand {
     Add(PolicyRule),
     /// Remove a rule
     Rm {
-        /// Which rule.
+        /// The rule.
         #[command(flatten)]
         rule: PolicyRule,
         /// Do not ask for confirmation
@@ -98,7 +98,7 @@ pub enum PolicyCommand {
     },
 }
 
-/// Who has a role.
+/// A role assignment.
 #[derive(Clone, Debug, Args)]
 pub struct GroupingRule {
     /// A principal, or a group of an identity provider as group:ISSUER#NAME
@@ -107,7 +107,7 @@ pub struct GroupingRule {
     pub role: String,
 }
 
-/// Commands on who has which role.
+/// Commands on role assignments.
 #[derive(Debug, Subcommand)]
 pub enum GroupingCommand {
     /// List role assignments
@@ -124,7 +124,7 @@ pub enum GroupingCommand {
     Add(GroupingRule),
     /// Remove a role assignment
     Rm {
-        /// Which role of whom.
+        /// The role assignment.
         #[command(flatten)]
         rule: GroupingRule,
         /// Do not ask for confirmation
@@ -197,14 +197,13 @@ pub enum KeysCommand {
     /// Stage a key, wait until every broker knows it, and activate it
     #[command(after_help = "\
 The old key stays trusted, so no token is refused; retire it once the last token it signed
-has expired, 15 minutes later unless the control plane is set otherwise. With --emergency one new
-key takes the place of all others at once: use it when a key was stolen. Sessions get new
-tokens; all other tokens stop working.")]
+has expired, 15 minutes later by default. With --emergency one new key replaces all the others
+at once: use it when a key was stolen. Sessions get new tokens; all other tokens stop working.")]
     Rotate {
         /// Retire the old keys at once, which refuses every token they signed
         #[arg(long)]
         emergency: bool,
-        /// How long brokers get to learn of the new key before it signs
+        /// How long to wait for brokers to learn the new key before it signs
         #[arg(long, value_parser = crate::parse::duration, default_value = "10s", value_name = "TIME")]
         settle: Duration,
         /// Do not ask for confirmation
@@ -271,12 +270,12 @@ pub struct AccountCreate {
     /// Give it this role: role:publisher, role:worker, role:viewer or your own (repeatable)
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
-    /// How its key is made.
+    /// Options for the new key.
     #[command(flatten)]
     pub key: NewKey,
 }
 
-/// How a key is made and where it goes.
+/// Options for a new key and the file that stores it.
 #[derive(Clone, Debug, Default, Args)]
 pub struct NewKey {
     /// Write the key to this new file instead of showing it
@@ -324,7 +323,7 @@ pub enum ServiceKeyCommand {
     Add {
         /// The service account
         name: String,
-        /// How it is made.
+        /// Options for the new key.
         #[command(flatten)]
         key: NewKey,
     },
@@ -360,7 +359,7 @@ pub enum SessionCommand {
     },
 }
 
-/// What a revocation may be about, with a word about each.
+/// Parses the kind of a revocation, with help text for each kind.
 fn revoked_kind() -> impl TypedValueParser<Value = RevokedKind> {
     let kinds = RevokedKind::ALL.map(|kind| {
         let help = match kind {
@@ -379,7 +378,7 @@ fn revoked_kind() -> impl TypedValueParser<Value = RevokedKind> {
 /// Refuse tokens that were issued until now.
 #[derive(Clone, Debug, Args)]
 pub struct Revoke {
-    /// What the tokens have in common
+    /// The kind of id whose tokens are revoked
     #[arg(value_parser = revoked_kind())]
     pub kind: RevokedKind,
     /// The id of the principal, session, token (jti), role, issuer or tenant
@@ -397,7 +396,7 @@ pub struct Revoke {
     pub yes: bool,
 }
 
-/// Which records of the audit log.
+/// A filter for the audit log.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AuditFilter {
     /// Only events caused by this principal
@@ -414,7 +413,7 @@ pub struct AuditFilter {
 /// Read the audit log.
 #[derive(Clone, Debug, Args)]
 pub struct AuditLs {
-    /// Which records.
+    /// The filter.
     #[command(flatten)]
     pub filter: AuditFilter,
     /// Only records after this sequence number
@@ -441,7 +440,7 @@ pub enum AuditCommand {
     },
 }
 
-/// Whose quota. Without a flag, the tenant's.
+/// The owner of a quota. Without a flag, it is the tenant.
 #[derive(Clone, Debug, Default, Args)]
 #[group(multiple = false)]
 pub struct QuotaScope {
@@ -453,16 +452,16 @@ pub struct QuotaScope {
     pub of_principal: Option<String>,
 }
 
-/// Set limits. What is not given stays as it is; `none` lifts a limit.
+/// Set limits. Other limits stay as they are, and `none` removes a limit.
 #[derive(Clone, Debug, Args)]
 pub struct QuotaSet {
-    /// Whose.
+    /// The owner of the quota.
     #[command(flatten)]
     pub scope: QuotaScope,
-    /// Bytes published a second, as in 10MiB
+    /// Bytes published per second, as in 10MiB
     #[arg(long, value_name = "SIZE|none")]
     pub publish_bytes_per_second: Option<String>,
-    /// Records published a second
+    /// Records published per second
     #[arg(long, value_name = "N|none")]
     pub publish_records_per_second: Option<String>,
     /// Subscriptions open at a time
@@ -474,7 +473,7 @@ pub struct QuotaSet {
     /// Bytes in caches, as in 1GiB
     #[arg(long, value_name = "SIZE|none")]
     pub cache_bytes: Option<String>,
-    /// Bytes that one stream keeps at most, as in 100GiB
+    /// The most bytes that one stream may keep, as in 100GiB
     #[arg(long, value_name = "SIZE|none")]
     pub stream_retention_bytes: Option<String>,
     /// Retention of new Kafka topics that set no retention.ms, as in 7d
@@ -492,7 +491,7 @@ pub enum QuotaCommand {
     Set(QuotaSet),
     /// Remove all limits of a tenant, namespace or principal
     Rm {
-        /// Whose.
+        /// The owner of the quota.
         #[command(flatten)]
         scope: QuotaScope,
         /// Do not ask for confirmation

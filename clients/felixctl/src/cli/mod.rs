@@ -1,5 +1,5 @@
-//! The command line as clap sees it. Names and flags follow the ones the field already knows;
-//! each noun has its own file.
+//! Defines the command line for clap. Names and flags follow those of similar tools. Each group of commands has its
+//! own file.
 
 mod bench;
 mod catalogue;
@@ -74,10 +74,10 @@ use crate::sign_in::SignIn;
     max_term_width = 100
 )]
 pub struct Cli {
-    /// Where to connect, as whom, and how to print.
+    /// The connection and output options.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -88,10 +88,10 @@ pub fn command() -> clap::Command {
     spelling::lenient(Cli::command())
 }
 
-/// Flags every command has.
+/// The flags that every command accepts.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Global {
-    /// Where to connect and as whom.
+    /// The addresses and credentials.
     #[command(flatten)]
     pub connection: Connection,
     /// Use this named context instead of the selected one
@@ -127,7 +127,7 @@ pub struct Global {
 const GLOBAL: &str = "Global options";
 const CONNECTION: &str = "Connection (flag > environment > context)";
 
-/// Where to connect and as whom. The same flags are what `context add` saves.
+/// The addresses and credentials. `context add` saves these flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[command(next_help_heading = CONNECTION)]
@@ -231,13 +231,13 @@ pub struct Connection {
     #[arg(long, global = true, env = "FELIX_BROKER_ADMIN_URL", hide_env_values = true, value_name = "URL", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_admin_url: Option<String>,
-    /// How `login` signed in. A context that remembers it uses the tokens of that sign-in.
+    /// The options of the last `login`. If they are set, the context uses that sign-in's tokens.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign_in: Option<SignIn>,
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Start a node or a cluster for development
@@ -305,7 +305,7 @@ pub enum Command {
     /// Manage the control plane itself
     #[command(subcommand, name = "controlplane")]
     ControlPlane(ControlPlaneCommand),
-    /// Named connection settings
+    /// Manage named connection settings
     #[command(subcommand)]
     Context(ContextCommand),
     /// Show, decode and mint tokens
@@ -329,7 +329,7 @@ pub enum Command {
     /// Show and rotate the keys that sign the tenant's tokens
     #[command(subcommand)]
     Keys(KeysCommand),
-    /// Identities for workloads, with keys that Felix issues
+    /// Manage identities for workloads, with keys that Felix issues
     #[command(subcommand)]
     ServiceAccount(AccountCommand),
     /// Renew a credentials file, or print its settings for Kafka clients

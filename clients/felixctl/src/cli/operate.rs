@@ -1,4 +1,4 @@
-//! Running a node and the credentials around it.
+//! The arguments of the commands that run a node and manage its backups, contexts and tokens.
 
 use std::path::PathBuf;
 
@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 /// Start a node or a cluster for development.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-The node is for development: its ports are on 127.0.0.1, its certificate is its own, and the
-token in the ready file lives 30 days. Ctrl-C stops it cleanly.")]
+The node is for development: its ports are on 127.0.0.1, it has its own certificate authority,
+and the token in the ready file lasts 30 days. Ctrl-C stops it cleanly.")]
 pub struct Dev {
     /// Keep the data here [default: felix/dev in your data home]
     #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
@@ -16,7 +16,7 @@ pub struct Dev {
     /// Keep nothing after the node stops
     #[arg(long)]
     pub ephemeral: bool,
-    /// Write how to connect to this file, as JSON, once the node is ready
+    /// Write the connection details to this JSON file once the node is ready
     #[arg(long, value_name = "FILE")]
     pub ready_file: Option<PathBuf>,
     /// Move every port: brokers at N, metrics at N+1, control plane at N+2 (0 = any free port)
@@ -37,10 +37,10 @@ pub struct Dev {
 /// Create the first tenant and credentials of a development installation.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Needs a control plane with FELIX_BOOTSTRAP_DEV_TOKENS=true, and runs beside it: such tokens are good
-on its own machine only. What is there already is kept, so it may be run again.")]
+Needs a control plane with FELIX_BOOTSTRAP_DEV_TOKENS=true on this machine, because such tokens
+work only there. Existing items are kept, so it is safe to run again.")]
 pub struct Install {
-    /// Where the credentials and certificates are written
+    /// The directory for the credentials and certificates
     pub directory: PathBuf,
     /// Brokers to create credentials for: broker, broker-2, ...
     #[arg(long, default_value_t = 1, value_name = "N")]
@@ -96,12 +96,12 @@ pub struct Restore {
 /// Commands on the control plane itself.
 #[derive(Debug, Subcommand)]
 pub enum ControlPlaneCommand {
-    /// The members that keep the raft ledger
+    /// Manage the members of the control plane's Raft group
     #[command(subcommand)]
     Members(MembersCommand),
 }
 
-/// Commands on the members of a raft ledger.
+/// Commands on the members of the control plane.
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
     /// List the members
@@ -113,7 +113,7 @@ pub enum MembersCommand {
         member: u64,
         /// Its peer address, host:port
         address: String,
-        /// Do not wait until it votes
+        /// Do not wait until it becomes a voter
         #[arg(long)]
         no_wait: bool,
     },
@@ -154,13 +154,12 @@ pub enum ContextCommand {
     Show,
 }
 
-/// Save the connection flags of this command under a name. Only flags are saved: what the
-/// environment says stays in the environment.
+/// Save the connection flags of this command under a name. Environment variables are not saved.
 #[derive(Clone, Debug, Args)]
 pub struct ContextAdd {
     /// Name of the context
     pub name: String,
-    /// Select it as well (the first one always is)
+    /// Also select it (the first context is always selected)
     #[arg(long = "use")]
     pub select: bool,
     /// Replace a context of this name
@@ -201,10 +200,10 @@ pub struct TokenMint {
         value_name = "AUDIENCE"
     )]
     pub audience: String,
-    /// Narrow the token to this (repeatable)
+    /// Limit the token to this permission (repeatable)
     #[arg(long = "permission", value_name = "ACTION:OBJECT")]
     pub permissions: Vec<String>,
-    /// The bootstrap listener [default: the one of the development node]
+    /// The bootstrap listener [default: the development node's]
     #[arg(
         long,
         env = "FELIX_BOOTSTRAP_URL",
@@ -212,7 +211,7 @@ pub struct TokenMint {
         value_name = "URL"
     )]
     pub bootstrap_url: Option<String>,
-    /// File with the bootstrap secret [default: the one of the development node]
+    /// File with the bootstrap secret [default: the development node's]
     #[arg(
         long,
         env = "FELIX_BOOTSTRAP_TOKEN_FILE",
@@ -228,16 +227,16 @@ pub struct TokenMint {
 /// Commands on permissions.
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Say whether a token may do something, and which permission decides it
+    /// Check whether a token allows an action, and show the permission that decides it
     #[command(after_help = "\
 Examples:
   felixctl auth explain stream.publish stream:dev/default/orders
   felixctl auth explain - cache.read cache:dev/default/config <other.jwt
 
-The token is read from the arguments, where other users of this machine can see it, from standard
-input with `-`, or it is the current one.")]
+Without TOKEN, the current token is used. Other users of this machine can see arguments, so
+give `-` to read a token from standard input.")]
     Explain {
-        /// The token (`-` for standard input; the current one when left out), the action, the object
+        /// The token (optional; `-` reads standard input), the action and the object
         #[arg(value_names = ["TOKEN", "ACTION", "OBJECT"], num_args = 2..=3, required = true)]
         question: Vec<String>,
     },

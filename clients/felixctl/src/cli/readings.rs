@@ -1,4 +1,4 @@
-//! Caches, counters, commits, state and schedules: the other readings of a stream.
+//! The arguments of the commands for cache keys, counters, commits, state and schedules.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 #[derive(Clone, Debug, Default, Args)]
 #[group(multiple = false)]
 pub struct ValueSource {
-    /// The value; without it standard input is the value
+    /// The value [default: standard input]
     pub value: Option<String>,
     /// Take the contents of this file as the value
     #[arg(long, value_name = "FILE")]
@@ -24,14 +24,14 @@ Examples:
   felixctl cache put sessions user-1 --file picture.png --if-absent
   echo new | felixctl cache put sessions user-1 --if-version 41
 
-With --if-absent and --if-version a key that holds something else is exit status 7, and --json
-carries current_version.")]
+If the condition of --if-absent or --if-version fails, the exit status is 7, and --json
+includes current_version.")]
 pub struct CachePut {
     /// The cache
     pub cache: String,
     /// The key
     pub key: String,
-    /// What to set it to.
+    /// The value.
     #[command(flatten)]
     pub source: ValueSource,
     /// How long the entry lives [default: forever]
@@ -90,7 +90,7 @@ pub struct CacheWatch {
     /// Print the current values first
     #[arg(long, conflicts_with = "from_offset")]
     pub retained: bool,
-    /// Begin with the change of this offset; for one key, or a cache of one shard
+    /// Start at this offset; needs --key, or a cache with one shard
     #[arg(long, value_name = "OFFSET")]
     pub from_offset: Option<u64>,
     /// Stop after this many changes
@@ -129,7 +129,7 @@ pub enum CounterCommand {
         cache: String,
         /// The key
         key: String,
-        /// Accepted as by every rm; deleting one counter never asks for confirmation
+        /// Accepted for consistency with other rm commands; this one never asks for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -146,7 +146,7 @@ pub struct Commit {
     pub stream: String,
     /// The entity; its key routes to a shard
     pub entity: String,
-    /// The event; without it standard input is the event
+    /// The event [default: standard input]
     pub event: Option<String>,
     /// Set a key of the entity's state (repeatable)
     #[arg(long = "put", value_name = "KEY=VALUE")]
@@ -193,11 +193,11 @@ pub enum StateCommand {
 /// Commands on scheduled records. `pub --at` and `pub --in` make them.
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
-    /// Publish a record again and again, by a cron expression
+    /// Publish a record on a cron schedule
     Add {
         /// The stream
         stream: String,
-        /// A name for the schedule; one that has this name is replaced
+        /// A name for the schedule; an existing schedule with this name is replaced
         id: String,
         /// The value of each record
         value: String,

@@ -55,7 +55,8 @@ impl TypedValueParser for Choice {
     }
 }
 
-/// Adds the closest option to an "unexpected argument" error. clap misses swaps in short names.
+/// Adds the closest option to an "unexpected argument" error. clap's own suggestions miss swapped letters in short
+/// names.
 pub(crate) fn suggest_option(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     let typed = error
         .get(ContextKind::InvalidArg)

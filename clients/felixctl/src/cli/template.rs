@@ -1,4 +1,4 @@
-//! Templates of a namespace.
+//! The arguments of `namespace template`.
 
 use std::path::PathBuf;
 
@@ -64,7 +64,7 @@ pub struct TemplateSet {
     /// A cache of each room that is kept in memory
     #[arg(long = "memory-cache", value_name = "NAME")]
     pub memory_caches: Vec<String>,
-    /// How many rooms there may be at a time [default: 1000]
+    /// The most rooms that may exist at a time [default: 1000]
     #[arg(long, value_name = "N")]
     pub rooms_max: Option<u32>,
     /// Read the template from a JSON file, which can hold any stream or cache setting

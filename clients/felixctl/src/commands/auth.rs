@@ -1,4 +1,4 @@
-//! `auth explain`: why a token may or may not do something.
+//! `auth explain`: says why a token allows or denies an action.
 
 use felix_auth::{
     Action, Audience, Lacks, Object, Permission, Permissions, Resource, TOKEN_BYTES_MAX, Verdict,
@@ -31,14 +31,14 @@ pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure>
         [action, object] => (None, action, object),
         _ => return Err(Failure::usage("give an action and an object")),
     };
-    let ask = ask(action, object)?;
+    let request = request(action, object)?;
     let token = match token {
         Some("-") => from_stdin()?,
         Some(token) => token.into(),
-        None => own_token(app, ask.action).await?,
+        None => own_token(app, request.action).await?,
     };
     let claims = Claims::decode(token.reveal())?;
-    let answer = answer(&claims, &ask, now_seconds());
+    let answer = answer(&claims, &request, now_seconds());
     let report = Report::one(
         "felixctl.auth.explain/1",
         FIELDS,
@@ -61,7 +61,7 @@ pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure>
     ))
 }
 
-/// Which of the two tokens is meant follows from who checks the action.
+/// Returns the current token for the server that checks this action: a broker or the control plane.
 async fn own_token(app: &App, action: Action) -> Result<Secret, Failure> {
     let settings = app.settings()?;
     let audience = audience_of(action);
@@ -80,7 +80,7 @@ fn from_stdin() -> Result<Secret, Failure> {
     crate::settings::trimmed(&text)
 }
 
-fn ask(action: &str, object: &str) -> Result<Permission, Failure> {
+fn request(action: &str, object: &str) -> Result<Permission, Failure> {
     let action: Action = action
         .parse()
         .map_err(|unknown: felix_auth::UnknownAction| {
@@ -112,22 +112,23 @@ fn audience_of(action: Action) -> Audience {
 struct Answer {
     allowed: bool,
     because: String,
-    /// Grants that come close: what was probably meant to be wider.
+    /// Grants that almost match, and may have been meant to cover this object.
     nearest: Vec<String>,
 }
 
-/// Decides as the servers do, with the same matcher, and says which grant decided. The signature,
-/// revocations and whether the key is still good are theirs alone to judge.
-fn answer(claims: &Claims, ask: &Permission, now: u64) -> Answer {
+/// Decides with the same matcher as the servers, and names the grant that decided. Only the servers can check the
+/// signature, revocations and the signing key.
+fn answer(claims: &Claims, request: &Permission, now: u64) -> Answer {
     let permissions = Permissions::compile_claim(claims.tenant(), claims.permissions());
-    let found = match ask.object.as_resource() {
-        Some(resource) => exact(&permissions, ask, &resource),
-        None => pattern(&permissions, ask),
+    let found = match request.object.as_resource() {
+        Some(resource) => exact(&permissions, request, &resource),
+        None => pattern(&permissions, request),
     };
     let ended = if claims.expired(now) {
         Some("the token has expired".to_owned())
     } else {
-        ask.object
+        request
+            .object
             .tenant()
             .filter(|tenant| *tenant != claims.tenant())
             .map(|tenant| {
@@ -147,11 +148,11 @@ fn answer(claims: &Claims, ask: &Permission, now: u64) -> Answer {
     }
 }
 
-/// A question about one thing, as a server would ask it.
-fn exact(permissions: &Permissions, ask: &Permission, resource: &Resource<'_>) -> Answer {
-    let explanation = explain(permissions, ask.action, resource);
+/// Checks access to one resource, as a server does.
+fn exact(permissions: &Permissions, request: &Permission, resource: &Resource<'_>) -> Answer {
+    let explanation = explain(permissions, request.action, resource);
     let because = match &explanation.verdict {
-        Verdict::Allowed { by } => granted_by(by, ask.action),
+        Verdict::Allowed { by } => granted_by(by, request.action),
         Verdict::Restricted { would, by } => {
             let by: Vec<String> = by.iter().map(ToString::to_string).collect();
             format!(
@@ -165,7 +166,7 @@ fn exact(permissions: &Permissions, ask: &Permission, resource: &Resource<'_>) -
                 .near
                 .iter()
                 .any(|miss| miss.lacks != Lacks::Action),
-            ask.action,
+            request.action,
         ),
     };
     Answer {
@@ -179,15 +180,15 @@ fn exact(permissions: &Permissions, ask: &Permission, resource: &Resource<'_>) -
     }
 }
 
-/// A question about many things at once: one grant must hold them all.
-fn pattern(permissions: &Permissions, ask: &Permission) -> Answer {
+/// Checks access to a pattern. A single grant must cover all of it.
+fn pattern(permissions: &Permissions, request: &Permission) -> Answer {
     let grants = permissions.grants();
     let gives = |grant: &&Permission| {
-        grant.action == ask.action || ask.action.implied_by().contains(&grant.action)
+        grant.action == request.action || request.action.implied_by().contains(&grant.action)
     };
     let holding = grants
         .iter()
-        .find(|grant| gives(grant) && grant.object.holds(&ask.object));
+        .find(|grant| gives(grant) && grant.object.holds(&request.object));
     let nearest: Vec<String> = grants
         .iter()
         .filter(gives)
@@ -196,12 +197,12 @@ fn pattern(permissions: &Permissions, ask: &Permission) -> Answer {
     match holding {
         Some(grant) => Answer {
             allowed: true,
-            because: granted_by(grant, ask.action),
+            because: granted_by(grant, request.action),
             nearest: Vec::new(),
         },
         None => Answer {
             allowed: false,
-            because: missing(!nearest.is_empty(), ask.action),
+            because: missing(!nearest.is_empty(), request.action),
             nearest,
         },
     }
@@ -219,7 +220,7 @@ fn missing(elsewhere: bool, action: Action) -> String {
     if elsewhere {
         format!("the token grants {action} only elsewhere")
     } else {
-        format!("no permission of the token is about {action}")
+        format!("the token has no permission for {action}")
     }
 }
 
@@ -234,7 +235,7 @@ mod tests {
         let body = json!({"tid": "dev", "exp": 100, "perms": perms});
         let token = format!("{}.{}.", part(json!({})), part(body));
         let claims = Claims::decode(&token).expect("a token");
-        answer(&claims, &ask(action, object).expect("a question"), 50)
+        answer(&claims, &request(action, object).expect("a question"), 50)
     }
 
     #[test]
@@ -277,7 +278,7 @@ mod tests {
         let nothing = verdict(&[], "stream.publish", "stream:dev/default/orders");
         assert_eq!(
             nothing.because,
-            "no permission of the token is about stream.publish"
+            "the token has no permission for stream.publish"
         );
         let other = verdict(
             &["stream.publish:stream:dev/default/*"],
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_about_many_needs_one_grant_that_holds_them_all() {
+    fn a_pattern_needs_one_grant_that_covers_all_of_it() {
         let rooms = &["stream.publish:stream:dev/default/room.*"];
         assert!(verdict(rooms, "stream.publish", "stream:dev/default/room.7").allowed);
         assert!(verdict(rooms, "stream.publish", "stream:dev/default/room.eu.*").allowed);
@@ -317,11 +318,11 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_action_finds_the_right_one() {
-        let failure = ask("stream.publsh", "stream:a/b/c").expect_err("unknown");
+    fn a_misspelt_action_gets_a_suggestion() {
+        let failure = request("stream.publsh", "stream:a/b/c").expect_err("unknown");
         assert_eq!(failure.did_you_mean, ["stream.publish"]);
         assert_eq!(
-            ask("stream.publish", "streams")
+            request("stream.publish", "streams")
                 .expect_err("bad object")
                 .exit,
             Exit::Usage

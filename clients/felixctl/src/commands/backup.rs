@@ -1,4 +1,4 @@
-//! `backup`: a running node copied into a directory.
+//! `backup`: copies a running node into a directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,27 +21,27 @@ use crate::trust::Tls;
 
 /// Version of the layout of a backup.
 pub(super) const FORMAT: u32 = 1;
-/// Name of the file that says that a backup is complete; it is written last.
+/// The manifest's file name. It is written last, so it marks the backup as complete.
 pub(super) const MANIFEST: &str = "backup.json";
-/// Where the broker's copy lies in a backup, and in a data directory.
+/// The broker's subdirectory, in a backup and in a data directory.
 pub(super) const BROKER: &str = "broker";
-/// Where the control plane's copy lies in a backup, and in a data directory.
+/// The control plane's subdirectory, in a backup and in a data directory.
 pub(super) const CONTROLPLANE: &str = "controlplane";
-/// A backup lasts as long as the data is large; only silence for this long is a failure.
+/// The timeout for a backup request. It is long, because the time depends on the size of the data.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
-/// What a complete backup says about itself.
+/// The manifest of a complete backup.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Manifest {
     /// Version of the layout.
     pub format: u32,
     /// When it was complete, in Unix milliseconds.
     pub taken_at_ms: i64,
-    /// What the broker said about its copy.
+    /// The broker's description of its copy.
     pub broker: Shards,
-    /// What the control plane said about its copy.
+    /// The control plane's description of its copy.
     pub controlplane: Catalogue,
-    /// The logs and files that the check after the backup found. Older backups have no such list.
+    /// The logs and files that were found when the backup was verified. Older backups lack this list.
     #[serde(default)]
     pub contents: Contents,
 }
@@ -68,15 +68,15 @@ impl Shards {
 pub(super) struct Shard {
     /// `tenant/namespace/stream`, or `cache tenant/namespace/cache`.
     pub stream: String,
-    /// Which stream of that name.
+    /// Distinguishes this stream from earlier ones of the same name.
     pub incarnation: u64,
     /// The shard.
     pub shard: u32,
     /// Oldest offset in the copy.
     pub start: u64,
-    /// One past the newest (exclusive).
+    /// The offset after the newest record.
     pub end: u64,
-    /// Bytes of log.
+    /// The log's size in bytes.
     pub bytes: u64,
 }
 
@@ -104,9 +104,8 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))?;
     let bar = progress::bar("copying the shards", None, progress::Unit::Bytes);
     bar.enable_steady_tick(Duration::from_millis(120));
-    // The shards go first: a stream created while they are copied is then in the catalogue and
-    // empty, which is a prefix of what it held. The other way round its records would belong to a
-    // stream nobody knows.
+    // Copy the shards first. A stream that is created meanwhile is then in the catalogue but empty, which is a valid
+    // prefix. In the other order, the backup could hold records of a stream that its catalogue lacks.
     let shards = copy(&broker, routes::broker_backup(&to.join(BROKER).display())).await?;
     bar.set_message("copying the catalogue");
     let route = routes::backup(&to.join(CONTROLPLANE).display());
@@ -121,7 +120,8 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
     };
     manifest.contents = restore::read(&to, &manifest, None).map_err(|failure| {
         failure.with_hint(
-            "the backup failed its check; remove it, and try again with a directory that the node and this user both see",
+            "the backup failed its check; remove it, and try again with a directory that both \
+             the node and this user can access",
         )
     })?;
     let text =
@@ -137,7 +137,7 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
     };
     let answer = api.call(route).await.map_err(|failure| {
         if failure.exit == Exit::OutcomeUnknown {
-            // A copy that may exist is no copy; there is nothing to be careful about.
+            // An unconfirmed copy is useless and a retry is safe, so report a plain failure.
             unusable(Failure {
                 exit: Exit::Unavailable,
                 ..failure
@@ -157,13 +157,13 @@ fn must_be_empty(to: &Path) -> Result<(), Failure> {
         Ok(true) => Ok(()),
         Ok(false) => Err(
             Failure::new(Exit::Conflict, format!("{} is not empty", to.display()))
-                .with_hint("a backup goes into a new directory"),
+                .with_hint("give a new or empty directory"),
         ),
         Err(error) => Err(Failure::failed(format!("{}: {error}", to.display()))),
     }
 }
 
-/// Whether a directory is missing, or holds only what a new file system does.
+/// Whether a directory is missing or empty, ignoring `lost+found`.
 pub(super) fn is_empty(directory: &Path) -> std::io::Result<bool> {
     match fs::read_dir(directory) {
         Ok(mut entries) => Ok(entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"))),

@@ -32,7 +32,7 @@ const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(10).0;
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
-    // JSON keeps the control plane's word, which scripts compare with.
+    // JSON keeps the control plane's state names, because scripts compare them.
     let row = if app.output.is_json() { row } else { table_row };
     match command {
         BrokerCommand::Ls => {
@@ -120,7 +120,8 @@ fn row(broker: &Value) -> Value {
     })
 }
 
-/// The control plane calls a broker `draining` until it is restored. People also want to know when the drain has ended.
+/// The control plane reports `draining` until a broker is restored. The table shows `drained` once no moves are
+/// left.
 fn table_row(broker: &Value) -> Value {
     let mut row = row(broker);
     let moves_left = broker

@@ -1,4 +1,4 @@
-//! `cache ls | info | create | set | rm`: what the control plane keeps about caches. Their keys are in `keys.rs`.
+//! `cache ls | info | create | set | rm`: manages caches in the control plane. `keys.rs` handles their keys.
 
 use serde_json::json;
 
@@ -67,7 +67,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 "durable": create.durable,
             });
             if let Some(body) = body.as_object_mut() {
-                // What was not asked for is left out, so that the server's default applies.
+                // Omit options that were not given, so that the server's defaults apply.
                 put(body, "sync", create.sync);
                 put(body, "memory_bytes", create.memory_size);
                 put(body, "max_record_bytes", create.max_record_size);

@@ -101,7 +101,7 @@ pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Resul
 async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
     let host_url = |url: &str| {
         let url = reqwest::Url::parse(url.trim()).ok()?;
-        // A balancer on the port of HTTPS says nothing about the ports of the hosts.
+        // A load balancer's default HTTPS port does not reveal the hosts' ports, so assume the default ones.
         let port = url.port().unwrap_or(CONTROL_PLANE_PORT);
         let port = port.checked_add(HOST_PORT - CONTROL_PLANE_PORT)?;
         let host = url.host_str().filter(|_| url.scheme() == "https")?;
@@ -109,7 +109,7 @@ async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
     };
     let urls = settings.controlplane_urls()?.split(',').map(host_url);
     let urls = urls.collect::<Option<Vec<_>>>().ok_or_else(|| {
-        Failure::usage("only a cluster made by `felixctl cluster init` has this command")
+        Failure::usage("this command needs a cluster that was created by `felixctl cluster init`")
     })?;
     host_api(app, settings, &urls.join(",")).await
 }
@@ -139,7 +139,8 @@ async fn invite(
         .note("Run this as root on the new host. It works once.");
     if let Some(lost) = replace {
         app.output.note(&format!(
-            "If others may get the disk of {lost}, run `felixctl cluster rotate-ca` afterwards, so that clients refuse its certificate."
+            "If anyone else could get the disk of {lost}, run `felixctl cluster rotate-ca` \
+             afterwards, so that clients refuse its certificate."
         ));
     }
     let command = answer
@@ -159,7 +160,7 @@ async fn set_up(app: &App, mut program: Command, host: &NewHost) -> Result<(), F
     ] {
         program.args(value.iter().map(|value| format!("--{flag}={value}")));
     }
-    // The service must be able to read what is written.
+    // Run as the directory's owner, so that the service can read the new files.
     if let Ok(owner) = dir.metadata()
         && rustix::process::geteuid().is_root()
     {

@@ -1,4 +1,4 @@
-//! Finds streams, caches and other named things at the control plane, and suggests names for those that are missing.
+//! Looks up streams, caches and templates in the control plane, and suggests close names when one is missing.
 
 use felix_controlplane_client::routes::{self, NamespaceRoutes};
 use felix_model::close_matches;
@@ -57,7 +57,8 @@ impl Collection {
     }
 }
 
-/// Names close to one that a broker did not find. The caller has an error to show already, so a failure gives no names.
+/// Suggests names close to one that a broker did not find. Returns none on failure, because the caller already has
+/// an error to show.
 pub(super) async fn matches(
     app: &App,
     settings: &Settings,
@@ -70,7 +71,7 @@ pub(super) async fn matches(
     }
 }
 
-/// Picks an item from a listing, for things that have no route of their own. `what` names their kind in the error.
+/// Finds an item in a listing, for kinds that have no route for a single item. `what` names the kind in the error.
 pub(super) fn pick(items: &[Value], field: &str, name: &str, what: &str) -> Result<Value, Failure> {
     let is_wanted = |item: &&Value| item.get(field).and_then(Value::as_str) == Some(name);
     items.iter().find(is_wanted).cloned().ok_or_else(|| {

@@ -18,7 +18,7 @@ const FIELDS: &[Field] = &[
     Field::plain("version"),
 ];
 
-/// A commit as it was typed.
+/// The parsed `--put` and `--if` arguments of a commit.
 struct Typed {
     puts: Vec<(String, String)>,
     conditions: Vec<(String, Option<u64>)>,
@@ -51,7 +51,7 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
     let attempt = || async {
-        let committed = described(&client, args, &typed, event.clone()).await;
+        let committed = send_commit(&client, args, &typed, event.clone()).await;
         committed.map_err(Failure::from)
     };
     let committed = named(app, &settings, &args.stream, None, attempt).await;
@@ -77,7 +77,7 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
     Ok(app.output.say(&said)?)
 }
 
-fn described(
+fn send_commit(
     client: &Client,
     args: &Commit,
     typed: &Typed,
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_names_a_version_or_that_there_is_none() {
+    fn a_condition_requires_a_version_or_an_absent_key() {
         assert_eq!(condition("a=7"), Ok(("a".to_owned(), Some(7))));
         assert_eq!(condition("a="), Ok(("a".to_owned(), None)));
         for wrong in ["a", "=7", "a=x"] {

@@ -10,9 +10,9 @@ use crate::cli::{self, Global};
 use crate::exit::Failure;
 use crate::settings::Given;
 
-/// A prompt must not hang on a control plane that is down.
+/// Short, so that the shell does not hang when the control plane is down.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Stands for the word that is being completed.
+/// A placeholder for the word that is being completed.
 const CURSOR: &str = "cursor-position";
 
 const BASH: &str = r#"

@@ -1,4 +1,4 @@
-//! From the settings in force to a connected client, and from its errors to an exit status.
+//! Connects a client with the current settings, and maps its errors to exit statuses.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::exit::{Exit, Failure};
 use crate::settings::{Origin, Settings, read_token, trimmed};
 use crate::trust::trust_brokers;
 
-/// First pause between two attempts of `--wait`; each is twice the one before.
+/// The first pause between attempts of `--wait`. It doubles after each attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// How long connecting may take before the reason is looked for.
+/// How long connecting may take before [`diagnose`] looks for the cause.
 const SLOW_CONNECT: Duration = Duration::from_millis(300);
 
 /// Connects to the brokers of these settings.
@@ -80,7 +80,7 @@ async fn diagnose(app: &App, brokers: &[String]) -> Option<Failure> {
     )
 }
 
-/// A client's builder with everything the settings say.
+/// Returns a client builder that is configured from the settings.
 ///
 /// # Errors
 /// When the settings are incomplete, or there is no token.
@@ -116,7 +116,7 @@ pub(crate) async fn builder(
         builder = identity.present(builder).map_err(invalid)?;
     }
     Ok(match app.tokens(settings, Audience::Broker)? {
-        // A file is read again whenever a token is due: whoever renews it need not restart us.
+        // Read the file for each new token, so that it can be replaced without a restart.
         Tokens::File(file) => {
             read_token(&file)?;
             builder.token_provider(move || {
@@ -125,7 +125,7 @@ pub(crate) async fn builder(
             })
         }
         Tokens::Renewed(source) => {
-            // The first one is had now, so that the reason why there is none is told in full.
+            // Get the first token now, so that a failure keeps its code and hint.
             let first = Mutex::new(Some(source.token().await?));
             tokio::spawn(Source::follow_members(Arc::downgrade(&source)));
             builder.token_provider(move || {
@@ -145,11 +145,11 @@ pub(crate) async fn builder(
     })
 }
 
-/// The exit status and the sentence for an error of the client.
+/// Converts a client error to a message and an exit status.
 pub(crate) fn failure(error: &Error) -> Failure {
     let exit = exit_of(error);
     let text = error.to_string();
-    // The client puts the code before its sentence; here it stands behind it.
+    // The client puts the code before its message. Strip it, because `Failure` prints it after the message.
     let said = text
         .strip_prefix(error.code())
         .and_then(|rest| rest.strip_prefix(": "));
@@ -165,7 +165,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("unreachable", _) => failure.with_hint(unreachable_hint(&text)),
         ("certificate_required" | "certificate_refused", _) => failure.with_hint(CERTIFICATE_HINT),
         ("unauthenticated" | "revoked", _) => failure.with_hint(
-            "`felixctl whoami` shows what the token says, `felixctl login` signs you in again",
+            "`felixctl whoami` shows the token's claims; `felixctl login` signs you in again",
         ),
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
@@ -176,10 +176,10 @@ pub(crate) fn failure(error: &Error) -> Failure {
     }
 }
 
-/// What a condition found instead, by the name it has in JSON.
+/// The actual value that made a condition fail, with its JSON field name.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "no other error, nor one of a newer client, is about a condition"
+    reason = "only these errors report a failed condition"
 )]
 fn found_instead(error: &Error) -> Option<(&'static str, Option<u64>)> {
     match error {
@@ -237,12 +237,12 @@ from_client_errors!(
     CallFailed
 );
 
-/// An offset that does not exist is another matter than a stream that does not.
+/// Whether a stream or cache is missing, as opposed to an offset.
 pub(super) fn is_unknown_name(failure: &Failure) -> bool {
     failure.exit == Exit::NotFound && failure.code.as_deref() == Some("not_found")
 }
 
-/// Tries again while the answer is that the name does not exist, for as long as `--wait` said.
+/// Retries while the name does not exist, for up to the time of `--wait`.
 pub(crate) async fn waiting<T, F: Future<Output = Result<T, Failure>>>(
     wait: Option<Duration>,
     what: &str,

@@ -78,7 +78,7 @@ async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSourc
     let api = api.map_err(|error| Failure::usage(error.to_string()))?;
     let tokens = || app.tokens(settings, Audience::ControlPlane);
     match tokens()?.token().await {
-        // The console is most useful during an outage.
+        // Start even if the control plane is down, because the console is most useful during an outage.
         Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
         _ => Ok((api, renewing(tokens()?))),
     }
@@ -87,7 +87,7 @@ async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSourc
 fn trust(settings: &Settings) -> Result<Trust, Failure> {
     let files = settings.controlplane_tls()?;
     let trust = match &files.ca_file {
-        // This follows the file through a rotation of the authority.
+        // This reloads the file, so it keeps working when the authority is rotated.
         Some(file) if !files.system_roots => {
             Trust::roots_file(file).map_err(|error| Failure::usage(error.to_string()))?
         }
@@ -135,7 +135,7 @@ fn renewing(tokens: Tokens) -> TokenSource {
 fn random() -> Result<Secret, Failure> {
     let mut bytes = [0; 32];
     let filled = getrandom::fill(&mut bytes);
-    filled.map_err(|error| Failure::failed(format!("cannot make a secret: {error}")))?;
+    filled.map_err(|error| Failure::failed(format!("cannot generate a secret: {error}")))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes).into())
 }
 

@@ -33,7 +33,7 @@ pub(super) fn run(app: &App, command: ContextCommand) -> Result<(), Failure> {
                 contexts.remove(&name)?;
                 Ok(format!("context {name} is removed"))
             })?;
-            // What renews a forgotten session would lie around for somebody else to find.
+            // Also delete the context's refresh tokens, so that they cannot be stolen later.
             Store::beside(&app.config_file()?, &name).remove()?;
             Ok(())
         }

@@ -1,4 +1,4 @@
-//! From the settings in force to a token that is good now.
+//! Gets a valid token from the current settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
 
-/// Whether a command that a broker refused can simply run again. One that read its input cannot.
+/// Whether a command can safely run again after a broker refused it. A command that consumed its input cannot.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "no other command is known to be safe"
@@ -35,22 +35,22 @@ pub(crate) fn is_repeatable(command: &Command) -> bool {
     }
 }
 
-/// Where the tokens of one audience come from.
+/// The source of the tokens for one audience.
 #[derive(Clone, Debug)]
 pub(crate) enum Tokens {
-    /// One that somebody gave.
+    /// A token that the user supplied.
     Given(Secret),
-    /// A file that somebody else renews.
+    /// A file that another program renews.
     File(std::path::PathBuf),
-    /// Ours, renewed when it is due.
+    /// Tokens that `felixctl` gets and renews itself.
     Renewed(Arc<Source>),
 }
 
 impl Tokens {
-    /// A token that is good now.
+    /// Returns the current token.
     ///
     /// # Errors
-    /// When there is none and none can be had.
+    /// When no token can be read or obtained.
     pub(crate) async fn token(&self) -> Result<Secret, Failure> {
         match self {
             Self::Given(token) => trimmed(token.reveal()),
@@ -61,7 +61,7 @@ impl Tokens {
 }
 
 impl App {
-    /// Where the tokens of an audience come from.
+    /// Returns the source of the tokens for an audience.
     pub(crate) fn tokens(
         &self,
         settings: &Settings,
@@ -85,7 +85,8 @@ impl App {
         Ok(Tokens::Renewed(Arc::new(source)))
     }
 
-    /// Where the tokens of a key are kept. A container without a home exchanges its key for each command.
+    /// The store for a key's tokens. Without a home directory there is none, so each command exchanges the key
+    /// again.
     fn key_store(&self, settings: &Settings, key: &ServiceKey) -> Result<Option<Store>, Failure> {
         let tenant = settings.tenant()?;
         let name = format!("key-{tenant}.{}", key.key_id);
@@ -93,7 +94,7 @@ impl App {
         Ok(file.map(|file| Store::beside(&file, &name)))
     }
 
-    /// After a refusal for a missing right, marks the kept token for brokers as due, because the right may have been
+    /// After a `forbidden` error, marks the saved broker token for renewal, because the permission may have been
     /// granted since. Returns whether the next attempt will have a new token.
     pub(crate) async fn expire_refused_token(&self, outcome: &Result<(), Failure>) -> bool {
         let is_forbidden = |failure: &Failure| failure.code.as_deref() == Some("forbidden");
@@ -109,8 +110,8 @@ impl App {
         }
     }
 
-    /// Says when the token expired, if a server refused one that has. The server judges first,
-    /// because this machine's clock may be wrong.
+    /// If a server refused an expired token, says when it expired. The token is always sent first, because this
+    /// machine's clock may be wrong.
     pub(crate) fn explain_expiry(&self, failure: Failure) -> Failure {
         let expired = || {
             let audience = match failure.code.as_deref()? {
@@ -132,10 +133,10 @@ impl App {
             .with_hint("get a new token, or sign in with `felixctl login`")
     }
 
-    /// The token routes of the control plane.
+    /// The control plane's token routes.
     ///
     /// # Errors
-    /// When the settings do not say where it is, or which tenant is meant.
+    /// When the settings lack the control plane's address or the tenant.
     pub(super) fn exchange(&self, settings: &Settings) -> Result<Exchange, Failure> {
         Ok(Exchange {
             controlplane_url: settings.controlplane_urls()?.to_owned(),
@@ -145,10 +146,10 @@ impl App {
         })
     }
 
-    /// Where the tokens of the context's sign-in are kept.
+    /// The store for the tokens of the context's sign-in.
     ///
     /// # Errors
-    /// When no context is in force, or the person has no home directory.
+    /// When no context is selected, or the user has no home directory.
     pub(super) fn store(&self, settings: &Settings) -> Result<Store, Failure> {
         let name = settings.context.as_deref().ok_or_else(|| {
             Failure::usage("no context is selected").with_hint("`felixctl context ls` lists them")
@@ -156,15 +157,15 @@ impl App {
         Ok(Store::beside(&self.config_file()?, name))
     }
 
-    /// The control plane, with a token for it.
+    /// Returns an authenticated client for the control plane.
     ///
     /// # Errors
-    /// When the settings do not say where it is, or no token can be had.
+    /// When the settings lack its address, or no token can be obtained.
     pub async fn controlplane(&self, settings: &Settings) -> Result<Api, Failure> {
         self.controlplane_within(settings, self.timeout()).await
     }
 
-    /// The control plane for requests that may take this long.
+    /// Like [`Self::controlplane`], with another request timeout.
     pub(super) async fn controlplane_within(
         &self,
         settings: &Settings,

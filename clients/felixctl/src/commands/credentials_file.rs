@@ -29,7 +29,7 @@ pub(super) async fn run(app: &App, command: CredentialsCommand) -> Result<(), Fa
     }
 }
 
-/// Everything but the key: what the settings say, and the addresses that the cluster adds.
+/// Builds a credentials file, apart from its key, from the settings and the addresses that the cluster reports.
 pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<CredentialsFile, Failure> {
     let unreadable = |error| format!("the cluster's addresses are unreadable: {error}");
     let told = match api.read(routes::addresses(), unreadable).await {
@@ -42,7 +42,7 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
         .collect();
     let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
     let mut members = told.controlplane;
-    // Members behind a proxy that ends TLS name `http` addresses.
+    // Members behind a proxy that terminates TLS report `http` addresses.
     members.retain(|url| url.starts_with("https://") || !uses_tls);
     let mut file = CredentialsFile::default();
     file.tenant = settings.tenant()?.to_owned();
@@ -71,7 +71,7 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
     {
         certificates.extend(read_certificates(path)?);
     }
-    // The cluster knows its authorities better than a context, which may be this very file before a rotation.
+    // Prefer the cluster's list of authorities. The context's list may come from this same file, before a rotation.
     if !told.authorities.is_empty() {
         certificates.retain(|pem| !is_authority_of_hosts(pem));
     }
@@ -87,7 +87,8 @@ fn is_authority_of_hosts(pem: &str) -> bool {
         .any(|der| der.windows(name.len()).any(|part| part == name))
 }
 
-/// The given items and then the told ones, each once. A given loopback address is of no use on another machine.
+/// Joins the configured items and those that the cluster reported, without duplicates. If the cluster reported any,
+/// it drops configured loopback addresses, which are useless on another machine.
 fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
     let useful = |address: &&String| told.is_empty() || !Addresses::is_loopback(address);
     let mut all: Vec<String> = given.iter().filter(useful).cloned().collect();
@@ -101,7 +102,7 @@ fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
 
 async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
     let (old, settings) = (read_credentials(path)?, app.settings()?);
-    // The key must work there, or the context belongs to another cluster.
+    // Test the key first. If it fails, the context may belong to another cluster.
     let exchange = Exchange {
         tenant: old.tenant.clone(),
         ..app.exchange(&settings)?
@@ -134,7 +135,7 @@ async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
     Ok(app.output.report(&report)?)
 }
 
-/// Replaces a file in one step. The program that uses it must still be able to read it.
+/// Replaces a file atomically. It keeps the owner and mode, so that the program that uses it can still read it.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let path = path.canonicalize()?;
     let before = path.metadata()?;
@@ -160,7 +161,10 @@ fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Fa
     }
     // Kafka clients read the certificates from this file themselves.
     if !path.is_file() || path.starts_with("/dev") {
-        let message = format!("Kafka clients cannot read {} later", path.display());
+        let message = format!(
+            "Kafka clients cannot read {}, because it is not a regular file",
+            path.display()
+        );
         return Err(
             Failure::usage(message).with_hint("save the credentials in a file, and give its name")
         );
@@ -194,7 +198,7 @@ fn kafka_properties(
     path: &Path,
     client: KafkaClient,
 ) -> Vec<(&'static str, String)> {
-    // Only a development node, which has no TLS for HTTP either, is spoken to in plain text.
+    // Use plain text only for a development node: its listeners are on loopback, and its control plane has no TLS.
     let is_plain = file.kafka.iter().all(|it| Addresses::is_loopback(it))
         && file.controlplane.iter().all(|it| it.starts_with("http://"));
     let protocol = if is_plain {

@@ -19,7 +19,7 @@ use crate::exit::Failure;
 use crate::output::{Field, Report, counted, escape_line};
 use crate::settings::Settings;
 
-/// Tokens tolerate about a minute.
+/// Token checks tolerate about a minute of clock skew.
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
 /// A certificate lasts 90 days and is renewed daily.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
@@ -105,7 +105,7 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     };
     let advice = "check the context and `systemctl status felix`; most members must be running";
     if let Some(api) = findings.expect("control plane", ready.await, advice) {
-        findings.add(Status::Ok, "control plane", "it takes writes", "");
+        findings.add(Status::Ok, "control plane", "it accepts writes", "");
         let checked = check_cluster(app, settings, &api, &mut findings).await;
         findings.expect(
             "cluster",
@@ -154,7 +154,7 @@ async fn check_cluster(
                 "broker remove"
             };
             let advice =
-                format!("start it; if it is lost for good, run `felixctl {command} {name}`");
+                format!("start it; if it is permanently lost, run `felixctl {command} {name}`");
             findings.add(
                 Status::Problem,
                 &check,
@@ -210,7 +210,7 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
     let clock = number("now_ms").cast_signed();
     let skew = (clock - clock.clamp(asked_ms, now_ms().max(asked_ms))).abs();
     if skew > CLOCK_SKEW_MS_MAX {
-        let detail = format!("its clock is {} s from this machine's", skew / 1000);
+        let detail = format!("its clock is {} s off from this machine's", skew / 1000);
         findings.add(
             Status::Problem,
             check,
@@ -220,7 +220,7 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
     }
     let days = number("certificate_days_left");
     if days < CERTIFICATE_DAYS_MIN {
-        let advice = "it is not being renewed; `journalctl -u felix` says why";
+        let advice = "it is not being renewed; see `journalctl -u felix`";
         findings.add(
             Status::Problem,
             check,
@@ -240,7 +240,7 @@ fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
         findings.add(
             Status::Warning,
             "installation",
-            "the hosts' accounts are in a tenant of applications, whose administrators can take over the cluster",
+            "the hosts' accounts are in an application tenant, whose administrators can take over the cluster",
             "upgrade every host, and run `felixctl cluster finalize`",
         );
     }
@@ -272,7 +272,7 @@ fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mu
         ),
         0..3 => (
             Status::Warning,
-            "it takes three to survive a failure; run `felixctl cluster invite`",
+            "three members are needed to survive a failure; run `felixctl cluster invite`",
         ),
         _ => (Status::Ok, ""),
     };

@@ -35,7 +35,7 @@ const KEY_FIELDS: &[Field] = &[
     Field::plain("expires_at"),
 ];
 
-/// One cache, for as long as a command needs it.
+/// The connection and the cache that a command uses.
 pub(super) struct Open {
     settings: Settings,
     pub(super) client: Client,
@@ -56,7 +56,7 @@ pub(super) async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
 }
 
 impl Open {
-    /// Closes the connection. A cache that does not exist is told with the names close to it.
+    /// Closes the connection. If the cache does not exist, adds similar names to the error.
     pub(super) async fn done<T>(
         self,
         app: &App,
@@ -90,7 +90,7 @@ fn absent(key: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("key {key:?} does not exist")).with_code("no_entry")
 }
 
-/// The bytes themselves for a file or a pipe; for a person nothing that acts on his terminal.
+/// Writes the raw bytes to a file or a pipe. On a terminal, escapes control characters.
 pub(super) fn print_value(app: &App, value: &[u8]) -> Result<(), Failure> {
     if app.output.terminal {
         return Ok(app.output.text(&format!("{}\n", escape(value)))?);
@@ -114,7 +114,7 @@ fn object(key: &str, entry: &Entry) -> Map<String, Value> {
     object
 }
 
-/// Unix milliseconds as people read them.
+/// Formats Unix milliseconds for display.
 fn time(ms: Option<u64>) -> Value {
     ms.and_then(|ms| i64::try_from(ms).ok())
         .map(show_time)

@@ -20,7 +20,8 @@ pub(super) fn pipeline(app: &App, args: &[OsString]) -> Result<(), Failure> {
     Err(replace_process(command.args(args)))
 }
 
-/// A program from beside `felixctl`, or else from `PATH`. It finds this `felixctl` in the same way.
+/// Finds a program beside `felixctl`, or else on `PATH`. The program's `PATH` is set so that it finds this
+/// `felixctl`.
 pub(super) fn find(name: &str) -> Result<Command, Failure> {
     let beside = std::env::current_exe()
         .ok()
@@ -53,7 +54,7 @@ fn source_of(program: &str) -> &'static str {
     }
 }
 
-/// A program whose environment has the connection settings in force, and one credential for `audience`.
+/// Prepares a program with the current connection settings and one credential for `audience` in its environment.
 pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Command, Failure> {
     let (mut command, settings, definition) = (find(name)?, app.settings()?, crate::cli::command());
     let (token, token_file) = match audience {
@@ -85,7 +86,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
         Ok(Credential::Token(secret)) => command.env(token, secret.reveal()),
         Ok(Credential::TokenFile(file)) => command.env(token_file, file),
         Ok(Credential::ServiceAccount(file)) => command.env(KEY_VARIABLE, file),
-        // The context has a sign-in's tokens. Without any credential, the program says whether it needs one.
+        // A sign-in's tokens come from the context. If there is no credential, the program reports whether it needs
+        // one.
         Ok(Credential::SignIn(_) | Credential::File(_)) | Err(_) => &mut command,
     };
     command.envs(
@@ -103,7 +105,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
     Ok(command)
 }
 
-/// Becomes the program, so that signals and the exit status are its own. Returns only if it cannot start.
+/// Replaces this process with the program, which then gets the signals and sets the exit status. Returns only if the
+/// program cannot start.
 pub(super) fn replace_process(command: &mut Command) -> Failure {
     let error = command.exec();
     Failure::failed(format!(

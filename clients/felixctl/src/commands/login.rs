@@ -12,14 +12,14 @@ use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::sign_in::{self, Chosen, Flow, SignIn};
 
-/// Name of the context that a first sign-in makes when nobody names one.
+/// The name of the context that the first sign-in creates, unless the user names one.
 const FIRST_CONTEXT: &str = "default";
 /// Signing in from a context with its own credential creates a copy with this suffix.
 const LOGIN_SUFFIX: &str = "-login";
 /// A token is valid either for brokers or for the control plane.
 const AUDIENCES: [Audience; 2] = [Audience::Broker, Audience::ControlPlane];
 
-/// What a sign-in is about to do.
+/// The context and settings that a sign-in will use.
 struct Plan {
     file: PathBuf,
     contexts: Contexts,
@@ -68,8 +68,7 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
 }
 
 impl Plan {
-    /// Everything that can be wrong on this side is found before the person is sent to the
-    /// browser.
+    /// Checks all local settings before the user is sent to the browser.
     fn make(app: &App, args: &Login) -> Result<Self, Failure> {
         let file = app.config_file()?;
         let mut contexts = Contexts::load(&file)?;
@@ -115,8 +114,7 @@ impl Plan {
     }
 }
 
-/// What is asked for now, and what was remembered for the rest. Another issuer is another matter:
-/// nothing of the old one is taken over.
+/// Merges the flags with the remembered options. If the issuer changes, none of the old options are kept.
 fn remembered(before: Option<SignIn>, args: &Login) -> Result<SignIn, Failure> {
     let before = before.filter(|before| {
         args.issuer
@@ -155,8 +153,8 @@ fn remembered(before: Option<SignIn>, args: &Login) -> Result<SignIn, Failure> {
     })
 }
 
-/// Connection flags given to `login` belong to the context, too; tokens do not, the sign-in takes
-/// their place.
+/// Saves the connection flags of `login` in the context. Token flags are not saved, because the sign-in replaces
+/// them.
 fn remember(connection: &mut Connection, flags: Connection) {
     fn over<T>(kept: &mut Option<T>, flag: Option<T>) {
         if flag.is_some() {
@@ -188,8 +186,8 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
     Chosen::among(tokens, sign_in.upstream())
 }
 
-/// A first sign-in is mostly refused because nobody has given the person any right yet; whoever
-/// can must know for whom.
+/// Adds a hint to a refused sign-in. Usually the user has no role yet, so the hint names the principal to give one
+/// to.
 fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failure {
     // The control plane has added the reason.
     if failure.message.contains("no permissions:") {
@@ -235,7 +233,7 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
     let settings = app.settings()?;
     let store = app.store(&settings)?;
     let _locked = store.lock().await?;
-    // What cannot be understood is forgotten all the same; that is what was asked for.
+    // Delete the saved tokens even if they cannot be read.
     let kept = store.load().ok().flatten();
     let there = store.remove()?;
     restore_context(app, settings.context.as_deref().unwrap_or_default())?;

@@ -1,4 +1,4 @@
-//! `controlplane members ls | add | rm`: who keeps the raft ledger.
+//! `controlplane members ls | add | rm`: manages the members of the control plane's Raft group.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const FIELDS: &[Field] = &[
     Field::plain("holds"),
 ];
 
-/// How long a new member may take until it votes. A large ledger is on its way for longer; the listing says.
+/// How long to wait for a new member to become a voter. Copying a large ledger can take longer.
 const VOTES_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), Failure> {

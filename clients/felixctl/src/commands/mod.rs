@@ -1,4 +1,4 @@
-//! One file a noun: what each command does once its arguments are understood.
+//! Runs the commands once their arguments are parsed. Each group of commands has its own file.
 
 mod auth;
 mod backup;
@@ -57,19 +57,19 @@ use crate::output::Output;
 use crate::settings::{Given, Settings};
 use crate::surroundings::Surroundings;
 
-/// How long a request may take when `--timeout` says nothing.
+/// The request timeout when `--timeout` is not given.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Everything a command needs to know besides its own arguments.
 #[derive(Debug)]
 pub struct App {
-    /// The flags every command has.
+    /// The global flags.
     pub global: Global,
-    /// Which of them were really given, and how.
+    /// Records which settings came from flags and which from the environment.
     pub given: Given,
-    /// The process's surroundings.
+    /// The process's environment.
     pub surroundings: Surroundings,
-    /// Where results go.
+    /// Prints the results.
     pub output: Output,
 }
 
@@ -147,10 +147,10 @@ impl App {
         }
     }
 
-    /// The file with the contexts.
+    /// The path of the contexts file.
     ///
     /// # Errors
-    /// When no file was named and the person has no home directory.
+    /// When no file was named and the user has no home directory.
     pub fn config_file(&self) -> Result<PathBuf, Failure> {
         match &self.global.config {
             Some(file) => Ok(file.clone()),
@@ -158,7 +158,7 @@ impl App {
         }
     }
 
-    /// The connection settings in force.
+    /// The effective connection settings.
     ///
     /// # Errors
     /// When the contexts cannot be read, or the context that was named does not exist.

@@ -25,7 +25,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
     let api = app.controlplane(&settings).await?;
     let tenant = routes::tenant(settings.tenant()?);
     match command {
-        // It went another way before.
+        // Handled above.
         NamespaceCommand::Template(_) => Ok(()),
         NamespaceCommand::Ls => {
             let all = api.all(tenant.namespaces()).await?;

@@ -1,4 +1,4 @@
-//! What `sub` and `read` share: opening the shards of a stream and printing what comes.
+//! Opens a stream's shards and prints their records, for `sub` and `read`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -18,7 +18,7 @@ use crate::output::{Format, Seen, Shape, escape_json, write_for_people};
 use crate::parse::Start;
 use crate::settings::Settings;
 
-/// Prints records until somebody stops it or enough were printed.
+/// Prints records until the count is reached or the output is closed.
 pub(super) struct Printer {
     pub(super) stream: String,
     /// Whether lines on a terminal begin with the stream's name.
@@ -33,7 +33,7 @@ pub(super) struct Printer {
     pub(super) log: Option<LogId>,
 }
 
-/// Whether to go on.
+/// Whether to keep printing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Printed {
     More,
@@ -55,8 +55,7 @@ impl Printer {
         }
     }
 
-    /// Prints the events of a batch whose offsets are below `until`. Whoever reads the output and
-    /// goes away (`| head`) has enough.
+    /// Prints the events of a batch whose offsets are below `until`. A closed pipe (`| head`) counts as enough.
     pub(super) fn print(&mut self, batch: &Batch, until: Option<u64>) -> Result<Printed, Failure> {
         self.line.clear();
         let mut skipped = batch.skipped_before();
@@ -143,8 +142,8 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    /// Subscribes to the shard that was named, or to all. Whole records are asked for; a broker
-    /// that cannot send them sends what it can.
+    /// Subscribes to the named shard, or to all. Asks for whole records, and falls back to values with timestamps if
+    /// the broker does not support them.
     pub(super) async fn open(
         app: &App,
         settings: &Settings,
@@ -178,7 +177,7 @@ impl Reader {
         named(app, settings, stream, show.wait, attempt).await
     }
 
-    /// The next offset of the one shard that is read; nothing for several or in memory.
+    /// The next offset. `None` when reading several shards or an in-memory stream.
     pub(super) fn position(&self) -> Option<u64> {
         match self {
             Self::One(shard) => shard.position(),
@@ -194,7 +193,7 @@ impl Reader {
         }
     }
 
-    /// The next events of any shard, or what happened to it; nothing when it is over. Cancel-safe.
+    /// The next batch or signal from any shard, or `None` at the end. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<(u32, Signal)>, Failure> {
         match self {
             Self::One(shard) => {
@@ -212,8 +211,8 @@ impl Reader {
     }
 }
 
-/// Asks for something that has a stream's name; when there is none of that name, waits as `--wait`
-/// said, and then names what is close to it.
+/// Runs a request on a stream. If the stream does not exist, waits as `--wait` says, and then fails with suggestions
+/// for the name.
 pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
     app: &App,
     settings: &Settings,
@@ -248,12 +247,12 @@ pub(super) fn client_start(from: Start) -> felix_client::Start {
     }
 }
 
-/// Says on standard error what happened to a subscription; records go to standard output.
+/// Reports a subscription's signal on standard error, because standard output is for records.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "what is delivered or final is no notice, and neither is a signal of a newer client"
+    reason = "batches, final signals and signals from a newer client need no notice"
 )]
-pub(super) fn tell(shard: u32, signal: &Signal) {
+pub(super) fn report_signal(shard: u32, signal: &Signal) {
     let at = |at: &Option<u64>| at.map_or_else(String::new, |at| format!(" at offset {at}"));
     match signal {
         Signal::Resumed { at: Some(offset) } => {
@@ -279,8 +278,8 @@ pub(super) fn tell(shard: u32, signal: &Signal) {
     }
 }
 
-/// The exclusive ends of the shards as they are now. A page that begins past every offset is
-/// refused with the next offset, which is the question asked.
+/// Returns the current end offset of each shard. It reads past the end on purpose, because the refusal includes the
+/// next offset.
 pub(super) async fn ends(
     client: &Client,
     stream: &str,

@@ -8,7 +8,7 @@ use super::stream::{pascal, put};
 use crate::cli::Replication;
 use crate::exit::Failure;
 
-/// The copies that durable data gets unless its creator chooses.
+/// The default number of copies for durable data.
 pub(super) async fn default_copies(all: &Collection) -> Result<u32, Failure> {
     let info: Value = all.api.call(routes::system_info()).await?;
     let copies = info.get("default_replication_factor");

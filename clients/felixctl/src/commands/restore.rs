@@ -1,4 +1,4 @@
-//! `restore`: a backup put into an empty data directory, every batch of it checked on the way.
+//! `restore`: verifies every batch of a backup and copies it into an empty data directory.
 
 use std::fs;
 use std::io;
@@ -22,7 +22,8 @@ use crate::progress::{self, Unit};
 pub(super) fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     let manifest = manifest(&restore.from)?;
     must_be_empty(&restore.data_dir)?;
-    // Nothing is moved into place until all of it was good. A check does the same and stops there.
+    // Copy into a scratch directory, and move it into place only after everything is verified. A dry run skips the
+    // move.
     let scratch = scratch(&restore.data_dir)?;
     must_be_empty(&scratch)?;
     // It will hold private keys.
@@ -134,7 +135,8 @@ fn must_be_empty(directory: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The directory for the unfinished restore. An existing data directory may be a mounted volume, so it then lies inside.
+/// The directory for the unfinished restore. It is inside the data directory if that exists, because that may be a
+/// mounted volume.
 fn scratch(data_dir: &Path) -> Result<PathBuf, Failure> {
     let data_dir = std::path::absolute(data_dir)?;
     if data_dir.exists() {

@@ -131,10 +131,10 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     }
 }
 
-/// What a command came to.
+/// The result of a schedule command.
 enum Done {
     Added(ScheduledRecord),
-    /// With the limit; one record beyond it shows that there are more.
+    /// The records and the limit. One record beyond the limit shows that there are more.
     Listed(Vec<Waiting>, usize),
     Cancelled(bool),
 }

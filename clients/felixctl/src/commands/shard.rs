@@ -88,7 +88,7 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
                     .warn(&format!("no shard of a stream or cache {name:?} was found"));
             }
             if stream.is_none() && app.output.is_brief() {
-                // Felix's own shards matter to a person only when one has a problem.
+                // Hide Felix's internal shards unless they have a problem.
                 rows.retain(|row| {
                     !text(row, "stream").starts_with("_felix/")
                         || !text(row, "reason").is_empty()
@@ -107,10 +107,12 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
                 let leader = text(&moved, "leader");
                 if leader != to {
                     return Err(Failure::failed(format!(
-                        "{leader} leads the shard: the move to {to} was cancelled or rolled back, {to} gave the shard up, or a rebalance moved it on"
+                        "{leader} leads the shard: the move to {to} was cancelled or rolled \
+                         back, {to} gave up the shard, or a rebalance moved it again"
                     ))
                     .with_hint(format!(
-                        "`felixctl broker ls` shows whether a broker went down, and the log of {to} why it gave up; `felixctl shard pause` stops rebalancing"
+                        "`felixctl broker ls` shows whether a broker went down, and the log of \
+                         {to} shows why it gave up; `felixctl shard pause` stops rebalancing"
                     )));
                 }
             }
@@ -131,7 +133,7 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             api().await?.call(routes::pause_moves()).await?;
             return Ok(app
                 .output
-                .say("Moves are paused. Those in progress finish, and failover goes on.")?);
+                .say("Moves are paused. Moves in progress finish, and failover still works.")?);
         }
         ShardCommand::Resume => {
             api().await?.call(routes::resume_moves()).await?;
@@ -164,7 +166,7 @@ pub(super) fn admin_api(app: &App, settings: &Settings) -> Result<Api, Failure> 
     Api::new(url, None, &Tls::default(), app.timeout(), "the broker")
 }
 
-/// Has the control plane wait a moment for leaders that are taking over.
+/// Asks the control plane to wait briefly for new leaders to take over.
 pub(super) fn settled<T>(assignments: routes::Route<T>) -> routes::Route<T> {
     assignments.query("settle", "true")
 }
@@ -189,7 +191,7 @@ async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result
                 shard.shard
             ),
         )
-        .with_hint("`felixctl shard ls` lists the shards, also those of a standalone broker")
+        .with_hint("`felixctl shard ls` lists the shards, including those of a standalone broker")
     })
 }
 
@@ -227,7 +229,10 @@ pub(super) fn health_of(assignment: &Value) -> Value {
     let (reason, advice) = if live < replicas.len() {
         ("a broker is down", "start or replace it")
     } else {
-        ("the control plane's release takes no reports", "upgrade it")
+        (
+            "the control plane's release does not support health reports",
+            "upgrade it",
+        )
     };
     json!({ "state": state, "problem": { "code": code, "reason": reason, "advice": advice } })
 }

@@ -167,7 +167,7 @@ fn create_body(create: &StreamCreate) -> Value {
         "durable": create.durable,
     });
     if let Some(body) = body.as_object_mut() {
-        // What was not asked for is left out, so that the server's default applies.
+        // Omit options that were not given, so that the server's defaults apply.
         put(body, "sync", create.sync.clone());
         put(body, "overflow", create.overflow.clone());
         put(body, "cleanup", create.cleanup.clone());
@@ -179,7 +179,7 @@ fn create_body(create: &StreamCreate) -> Value {
     body
 }
 
-/// The server replaces retention as a whole, so a bound that stays must be sent again.
+/// The server replaces retention as a whole, so an unchanged limit must be sent again.
 fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     let mut body = Map::new();
     if set.retention_age.is_some() || set.retention_size.is_some() {
@@ -244,7 +244,7 @@ pub(super) fn pascal(word: &str) -> String {
         .collect()
 }
 
-/// Brings a stream of the control plane into the flat shape that is printed.
+/// Flattens the control plane's stream object for printing.
 fn flatten(stream: &mut Value) {
     let Some(object) = stream.as_object_mut() else {
         return;
@@ -253,7 +253,7 @@ fn flatten(stream: &mut Value) {
     let bound = |name: &str| retention.get(name).cloned().unwrap_or(Value::Null);
     object.insert("retention_age_seconds".into(), bound("max_age_seconds"));
     object.insert("retention_bytes".into(), bound("max_size_bytes"));
-    // Settings that mean nothing for this stream are not shown as if they did.
+    // Hide the setting that does not apply to this kind of stream.
     let durable = object
         .get("durable")
         .and_then(Value::as_bool)
@@ -267,7 +267,7 @@ fn flatten(stream: &mut Value) {
     object.insert("acknowledged_means".into(), means.into());
 }
 
-/// One sentence: what a record that was acknowledged survives.
+/// Describes in one sentence which failures an acknowledged record survives.
 fn acknowledged_means(stream: &Map<String, Value>) -> String {
     let text = |name: &str| stream.get(name).and_then(Value::as_str).unwrap_or_default();
     if !stream
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_created_with_the_words_of_the_control_plane() {
+    fn create_sends_the_control_planes_field_names_and_spellings() {
         assert_eq!(
             create_body(&create(&["orders"])),
             json!({
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_one_bound_of_retention_sends_the_other_again() {
+    fn changing_one_retention_limit_resends_the_other() {
         let found = json!({"retention": {"max_age_seconds": 60, "max_size_bytes": 1000}});
         let set = StreamSet {
             stream: "orders".into(),
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_acknowledgement_means_is_said_in_one_sentence() {
+    fn the_durability_summary_matches_the_streams_settings() {
         let mean = |stream: Value| acknowledged_means(stream.as_object().expect("an object"));
         assert!(mean(json!({"durable": true, "sync": "on_commit"})).contains("power cut"));
         assert!(mean(json!({"durable": true, "sync": "periodic"})).contains("quarter of a second"));

@@ -14,10 +14,10 @@ use crate::parse::show_time;
 /// The fewest offsets that a shard skips after an accepted loss.
 const OFFSETS_SKIPPED: u64 = 1_000_000_000;
 
-/// Measuring opens each shard, so a longer list of streams goes without numbers.
+/// The most shards to measure. Measuring opens each shard, so a longer list is shown without numbers.
 const SHARDS_MAX: u64 = 1024;
 
-/// The largest record that a stream accepts, if the broker tells.
+/// The largest record that a stream accepts, if the broker reports it.
 pub(super) async fn record_bytes_max(
     client: &Client,
     namespace: &str,
@@ -66,7 +66,7 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
     }
 }
 
-/// Stops at the first thing that the caller may not see, or that a shard cannot tell.
+/// Adds as many numbers as it can. Stops when a request is refused or a shard cannot answer.
 async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let ask = describe(namespace, &name)?;

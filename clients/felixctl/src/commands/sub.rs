@@ -6,7 +6,7 @@ use felix_client::{Client, Signal, Subscription};
 
 use super::App;
 use super::connect::connect;
-use super::reading::{Printed, Printer, Reader, ends, named, tell};
+use super::reading::{Printed, Printer, Reader, ends, named, report_signal};
 use super::subscriptions::Subscriptions;
 use crate::cli::{Read, Sub};
 use crate::exit::{Exit, Failure};
@@ -30,7 +30,7 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     }
     while let Some((stream, reader, shard, signal)) = subscriptions.next().await? {
         stream.clone_into(&mut printer.stream);
-        tell(shard, &signal);
+        report_signal(shard, &signal);
         printer.log = reader.shard(shard).and_then(Subscription::log);
         if let Signal::Deleted = signal {
             return Err(deleted(stream));
@@ -45,12 +45,12 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints what a stream holds at this moment, and stops.
+/// Prints the records that a stream holds now, and exits.
 pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
     let ends = bounds(app, &settings, &client, args).await?;
-    // Shards are read one after the other: the order of the output is then the same every time.
+    // Read the shards one at a time, so that the output order is always the same.
     let mut printer = Printer::new(app, &args.stream, &args.show);
     if progress::output_is_file() {
         printer.progress = progress::bar("reading", None, Unit::Things);
@@ -73,7 +73,7 @@ pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where each shard's output ends: what is there now, and never past `--until`.
+/// The offset at which to stop in each shard: its current end, or `--until` if that is lower.
 async fn bounds(
     app: &App,
     settings: &Settings,
@@ -119,7 +119,7 @@ async fn read_shard(
     if reader.shard(shard).is_some_and(|one| one.resets() > 0)
         && let Some((shard, reset)) = reader.next().await?
     {
-        tell(shard, &reset);
+        report_signal(shard, &reset);
     }
     while reader.position().is_none_or(|position| position < end) {
         let Some((shard, signal)) = reader.next().await? else {
@@ -131,7 +131,7 @@ async fn read_shard(
                 .with_code("log_reset")
                 .with_hint("read it again"));
         }
-        tell(shard, &signal);
+        report_signal(shard, &signal);
         if let Signal::Deleted = signal {
             return Err(deleted(&args.stream));
         }

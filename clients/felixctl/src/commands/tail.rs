@@ -14,7 +14,7 @@ pub(super) async fn starts(
 ) -> Result<BTreeMap<u32, u64>, ReadFailed> {
     let mut newest = Vec::new();
     for (&shard, &end) in ends {
-        // Producers may set any time. Within a shard, the order of the log counts.
+        // Producers may set any timestamp, so within a shard use the log's order.
         let mut time = 0;
         for (offset, micros) in last_records(client, stream, (shard, end), count).await? {
             time = micros.max(time);

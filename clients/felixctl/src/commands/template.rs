@@ -35,7 +35,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
         }
         TemplateCommand::Show { template } => {
             let mut held = templates.get(&template).await?;
-            // What is left is the body that sets it.
+            // The remaining fields are the body that `set --file` takes.
             if let Some(fields) = held.as_object_mut() {
                 for name in ["tenant_id", "namespace", "template"] {
                     fields.remove(name);
@@ -80,7 +80,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
     }
 }
 
-/// A template with the names alone of what it brings.
+/// Replaces a template's streams and caches with their names.
 fn named(mut template: Value) -> Value {
     for (list, name) in [("streams", "stream"), ("caches", "cache")] {
         let items = template.get(list).and_then(Value::as_array);
@@ -97,7 +97,7 @@ fn named(mut template: Value) -> Value {
     template
 }
 
-/// The streams and caches of a room, one a row.
+/// The streams and caches of a room, one per row.
 fn parts(answer: &Value) -> Vec<Value> {
     let mut rows = Vec::new();
     for (list, kind) in [("streams", "stream"), ("caches", "cache")] {

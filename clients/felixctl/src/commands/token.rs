@@ -20,8 +20,7 @@ use crate::settings::{TOKEN_BYTES_MAX, trimmed};
 use crate::text;
 use crate::trust::Tls;
 
-/// How long a minted token lives, in seconds: a day, so that it outlives a working day and no
-/// more.
+/// A minted token's lifetime in seconds. One day is enough for a working day.
 const MINTED_SECONDS: u64 = 86_400;
 
 pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {
@@ -58,7 +57,7 @@ pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure>
     }
 }
 
-/// What a token says about itself. Nothing here was verified.
+/// A token's header and claims, unverified.
 #[derive(Clone, Debug)]
 pub(super) struct Claims {
     header: Value,
@@ -66,7 +65,7 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    /// Reads the two parts of a token that are no secret.
+    /// Decodes a token's header and body, and ignores the signature.
     pub(super) fn decode(token: &str) -> Result<Self, Failure> {
         let token = trimmed(token)?;
         let mut parts = token.reveal().split('.');
@@ -94,17 +93,17 @@ impl Claims {
             .unwrap_or_default()
     }
 
-    /// A claim that is text.
+    /// Returns a string claim.
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         self.body.get(name).and_then(Value::as_str)
     }
 
-    /// A claim as it is.
+    /// Returns a claim as JSON, or null if it is missing.
     pub(super) fn claim(&self, name: &str) -> Value {
         self.body.get(name).cloned().unwrap_or(Value::Null)
     }
 
-    /// What it allows, as it is written in the token.
+    /// The permissions, as written in the token.
     pub(super) fn permissions(&self) -> impl Iterator<Item = &str> {
         self.body
             .get("perms")
@@ -114,7 +113,7 @@ impl Claims {
             .filter_map(Value::as_str)
     }
 
-    /// Whether its time is over at this moment, in Unix seconds.
+    /// Whether the token has expired at `now`, in Unix seconds.
     pub(super) fn expired(&self, now: u64) -> bool {
         self.body
             .get("exp")
@@ -171,7 +170,7 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
             "the bootstrap secret {} cannot be read: {error}",
             node.secret_file.display()
         ))
-        .with_hint("tokens are minted beside a node that `felixctl dev` started")
+        .with_hint("minting needs a node that `felixctl dev` started on this machine")
     })?;
     let api = Api::new(
         &node.url,
@@ -202,7 +201,7 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
     Ok(app.output.text(&format!("{token}\n"))?)
 }
 
-/// Where the bootstrap listener of a development node is and where its secret is kept.
+/// The URL and the secret file of a development node's bootstrap listener.
 struct DevNode {
     url: String,
     secret_file: PathBuf,
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused_by_its_part() {
+    fn a_malformed_token_is_a_usage_error() {
         for text in ["", "x", "e30", "e30.", "e30.bm8", "W10.e30", "!!.e30"] {
             assert_eq!(Claims::decode(text).expect_err(text).exit, Exit::Usage);
         }

@@ -1,4 +1,4 @@
-//! `whoami`: who the context is, until when, with which rights.
+//! `whoami`: shows the current identity, its rights and its expiry.
 
 use felix_auth::Audience;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
     show(app, &app.settings()?).await
 }
 
-/// The tokens are the context's own, so what they say is taken as they say it.
+/// Shows the claims without verifying them, because the tokens are the user's own.
 pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("principal"),
@@ -79,13 +79,13 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
         .report(&Report::one("felixctl.whoami/1", FIELDS, &shown))?)
 }
 
-/// The principal of somebody at an identity provider: everybody who knows both names can tell it.
+/// The principal id of a user: the SHA-256 of the issuer and the subject.
 pub(super) fn principal_id(issuer: &str, subject: &str) -> String {
     let digest = Sha256::digest(format!("{issuer}|{subject}").as_bytes());
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What is kept of a sign-in; of a service account there is nobody to show.
+/// The saved credentials of a sign-in. `None` for tokens and service accounts, which have no user to show.
 fn kept(app: &App, settings: &Settings) -> Option<Credentials> {
     match settings.credential(Audience::Broker).ok()? {
         Credential::SignIn(_) => app.store(settings).ok()?.load().ok()?,
@@ -137,7 +137,7 @@ fn unique(texts: impl Iterator<Item = String>) -> Vec<String> {
     unique
 }
 
-/// The rights of a person can be many: as many as fit are shown, and their number.
+/// Shows the first few rights, and counts the rest.
 fn lines(value: &Value) -> String {
     const SHOWN: usize = 12;
     let all = texts(value);

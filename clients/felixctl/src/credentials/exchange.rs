@@ -1,4 +1,4 @@
-//! The two requests that make Felix tokens: an exchange of somebody else's token, and a refresh.
+//! Gets Felix tokens from the control plane, by exchanging a credential or by using a refresh token.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::trust::Tls;
 pub struct Exchange {
     /// The control plane's addresses, separated by commas.
     pub controlplane_url: String,
-    /// How it is trusted, and what is presented to it.
+    /// The trusted authorities and the client certificate.
     pub tls: Tls,
     /// The tenant.
     pub tenant: String,
@@ -26,8 +26,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Shows a credential from elsewhere (an identity provider's token or a service account's key)
-    /// and gets a Felix token for it.
+    /// Exchanges an identity provider's token or a service account's key for a Felix token.
     ///
     /// # Errors
     /// When the control plane cannot be reached or refuses.
@@ -44,7 +43,7 @@ impl Exchange {
         issued(api.call(route).await?)
     }
 
-    /// Spends a refresh token. What comes back holds the next one.
+    /// Uses a refresh token. The result holds the next one.
     ///
     /// # Errors
     /// When the control plane cannot be reached or refuses; a refusal is final.
@@ -82,7 +81,7 @@ impl Exchange {
 }
 
 fn issued(answer: serde_json::Value) -> Result<Issued, Failure> {
-    // The parser's own words may quote a token.
+    // The parser's error could quote a token, so do not show it.
     let answer: TokenAnswer = serde_json::from_value(answer)
         .map_err(|_| Failure::failed("the control plane's answer holds no token"))?;
     let now = now_seconds();
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_becomes_a_token_with_times_of_this_machine() {
+    fn token_times_come_from_the_local_clock() {
         let before = now_seconds();
         let token = issued(json!({
             "felix_token": "t", "expires_in": 900, "token_type": "Bearer",
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_none_does_not_show_what_was_in_it() {
+    fn an_invalid_answer_is_not_quoted_in_the_error() {
         let failure = issued(json!({"felix_token": "sesame", "expires_in": "sesame"}))
             .expect_err("no number");
         assert!(!failure.message.contains("sesame"), "{}", failure.message);

@@ -1,9 +1,8 @@
-//! Felix tokens that were exchanged for a sign-in or a service account's key, kept beside the
-//! contexts and renewed when they are due.
+//! Saves and renews the Felix tokens of a sign-in or a service account.
 //!
-//! One file a context, `credentials/NAME.json`, for its owner's eyes only. A refresh token works
-//! once, so whoever renews holds the file's lock: two commands started together must not both
-//! spend it, because the second use would be taken for theft and end the session.
+//! Each context has a file, `credentials/NAME.json`, that only its owner may read. A command locks the file while it
+//! renews a token. A refresh token works only once, and the control plane treats a second use as theft and ends the
+//! session.
 
 mod exchange;
 mod service_key;
@@ -26,65 +25,65 @@ use serde::{Deserialize, Serialize};
 use crate::exit::Failure;
 use crate::secret::Secret;
 
-/// Form of the file; a newer one is refused rather than guessed at.
+/// The file format's version. A file with another version is refused.
 pub const VERSION: u16 = 1;
-/// A token is renewed this many seconds before two thirds of its life are over: the client library
-/// asks at two thirds to the second, and must not be given the old one then.
+/// A token is renewed this many seconds before two thirds of its lifetime. The client library asks for a new token
+/// at exactly two thirds, and must not get the old one.
 const EARLIER_SECONDS: u64 = 5;
 
-/// What is kept for one context.
+/// The saved tokens of one context.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Credentials {
-    /// Form of the file, [`VERSION`].
+    /// The file format's version, [`VERSION`].
     pub version: u16,
-    /// The control plane that issued the tokens, without a slash at its end.
+    /// The control plane that issued the tokens, without a trailing slash.
     pub controlplane_url: String,
     /// The tenant they act in.
     pub tenant: String,
-    /// Who signed in, as the identity provider named him.
+    /// The user who signed in.
     #[serde(default)]
     pub person: Person,
     /// The tokens, by audience.
     pub tokens: BTreeMap<String, Issued>,
 }
 
-/// Who signed in, for display; nothing is decided by it.
+/// The user who signed in. It is used only for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Person {
     /// The identity provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
-    /// The provider's name for him.
+    /// The user's id at the provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// A name that people know: the address of his mail, or what the provider calls him.
+    /// A readable name: the email address, or the provider's display name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
-/// A token and what renews it. Times are Unix seconds of this machine's clock: a life is measured
-/// from the moment the token came, so that a wrong clock does not matter.
+/// A token and its refresh token. Times are Unix seconds on this machine's clock, counted from when the token
+/// arrived, so clock skew does not matter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issued {
     /// The Felix token.
     pub token: Secret,
-    /// When it came.
+    /// When it arrived.
     pub issued_at: u64,
-    /// When it ends, exclusive.
+    /// When it expires (exclusive).
     pub expires_at: u64,
-    /// What renews it, once. Absent when the session has ended.
+    /// The single-use refresh token. Absent when the session has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_token: Option<Secret>,
-    /// When that ends.
+    /// When the refresh token expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_expires_at: Option<u64>,
 }
 
 impl Issued {
-    /// Whether the token is good and not yet due.
+    /// Whether the token is valid and not yet due for renewal.
     #[must_use]
     pub fn is_fresh(&self, now: u64) -> bool {
         let life = self.expires_at.saturating_sub(self.issued_at);
@@ -93,7 +92,7 @@ impl Issued {
         now >= self.issued_at && now < self.issued_at + due
     }
 
-    /// Whether the token is good.
+    /// Whether the token has not expired yet.
     #[must_use]
     pub fn is_good(&self, now: u64) -> bool {
         now < self.expires_at
@@ -101,7 +100,7 @@ impl Issued {
 }
 
 impl Credentials {
-    /// Nothing yet, for this tenant of this control plane.
+    /// Creates an empty set of credentials for a tenant and control plane.
     #[must_use]
     pub fn new(controlplane_url: &str, tenant: &str) -> Self {
         Self {
@@ -119,12 +118,12 @@ impl Credentials {
         self.tokens.get(audience.name())
     }
 
-    /// Keeps the token of an audience in place of the one before.
+    /// Sets the token for an audience, replacing any earlier one.
     pub fn keep(&mut self, audience: Audience, issued: Issued) {
         self.tokens.insert(audience.name().to_owned(), issued);
     }
 
-    /// Whether these belong to this tenant of this control plane. One shared address is enough.
+    /// Whether these belong to this tenant of this control plane. It is enough that one address matches.
     #[must_use]
     pub fn are_for(&self, controlplane_url: &str, tenant: &str) -> bool {
         let is_ours = |url: &str| Addresses::split(&self.controlplane_url).any(|own| own == url);
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_shows_no_token() {
+    fn debug_output_shows_no_token() {
         let mut kept = Credentials::new("http://127.0.0.1:8443/", "dev");
         kept.keep(
             Audience::Broker,

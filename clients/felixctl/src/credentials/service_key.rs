@@ -1,4 +1,4 @@
-//! The key of a service account: what a workload without an identity provider signs in with.
+//! Reads a service account's key, which a workload uses to sign in without an identity provider.
 
 use std::fs;
 use std::io;
@@ -9,10 +9,10 @@ use crate::secret::Secret;
 
 /// Longest key that is read.
 const KEY_BYTES_MAX: usize = 1024;
-/// How every key begins.
+/// The prefix of every key.
 const START: &str = "fsk_";
 
-/// Why a file holds no key.
+/// Why a key could not be read from a file.
 #[derive(Debug, thiserror::Error)]
 pub enum BadServiceKey {
     /// The file cannot be read.
@@ -20,10 +20,10 @@ pub enum BadServiceKey {
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Others could have read it.
+    /// Other users can access the file.
     #[error("the service account's key {file} may be read by others (mode {mode:03o})", file = file.display())]
     NotPrivate {
         /// The file.
@@ -57,16 +57,16 @@ impl From<BadServiceKey> for Failure {
 /// A key as it was issued, `fsk_TENANT.KEY.SECRET`.
 #[derive(Clone, Debug)]
 pub struct ServiceKey {
-    /// All of it, as it is shown to the control plane.
+    /// The whole key, as it is sent to the control plane.
     pub text: Secret,
     /// The tenant it is for.
     pub tenant: String,
-    /// Which key it is; no secret.
+    /// The key's id, which is not secret.
     pub key_id: String,
 }
 
 impl ServiceKey {
-    /// Reads the file with a key, which must be its owner's alone.
+    /// Reads a key file. Only its owner and group may have access to it.
     ///
     /// # Errors
     /// When it cannot be read, others may read it, or it holds no key.
@@ -113,8 +113,8 @@ impl ServiceKey {
     }
 }
 
-/// A mounted secret belongs to root or to the group of the workload, so a group may read it; the
-/// world may not.
+/// Refuses a file that every user can access. Group access is allowed, because a mounted secret often belongs to
+/// root and is read through the workload's group.
 #[cfg(unix)]
 fn check_private(file: &Path, metadata: &fs::Metadata) -> Result<(), BadServiceKey> {
     use std::os::unix::fs::PermissionsExt as _;
@@ -134,7 +134,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_key_is_taken_apart_from_its_end() {
+    fn a_key_is_split_from_the_right() {
         let key = ServiceKey::parse("fsk_acme.eu.k1.c2VjcmV0").expect("a key");
         assert_eq!(
             (key.tenant.as_str(), key.key_id.as_str()),

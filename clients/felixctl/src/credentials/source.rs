@@ -1,4 +1,4 @@
-//! A token that is good now: the one that is kept, or a new one when that is due.
+//! Supplies a valid token: the saved one, or a new one when that is due for renewal.
 
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -13,34 +13,34 @@ use super::{Credentials, Exchange, Issued, ServiceKey, Store, now_seconds};
 use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 
-/// Most commands end before this, and need not learn any address.
+/// The delay before learning the control plane's addresses. Most commands finish sooner and never need them.
 const LEARN_DELAY: Duration = Duration::from_secs(1);
 
-/// Whose tokens these are.
+/// The owner of the tokens.
 #[derive(Clone, Debug)]
 pub enum Holder {
-    /// A person who signed in; his session cannot be made anew without him.
+    /// A user who signed in. Only the user can start a new session.
     Person,
-    /// A service account; its key makes a new session at any time.
+    /// A service account. Its key can start a new session at any time.
     ServiceAccount(PathBuf),
     /// A service account whose key is in a credentials file.
     CredentialsFile(PathBuf),
 }
 
-/// Gives out the token of one audience.
+/// Supplies the tokens for one audience.
 #[derive(Debug)]
 pub struct Source {
     holder: Holder,
     audience: Audience,
     exchange: Exchange,
-    /// Where tokens are kept between commands; a container without a home has no such place.
+    /// Saves tokens between commands. `None` when there is no home directory, as in some containers.
     store: Option<Store>,
-    /// The token given out last, for a process without a store and for one that runs long.
+    /// The token that was last returned. A process without a store reuses it, and `next_token` avoids it.
     last: Mutex<Option<Issued>>,
 }
 
 impl Source {
-    /// A source of tokens for an audience. Nothing is read or asked yet.
+    /// Creates a source of tokens for an audience. This does no I/O.
     #[must_use]
     pub fn new(
         holder: Holder,
@@ -57,20 +57,19 @@ impl Source {
         }
     }
 
-    /// A token that is good and not due.
+    /// Returns a valid token, and renews it first if it is due.
     ///
     /// # Errors
-    /// When nobody is signed in, the session has ended, or the control plane cannot be asked and
-    /// nothing good is kept.
+    /// When the user is not signed in, the session has ended, or the control plane is unreachable and the saved
+    /// token has expired.
     pub async fn token(&self) -> Result<Secret, Failure> {
         let mut last = self.last.lock().await;
         let issued = self.fresh(last.as_ref(), None).await?;
         Ok(last.insert(issued).token.clone())
     }
 
-    /// The same for a process that runs long and comes again: whoever asks a second time has been
-    /// told that the token he got is due or refused, so he is not given that one again while
-    /// another can be had.
+    /// Like [`Self::token`], for a caller whose last token was refused or is due. It returns a different token if it
+    /// can get one.
     pub async fn next_token(&self) -> Result<Secret, Failure> {
         let mut last = self.last.lock().await;
         let refused = last.as_ref().map(|issued| issued.token.clone());
@@ -78,7 +77,8 @@ impl Source {
         Ok(last.insert(issued).token.clone())
     }
 
-    /// Marks the kept token as due, so that the next command gets a new one. Returns whether one was kept.
+    /// Marks the saved token as due, so that the next command gets a new one. Returns whether there was a saved
+    /// token.
     pub(crate) async fn expire(&self) -> Result<bool, Failure> {
         let Some(store) = &self.store else {
             return Ok(false);
@@ -125,7 +125,7 @@ impl Source {
         {
             return Ok(issued.clone());
         }
-        // Somebody else may have renewed it while this command waited for its turn.
+        // Another process may have renewed the token while this one waited for the lock.
         let _locked = store.lock().await?;
         let mut kept = self.kept(store)?;
         let held = kept.issued(self.audience).cloned();
@@ -138,11 +138,11 @@ impl Source {
                 store.save(&kept)?;
                 Ok(issued)
             }
-            Err(failure) => self.make_do(store, kept, held, refused, failure),
+            Err(failure) => self.fall_back(store, kept, held, refused, failure),
         }
     }
 
-    /// What is kept for this tenant; for a service account an empty file is as good as a full one.
+    /// Loads the saved credentials for this tenant. A service account can start without any, because it has its key.
     fn kept(&self, store: &Store) -> Result<Credentials, Failure> {
         let (url, tenant) = (&self.exchange.controlplane_url, &self.exchange.tenant);
         match (store.load()?, &self.holder) {
@@ -174,7 +174,7 @@ impl Source {
             (Some(Ok(issued)), _) => return Ok(issued),
             (Some(Err(failure)), Holder::Person) => return Err(failure),
             (None, Holder::Person) => return Err(self.no_session(held)),
-            // A refresh without an answer may have spent the token, but a key can always open a new session.
+            // An unanswered refresh may have used up the token, but a key can always open a new session.
             (Some(Err(failure)), _)
                 if ![Exit::Refused, Exit::OutcomeUnknown].contains(&failure.exit) =>
             {
@@ -219,10 +219,10 @@ impl Source {
         .with_hint("`felixctl whoami` shows your rights; sign in again after you get a role")
     }
 
-    /// After a failed renewal, the held token is used while it is good. A caller that already has it
-    /// learns that the control plane is away. A refusal ends the session, and asking again would be
-    /// taken for the replay of a stolen token.
-    fn make_do(
+    /// Handles a failed renewal. Falls back to the old token while it is valid, unless the caller already tried that
+    /// token and the control plane is unreachable. A refusal ends the session, so the refresh token is dropped:
+    /// sending it again would look like theft.
+    fn fall_back(
         &self,
         store: &Store,
         mut kept: Credentials,

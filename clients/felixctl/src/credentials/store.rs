@@ -1,4 +1,4 @@
-//! The file with the credentials of one context, and its lock.
+//! Reads, writes and locks the saved tokens of one context.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,7 +11,7 @@ use crate::exit::Failure;
 /// Largest file that is read. Two tokens of 16 KiB and two refresh tokens are far below it.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-/// Why credentials could not be read or kept.
+/// Why credentials could not be read or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsRefused {
     /// Others could have read or changed it, so it is not trusted.
@@ -22,12 +22,12 @@ pub enum CredentialsRefused {
         /// Its permission bits.
         mode: u32,
     },
-    /// It is no such file, or one of a newer version.
+    /// It is not a valid credentials file, or has another version.
     #[error("{file} is invalid: {why}", file = file.display())]
     Malformed {
         /// The file.
         file: PathBuf,
-        /// What is wrong; never its content.
+        /// The reason, which never quotes the file.
         why: String,
     },
     /// It could not be read, written or locked.
@@ -35,7 +35,7 @@ pub enum CredentialsRefused {
     Io {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -53,14 +53,13 @@ impl From<CredentialsRefused> for Failure {
     }
 }
 
-/// Where the credentials of one context are.
+/// The credentials file of one context.
 #[derive(Clone, Debug)]
 pub struct Store {
     file: PathBuf,
 }
 
-/// The lock of a store; it is released when this is dropped, and by the system when the process
-/// ends.
+/// A store's lock. It is released on drop, or when the process ends.
 #[derive(Debug)]
 pub struct Locked {
     _file: File,
@@ -82,7 +81,7 @@ impl Store {
         &self.file
     }
 
-    /// What is kept, if anything is.
+    /// Loads the saved credentials, if there are any.
     ///
     /// # Errors
     /// When others may read it, or it cannot be read or understood.
@@ -97,7 +96,7 @@ impl Store {
             return Err(self.malformed(format!("it has {} bytes", metadata.len())));
         }
         let bytes = fs::read(&self.file).map_err(|source| self.io(source))?;
-        // The parser's own words may quote a token, so only the place is passed on.
+        // The parser's error could quote a token, so report only the position.
         let kept: Credentials = serde_json::from_slice(&bytes).map_err(|error| {
             self.malformed(format!("line {} column {}", error.line(), error.column()))
         })?;
@@ -120,10 +119,10 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the file in one step, readable by its owner only.
+    /// Writes the file atomically, readable only by its owner.
     ///
     /// # Errors
-    /// When the directory or the file cannot be written; the old file is still there then.
+    /// When the directory or the file cannot be written. The old file then remains.
     pub fn save(&self, kept: &Credentials) -> Result<(), CredentialsRefused> {
         let mut text = serde_json::to_string_pretty(kept)
             .map_err(|error| self.malformed(error.to_string()))?;
@@ -133,7 +132,7 @@ impl Store {
             .map_err(|source| self.io(source))
     }
 
-    /// Removes the file; says whether there was one.
+    /// Removes the file, and returns whether it existed.
     ///
     /// # Errors
     /// When it cannot be removed.
@@ -145,11 +144,10 @@ impl Store {
         }
     }
 
-    /// Waits until nobody else renews these credentials. Whoever holds the lock is bounded by the
-    /// time limit of his request, so the wait is, too.
+    /// Waits until no other process is renewing these credentials. The holder's request timeout bounds the wait.
     ///
     /// # Errors
-    /// When the lock's file cannot be made.
+    /// When the lock file cannot be created.
     pub async fn lock(&self) -> Result<Locked, CredentialsRefused> {
         let store = self.clone();
         let locking = tokio::task::spawn_blocking(move || store.lock_blocking());
@@ -206,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_is_read_again_and_only_its_owner_may() {
+    fn saved_credentials_round_trip_and_are_private() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = store(&directory);
         assert_eq!(store.load().expect("nothing yet"), None);

@@ -10,9 +10,9 @@ use super::ready::renew_context;
 /// The files that hold the node's tokens.
 #[derive(Debug)]
 pub(super) struct Announced {
-    /// The file of contexts, when the node wrote one.
+    /// The contexts file, if the node wrote a context.
     pub context: Option<PathBuf>,
-    /// The ready file, when one was asked for.
+    /// The ready file, if one was requested.
     pub ready_file: Option<PathBuf>,
 }
 
@@ -30,14 +30,14 @@ impl Announced {
         if let Some(file) = &self.context
             && let Err(error) = renew_context(next, file, before)
         {
-            tracing::warn!(%error, "the context still holds tokens that are refused");
+            tracing::warn!(%error, "cannot write the new tokens to the context");
         }
         if let Some(file) = &self.ready_file
             && let Err(error) = next.write(file)
         {
             tracing::warn!(
                 error = error.message,
-                "the ready file still holds tokens that are refused"
+                "cannot write the new tokens to the ready file"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! `--demo`: a few records a second, and the proof that they arrive.
+//! `--demo`: publishes a few records per second and prints them as they arrive.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::commands::{App, seen};
 use crate::exit::Failure;
 use crate::output::write_for_people;
 
-/// Records a second are three: enough to see, slow enough to read.
+/// Three records per second, which is slow enough to read.
 const PAUSE: Duration = Duration::from_millis(333);
 
 /// Starts publishing and printing. Aborting the task ends both.

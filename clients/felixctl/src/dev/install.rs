@@ -1,5 +1,5 @@
-//! `felixctl install`: the first content of an installation whose programs run apart, and the credentials that they and
-//! its users need, from its bootstrap listener. What `felixctl dev` does in its own process, for `compose.yaml`.
+//! `felixctl install`: creates the first tenant, sample content and credentials through a bootstrap listener. It
+//! does the setup of `felixctl dev` for servers that run as separate programs, as in `compose.yaml`.
 
 use std::fs;
 use std::io;
@@ -22,12 +22,12 @@ use crate::trust::Tls;
 
 /// Name of the users' service account.
 const ACCOUNT: &str = "felixctl";
-/// Who gets a credential of its own, and the files it is kept in.
+/// The servers that get their own credential. These names are also the file names.
 const NODES: [&str; 2] = ["broker", "kafka"];
-/// Seconds the token lives that all of this is done with.
+/// The lifetime in seconds of the token that this command uses.
 const TOKEN_SECONDS: u64 = 600;
 
-/// Makes what is missing. It may be run again.
+/// Creates whatever is missing, so it is safe to run again.
 ///
 /// # Errors
 /// When the control plane refuses or cannot be reached, or a file cannot be written.
@@ -60,14 +60,14 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
     }
     account(&plain, &args.directory).await?;
     Ok(app.output.say(&format!(
-        "tenant {}, namespace {}, the credentials of broker, Kafka listener and users are in {}",
+        "tenant {}, namespace {}; the credentials for the broker, the Kafka listener and users are in {}",
         seed::TENANT,
         seed::NAMESPACE,
         args.directory.display()
     ))?)
 }
 
-/// Initialises the tenant unless that was done, and asks for a token of its administrator.
+/// Initialises the tenant if needed, and returns a token for its administrator.
 async fn first_token(url: &str, secret: &str) -> Result<String, Failure> {
     let bootstrap =
         Bootstrap::new(url, secret).map_err(|error| Failure::usage(error.to_string()))?;
@@ -96,7 +96,7 @@ async fn first_token(url: &str, secret: &str) -> Result<String, Failure> {
     Ok(answer.felix_token)
 }
 
-/// A token and a refresh token, which the program renews by itself in these files.
+/// Writes a server's token and refresh token. The server renews both files itself.
 async fn credential(api: &api::Api, directory: &Path, node: &str) -> Result<(), Failure> {
     let refresh = directory.join(format!("{node}.refresh"));
     if refresh.exists() {
@@ -108,7 +108,7 @@ async fn credential(api: &api::Api, directory: &Path, node: &str) -> Result<(), 
     keep(&refresh, text(&answer, "refresh_token")?)
 }
 
-/// The users' service account and a key of it.
+/// Creates the users' service account and saves its key.
 async fn account(api: &api::Api, directory: &Path) -> Result<(), Failure> {
     let file = directory.join(format!("{ACCOUNT}.key"));
     if file.exists() {

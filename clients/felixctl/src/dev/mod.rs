@@ -21,11 +21,11 @@ use crate::cli;
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
 
-/// Starts a node, tells the world, and serves until Ctrl-C or SIGTERM; then stops it cleanly. A
-/// second Ctrl-C does not wait.
+/// Starts a node, prints its addresses, and serves until Ctrl-C or SIGTERM. It then stops cleanly, unless a second
+/// Ctrl-C interrupts it.
 ///
 /// # Errors
-/// When the node cannot start, or had to be stopped before it was clean.
+/// When the node cannot start, or does not stop cleanly.
 pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
     let started = Instant::now();
     let ports = Ports::choose(args.port_base).map_err(|error| Failure::usage(error.to_string()))?;
@@ -40,7 +40,7 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
     let stop = stop_signal();
     let (node, ready) = Box::pin(Node::start_with(home, &ports, args.nodes)).await?;
     let context = save_context(app, args, &ready);
-    // The ready file comes last: whoever waits for it may count on everything else.
+    // Write the ready file last, so that a script that waits for it can rely on everything else.
     if let Some(file) = &args.ready_file {
         ready.write(file)?;
     }
@@ -82,7 +82,7 @@ fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
     let saved = app
         .config_file()
         .and_then(|file| Ok(ready::save_context(ready, &file)?));
-    // A node without a context is a node all the same: the ready file and flags still work.
+    // This failure is not fatal, because the ready file and flags still work.
     match saved {
         Ok(()) => ContextState::Selected,
         Err(failure) => ContextState::Failed(failure.message),

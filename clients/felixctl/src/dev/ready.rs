@@ -52,8 +52,8 @@ pub(super) fn save_context(ready: &Ready, file: &Path) -> Result<(), ContextsRef
     contexts.save(file)
 }
 
-/// Puts the tokens of `ready` into the context `dev` in place of those of `before`. A context that was changed or
-/// removed meanwhile is somebody else's, and stays as it is; which one is selected does too.
+/// Replaces the tokens of `before` with those of `ready` in the context `dev`. Does nothing if the context was
+/// removed or holds other tokens, and never changes the selection.
 ///
 /// # Errors
 /// When the contexts cannot be read or written.
@@ -79,7 +79,7 @@ pub(super) fn renew_context(
     contexts.save(file)
 }
 
-/// What stands on the screen.
+/// The text that `felixctl dev` prints when the node is ready.
 #[must_use]
 pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_ms: u128) -> String {
     let data = match &ready.data_dir {
@@ -118,7 +118,7 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
         ));
     }
     text.push_str("\nTry it in another terminal:\n\n");
-    // With --demo the stream never rests, so -e alone would not end kcat.
+    // With `--demo` new records keep arriving, so `-e` alone would not stop kcat.
     let kcat = format!("kcat -b {} -t orders -C -e -c 10", ready.kafka_bootstrap);
     for line in [
         "felixctl sub orders --from earliest",
@@ -155,14 +155,14 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
     text
 }
 
-/// What became of the context.
+/// The result of saving the context.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContextState {
     /// It was written and selected.
     Selected,
-    /// It was not wanted.
+    /// `--no-context` was given.
     Skipped,
-    /// It could not be written; the node runs all the same.
+    /// It could not be written. The node still runs.
     Failed(String),
 }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_file_has_the_keys_that_others_wait_for() {
+    fn the_ready_file_has_the_keys_that_scripts_use() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("ready.json");
         ready().write(&file).expect("written");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_context_is_written_and_selected_beside_the_ones_there_were() {
+    fn the_dev_context_is_selected_and_other_contexts_are_kept() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("config.toml");
         let mut contexts = Contexts::default();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn new_tokens_reach_the_context_unless_it_is_somebody_elses_by_now() {
+    fn new_tokens_update_the_context_unless_another_node_replaced_it() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("config.toml");
         let next = Ready {
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(token(), "t2");
         let contexts = Contexts::load(&file).expect("read");
         assert_eq!(contexts.current.as_deref(), Some("prod"), "still selected");
-        // Another node of the same name has written its own since.
+        // The context no longer holds the old tokens, as if another node had rewritten it.
         let other = Ready {
             token: "t3".into(),
             ..next

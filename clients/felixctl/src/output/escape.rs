@@ -1,12 +1,12 @@
-//! Payload bytes made safe for a terminal. A record may hold anything: an escape sequence that
-//! retitles the window, a bell, half a character, or an override that shows text backwards.
+//! Escapes payload bytes for a terminal. A record may hold escape sequences, a bell, invalid UTF-8, or marks that
+//! reverse the direction of text.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Bytes as text in which nothing can act on a terminal. Line breaks and tabs stay; every other
-/// control character, bytes that are no UTF-8 and invisible direction marks appear as `\xNN` or
-/// `\u{N}`. A backslash stays one backslash: this is for reading, not for parsing back.
+/// Converts bytes to text that is safe for a terminal. Line breaks and tabs stay. Other control characters, invalid
+/// UTF-8 and invisible direction marks become `\xNN` or `\u{N}`. Backslashes are not escaped, so the result cannot
+/// be parsed back.
 #[must_use]
 pub fn escape(bytes: &[u8]) -> String {
     escape_where(bytes, |c| c == '\n' || c == '\t')
@@ -18,7 +18,7 @@ pub fn escape_line(bytes: &[u8]) -> String {
     escape_where(bytes, |_| false)
 }
 
-/// The same JSON, with `\u` escapes for the characters that JSON allows and a terminal acts on.
+/// Adds `\u` escapes to JSON for characters that are valid in JSON but unsafe on a terminal.
 #[must_use]
 pub fn escape_json(json: &str) -> Cow<'_, str> {
     let needs_escape = |c: char| c > '~' && is_dangerous(c);
@@ -71,7 +71,7 @@ fn write_hex(text: &mut String, byte: u8) {
     let _ = write!(text, "\\x{byte:02x}");
 }
 
-/// Control characters of both sets, and the marks that reorder or hide what follows them.
+/// Whether `c` is a C0 or C1 control character, or a mark that reorders or hides text.
 fn is_dangerous(c: char) -> bool {
     c.is_control()
         || matches!(
@@ -92,7 +92,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_escape_sequence_loses_its_power() {
+    fn terminal_control_sequences_are_escaped() {
         assert_eq!(escape(b"\x1b]0;owned\x07"), "\\x1b]0;owned\\x07");
         assert_eq!(escape("\u{9b}31m".as_bytes()), "\\u{9b}31m");
         assert_eq!(escape("abc\u{202e}fed".as_bytes()), "abc\\u{202e}fed");
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_shown_in_hex() {
+    fn invalid_utf8_is_shown_in_hex() {
         assert_eq!(escape(&[0xff, b'a', 0xc3, 0x28]), "\\xffa\\xc3(");
     }
 
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_at_all_get_a_control_character_through(bytes: Vec<u8>) {
+        fn escaped_text_never_holds_a_control_character(bytes: Vec<u8>) {
             let line = escape_line(&bytes);
             prop_assert!(line.chars().all(|c| !c.is_control()));
         }

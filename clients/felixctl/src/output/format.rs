@@ -1,9 +1,9 @@
-//! The `-f` format: `%o %k %v\n`, as tools of this kind have it.
+//! Parses and applies the `-f` format, such as `%o %k %v\n`, which resembles kcat's.
 
 use crate::output::{Seen, escape, escape_line};
 use crate::parse::show_time;
 
-/// A format text taken apart once, so that printing a record is a walk over its parts.
+/// A parsed format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Format {
     parts: Vec<Part>,
@@ -26,10 +26,10 @@ enum Part {
     Publisher,
 }
 
-/// Why a format text was refused.
+/// Why a format string was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFormat {
-    /// A letter after `%` that means nothing.
+    /// An unknown letter after `%`.
     #[error(
         "%{letter} is not a placeholder; use %t stream, %p shard, %o offset, %T time, \
          %d time in ms, %k key, %K its length, %v value, %V its length, %h headers, %H their \
@@ -39,7 +39,7 @@ pub enum BadFormat {
         /// The letter.
         letter: char,
     },
-    /// A character after `\` that means nothing.
+    /// An unknown character after `\`.
     #[error("\\{letter} is not an escape; use \\n \\t \\r \\0 \\\\ and \\xNN")]
     UnknownEscape {
         /// The character.
@@ -125,7 +125,7 @@ fn escaped(letters: &mut std::str::Chars<'_>) -> Result<u8, BadFormat> {
 }
 
 impl Format {
-    /// What a pipe gets: the value and a line break.
+    /// The default format for a pipe: the value and a line break.
     #[must_use]
     pub fn raw() -> Self {
         Self {
@@ -133,8 +133,7 @@ impl Format {
         }
     }
 
-    /// Appends one record to `line`. On a terminal keys, values and headers are escaped; into a
-    /// pipe they go as they are.
+    /// Appends one record to `line`. Keys, values and headers are escaped on a terminal, and raw in a pipe.
     pub fn write(&self, record: &Seen, terminal: bool, line: &mut Vec<u8>) {
         for part in &self.parts {
             match part {
@@ -172,8 +171,7 @@ impl Format {
     }
 }
 
-/// The line a person sees when no format was asked for: offset, key and headers where there are
-/// any, and the value.
+/// Writes the default line for a terminal: the offset, any key and headers, and the value.
 pub fn write_for_people(record: &Seen, line: &mut Vec<u8>) {
     push_number(line, record.offset.map(i128::from));
     if let Some(key) = &record.key {
@@ -209,7 +207,7 @@ fn push_bytes(line: &mut Vec<u8>, bytes: Option<&[u8]>, terminal: bool) {
 }
 
 fn push_length(line: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    // Kafka's own tools show the length of what is absent as -1, and scripts know it.
+    // Kafka's tools print -1 as the length of a null, and scripts expect that.
     push_number(line, Some(bytes.map_or(-1, |bytes| bytes.len() as i128)));
 }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::table::Table;
 use super::{Field, Output, Report, Shape};
 
-/// A list that is being printed. One JSON document is the only shape that waits for the end.
+/// A list that is being printed. Only `-o json` waits for the end of the list.
 #[derive(Debug)]
 pub struct Listing {
     output: Output,

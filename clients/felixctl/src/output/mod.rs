@@ -1,4 +1,4 @@
-//! Everything that is printed: tables for people, versioned JSON for programs, records either way.
+//! Prints results and records, as tables for people or as versioned JSON for programs.
 
 mod escape;
 mod format;
@@ -28,22 +28,22 @@ pub enum Shape {
     Table,
     /// A table with every column, also on a terminal.
     Wide,
-    /// One JSON document with a versioned schema; records are one document a line.
+    /// One JSON document with a versioned schema; records are one document per line.
     Json,
-    /// One JSON object a line, each with its schema.
+    /// One JSON object per line, each with its schema.
     Ndjson,
-    /// Only the names, one a line.
+    /// Only the names, one per line.
     Name,
 }
 
-/// Standard output as one command sees it.
+/// A command's standard output and its format.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
     /// How results are printed.
     pub shape: Shape,
-    /// Whether a person is looking, so that raw bytes must be escaped.
+    /// Whether the output is a terminal, so that raw bytes must be escaped.
     pub terminal: bool,
-    /// Colours, or none.
+    /// Whether to use colours.
     pub style: Style,
 }
 
@@ -69,7 +69,7 @@ impl Output {
         matches!(self.shape, Shape::Json | Shape::Ndjson)
     }
 
-    /// Whether a person is looking and has not asked for `-o wide`.
+    /// Whether the output is the default table on a terminal.
     #[must_use]
     pub fn is_brief(&self) -> bool {
         self.terminal && self.shape == Shape::Table
@@ -83,7 +83,7 @@ impl Output {
         Listing::of(*self, report.clone()).finish()
     }
 
-    /// Prints a sentence for people; programs get nothing, their document says it.
+    /// Prints a sentence for people. Prints nothing for JSON or `-o name`.
     ///
     /// # Errors
     /// When standard output cannot be written.
@@ -105,7 +105,7 @@ impl Output {
         }
     }
 
-    /// Tells a person on standard error what is going on. Silent with JSON output.
+    /// Prints a progress note on standard error. Silent with JSON output.
     pub fn note(&self, text: &str) {
         if !self.is_json() {
             to_stderr(&escape_line(text.as_bytes()));
@@ -120,7 +120,8 @@ impl Output {
         ));
     }
 
-    /// A name for `-o name`: exact in a pipe, unless it would be taken for two names.
+    /// Formats a name for `-o name`. In a pipe it is exact, unless it has a line break and would look like two
+    /// names.
     #[must_use]
     pub fn name(&self, name: &str) -> String {
         if !self.terminal {
@@ -144,7 +145,7 @@ impl Output {
         };
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-            // Whoever reads the output and goes away (`| head`) has what he wanted.
+            // A closed pipe (`| head`) is not an error.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => written,
         }

@@ -10,16 +10,16 @@ use crate::parse::show_time;
 /// Schema of the JSON of one record. Fields are only ever added under this name.
 pub const RECORD_SCHEMA: &str = "felixctl.record/1";
 
-/// One record that was read, with the place it came from.
+/// A record that was read, with its stream, shard and offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The stream it was read from.
     pub stream: String,
     /// The shard it was read from.
     pub shard: u32,
-    /// Its offset; an in-memory stream shows none.
+    /// Its offset. An in-memory stream has none.
     pub offset: Option<u64>,
-    /// When the broker appended it, in Unix milliseconds, when the broker says so.
+    /// When the broker appended it, in Unix milliseconds, if the broker reports that.
     pub timestamp_ms: Option<i64>,
     /// Its key, when it has one.
     pub key: Option<Bytes>,
@@ -27,15 +27,15 @@ pub struct Seen {
     pub value: Option<Bytes>,
     /// Its headers in order; a header may have no value.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// How many offsets before it were never meant for readers.
+    /// How many offsets just before it hold no record for readers.
     pub skipped_before: u64,
-    /// Who published it, when the broker says so.
+    /// The principal that published it, if the broker reports that.
     pub publisher: Option<String>,
 }
 
 impl Seen {
-    /// The record as one JSON object. A text is given as it is with the encoding `utf-8`, any
-    /// other bytes as `base64`; `null` stands for what is absent.
+    /// The record as one JSON object. Valid UTF-8 has the encoding `utf-8`, and other bytes have `base64`. Missing
+    /// fields are `null`.
     #[must_use]
     pub fn json(&self) -> Value {
         let mut object = Map::new();

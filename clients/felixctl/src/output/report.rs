@@ -6,12 +6,12 @@ use serde_json::{Map, Value};
 use super::table::Table;
 use super::{Shape, Style, readable};
 
-/// One column: the JSON field, and how a person reads it.
+/// A column: its JSON field, and how to format it for a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Field {
-    /// Name of the field in JSON; in capitals it heads the column of a table.
+    /// The field's name in JSON. In capitals, it is the column's heading.
     pub name: &'static str,
-    /// How a value is shown to people.
+    /// Formats a value for a table.
     pub show: fn(&Value) -> String,
     heading: &'static str,
     is_plain: bool,
@@ -28,7 +28,7 @@ impl Field {
         }
     }
 
-    /// A field shown in a way of its own.
+    /// A field with a custom formatter.
     #[must_use]
     pub const fn shown(name: &'static str, show: fn(&Value) -> String) -> Self {
         Self {
@@ -50,8 +50,8 @@ impl Field {
     }
 }
 
-/// A list of things, or one thing, with a schema name whose number rises when a field changes its
-/// meaning or goes away. Adding a field does not change it.
+/// A list of items or a single item, with a versioned schema name. The version rises when a field is removed or
+/// changes its meaning, but not when one is added.
 #[derive(Clone, Debug)]
 pub struct Report {
     schema: &'static str,
@@ -61,8 +61,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// A report of many things. Each item must serialise to an object; a field it does not have
-    /// is `null`, a field that is not listed is left out.
+    /// A report of several items. Each must serialise to an object. A missing field becomes `null`, and a field that
+    /// is not in `fields` is left out.
     #[must_use]
     pub fn list<T: Serialize>(
         schema: &'static str,
@@ -78,7 +78,7 @@ impl Report {
         }
     }
 
-    /// A report of one thing.
+    /// A report of one item.
     #[must_use]
     pub fn one<T: Serialize>(schema: &'static str, fields: &'static [Field], item: &T) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Report {
         }
     }
 
-    /// Aligned columns with a head; one thing stands on its side, a field a line.
+    /// Renders a list as aligned columns with headings, and a single item as one field per line.
     #[must_use]
     pub fn table(&self, style: Style) -> String {
         self.page(&mut Table::default(), style)
@@ -119,7 +119,7 @@ impl Report {
         }
     }
 
-    /// The lines of a list that goes on, without a head and with a gap for columns.
+    /// Renders rows of an open-ended list, without headings or alignment.
     #[must_use]
     pub fn row(&self, style: Style) -> String {
         let mut text = String::new();
@@ -184,7 +184,7 @@ impl Report {
         format!("{text}\n")
     }
 
-    /// One object a line, each with its schema.
+    /// One object per line, each with its schema.
     #[must_use]
     pub fn ndjson(&self) -> String {
         let mut text = String::new();
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thing_stands_on_its_side() {
+    fn a_single_item_is_shown_one_field_per_line() {
         const FIELDS: &[Field] = &[Field::plain("stream"), Field::plain("retention_bytes")];
         let one = Report::one("felixctl.test/1", FIELDS, &json!({"stream": "orders"}));
         insta::assert_snapshot!(one.table(Style::new(false)), @r"

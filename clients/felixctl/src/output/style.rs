@@ -1,6 +1,6 @@
-//! Colours, only where a person is looking and has not said no.
+//! Adds colours on a terminal, unless `NO_COLOR` is set.
 
-/// Whether text is decorated. `NO_COLOR` and a pipe both mean that it is not.
+/// Whether text is decorated. `NO_COLOR` and a pipe both turn decoration off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
     on: bool,
@@ -25,13 +25,13 @@ impl Style {
         self.wrap("1", text)
     }
 
-    /// Text that may be overlooked.
+    /// Less important text.
     #[must_use]
     pub fn dim(self, text: &str) -> String {
         self.wrap("2", text)
     }
 
-    /// Text that says that something went well.
+    /// Text that reports success.
     #[must_use]
     pub fn good(self, text: &str) -> String {
         self.wrap("32", text)

@@ -5,7 +5,7 @@ use console::{Alignment, measure_text_width, pad_str, truncate_str};
 use super::Style;
 
 const GAP: &str = "  ";
-/// A column is not cut below this width, which holds a timestamp; columns are left out instead.
+/// The narrowest that a column is truncated to, which still fits a timestamp. Beyond that, columns are left out.
 const CUT_WIDTH_MIN: usize = 24;
 
 /// Column widths, kept from one page of a table to the next.

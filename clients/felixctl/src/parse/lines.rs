@@ -54,7 +54,7 @@ impl FromStr for LineSet {
                 _ => return Err("write line numbers and ranges, such as 1-500,502"),
             }
         }
-        // "--skip-lines 500" reads like "the first 500", and a wrong guess publishes duplicates.
+        // `--skip-lines 500` could mean line 500 or the first 500. A wrong guess would publish duplicates.
         if text.trim().parse().is_ok_and(|line: u64| line > 1) {
             return Err("write 1-N for the first N lines, or N-N for line N alone");
         }

@@ -1,4 +1,4 @@
-//! What a person types, turned into numbers once, at the edge: sizes, durations, times, positions.
+//! Parses the sizes, durations, times and positions that the user types.
 
 mod lines;
 mod read_from;

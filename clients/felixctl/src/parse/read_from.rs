@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use super::{BadStart, Start};
 
-/// Where `read` or `sub` begins.
+/// The start position of `read` or `sub`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFrom {
     /// The same position in every shard.

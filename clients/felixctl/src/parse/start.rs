@@ -1,4 +1,4 @@
-//! Where reading begins: `latest`, `earliest`, an offset, a time, or a time ago.
+//! Parses a start position: `latest`, `earliest`, an offset, a time, or a relative time.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use felix_client::{BadPosition, LogPosition};
 
 use super::{BadDuration, BadTime, duration, time};
 
-/// Where a subscription or a read begins.
+/// The start position of a subscription or a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Only what is published from now on.
+    /// Only records that are published from now on.
     Latest,
     /// The oldest record that retention has kept.
     Earliest,
@@ -20,29 +20,29 @@ pub enum Start {
     Position(LogPosition),
     /// The first record at or after this moment, in Unix milliseconds.
     At(i64),
-    /// The first record of the last so much time.
+    /// The first record at or after this long ago.
     Ago(Duration),
 }
 
-/// Why a text is no position.
+/// Why a start position could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadStart {
-    /// It begins like a time ago, and the rest is no duration.
+    /// It starts with `-`, but the rest is not a duration.
     #[error(transparent)]
     Ago(#[from] BadDuration),
-    /// It looks like a date and is none.
+    /// It looks like a date, but is invalid.
     #[error(transparent)]
     Time(#[from] BadTime),
-    /// It has an `@` and is not a position.
+    /// It has an `@`, but is not a valid position.
     #[error(transparent)]
     Position(#[from] BadPosition),
-    /// It is nothing of the kind.
+    /// It matches no known form.
     #[error(
         "{text:?} is not a position; write latest, earliest, an offset, -10m or \
          2026-11-30T09:15:00Z"
     )]
     Unknown {
-        /// What was typed.
+        /// The text that was typed.
         text: String,
     },
 }
@@ -78,7 +78,7 @@ impl FromStr for Start {
 }
 
 impl Start {
-    /// The moment meant, when a time was meant; `now_ms` is what a time ago counts back from.
+    /// The start time in Unix milliseconds, if this is a time. A relative time counts back from `now_ms`.
     #[must_use]
     pub fn moment_ms(self, now_ms: i64) -> Option<i64> {
         match self {

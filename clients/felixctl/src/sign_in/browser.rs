@@ -1,9 +1,9 @@
-//! Opening the person's browser.
+//! Opens the user's browser.
 
 use std::process::Stdio;
 
-/// Asks the system to show an address; says whether it took the request. Nothing it prints is
-/// shown, and nobody waits for it.
+/// Asks the system to open a URL, and returns whether the opener started. It does not wait, and hides the opener's
+/// output.
 #[must_use]
 pub(crate) fn open(url: &str) -> bool {
     let (program, arguments): (&str, &[&str]) = if cfg!(target_os = "macos") {

@@ -1,9 +1,8 @@
-//! The listener on this machine that the browser comes back to.
+//! Receives the browser's redirect on this machine.
 //!
-//! It answers one address, exactly: another path, another method, another host or a wrong `state`
-//! is refused and changes nothing, because any page in the person's browser can send a request
-//! here. A browser that brings the answer is sent on at once to an address without the code, so
-//! that neither its history nor a `Referer` keeps it.
+//! Any page in the user's browser can send a request here, so a wrong path, method, host or `state` is refused and
+//! has no effect. The browser that delivers the code is redirected at once to a URL without it, which keeps the code
+//! out of its history and `Referer`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -22,19 +21,19 @@ use crate::secret::Secret;
 const PORTS: [u16; 4] = [8250, 8251, 8252, 0];
 /// The default redirect address.
 const REDIRECT: &str = "http://127.0.0.1/callback";
-/// Largest head of a request that is read. A code is far shorter.
+/// The largest request head that is read. A code is far shorter.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// Connections that are read at the same time. Browsers open some in advance and send nothing on
-/// them, so one after the other would be too slow.
+/// How many connections are read at once. Browsers open idle connections in advance, so reading one at a time would
+/// be too slow.
 const CONNECTIONS_MAX: usize = 16;
 /// How long one request may take to arrive.
 const HEAD_WAIT: Duration = Duration::from_secs(5);
 /// How long the browser may take to ask for the last page.
 const LAST_PAGE_WAIT: Duration = Duration::from_secs(2);
-/// Path of the last page, below that of the redirect.
+/// The path of the final page, relative to the redirect path.
 const DONE: &str = "/done";
 
-/// The address that the provider is told to send the browser back to.
+/// The address to which the provider redirects the browser.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
     host: String,
@@ -44,7 +43,7 @@ pub struct Redirect {
 }
 
 impl Redirect {
-    /// Reads an address; `None` is the usual one.
+    /// Parses an address. `None` gives the default.
     ///
     /// # Errors
     /// When it is not http on this machine, or has a query, a fragment or a password in it.
@@ -73,10 +72,10 @@ impl Redirect {
     }
 }
 
-/// What the browser brought.
+/// The provider's answer, as the browser delivered it.
 #[derive(Clone, Debug)]
 pub(super) struct Returned {
-    /// The issuer that sent it, when it says so.
+    /// The `iss` parameter, if the provider sent one.
     pub issuer: Option<String>,
     /// The code, or the provider's error and its description.
     pub outcome: Result<Secret, (String, String)>,
@@ -93,7 +92,7 @@ pub(super) struct Listener {
 impl Listener {
     pub(super) async fn bind(mut redirect: Redirect) -> Result<Self, Failure> {
         let bare = redirect.host.trim_start_matches('[').trim_end_matches(']');
-        // `localhost` is listened for where every browser tries in the end.
+        // For `localhost`, bind IPv4 loopback, which every browser falls back to.
         let address = bare.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let cannot = |error: std::io::Error| {
             Failure::failed(format!("cannot listen for the browser's redirect: {error}"))
@@ -129,7 +128,7 @@ impl Listener {
             let Some((mut browser, target)) = self.request().await? else {
                 continue;
             };
-            match self.understand(&target, state) {
+            match self.parse_callback(&target, state) {
                 Ok(returned) => {
                     let to = format!("{}{DONE}", self.redirect.path.trim_end_matches('/'));
                     respond(&mut browser, "303 See Other", Some(&to), "Signing you in.").await;
@@ -146,12 +145,11 @@ impl Listener {
         }
     }
 
-    /// Shows the person in the browser how it went. Whoever has closed the window sees it in the
-    /// terminal.
+    /// Shows the outcome in the browser. The terminal shows it too, in case the window was closed.
     pub(super) async fn finish<T>(&mut self, outcome: &Result<T, Failure>) {
         let text = match outcome {
             Ok(_) => "You are signed in. You can close this window and go back to the terminal.",
-            Err(_) => "You are not signed in. The terminal says why.",
+            Err(_) => "You are not signed in. See the terminal for the reason.",
         };
         let last_page = async {
             while let Ok(request) = self.request().await {
@@ -162,14 +160,14 @@ impl Listener {
                     respond(&mut browser, "200 OK", None, text).await;
                     return;
                 }
-                respond(&mut browser, "404 Not Found", None, "Nothing is here.").await;
+                respond(&mut browser, "404 Not Found", None, "Not found.").await;
             }
         };
-        // Nobody waits longer for a browser that was closed.
+        // The timeout only means that the browser was closed.
         let _ = tokio::time::timeout(LAST_PAGE_WAIT, last_page).await;
     }
 
-    /// The next request's target, or `None` for something that is none.
+    /// The next request's target, or `None` if the request is invalid.
     async fn request(&mut self) -> Result<Option<(TcpStream, String)>, Failure> {
         let (mut browser, head) = loop {
             tokio::select! {
@@ -182,13 +180,12 @@ impl Listener {
         };
         let target = head.and_then(|head| self.target(&head));
         if target.is_none() {
-            respond(&mut browser, "400 Bad Request", None, "Not understood.").await;
+            respond(&mut browser, "400 Bad Request", None, "Bad request.").await;
         }
         Ok(target.map(|target| (browser, target)))
     }
 
-    /// The target of a GET that was meant for this host. Another `Host` is a name that somebody
-    /// pointed at this machine.
+    /// The target of a GET request for this host. Checking `Host` stops DNS rebinding.
     fn target(&self, head: &str) -> Option<String> {
         let mut lines = head.split("\r\n");
         let mut first = lines.next()?.split(' ');
@@ -202,12 +199,12 @@ impl Listener {
         good.then(|| target.to_owned())
     }
 
-    fn understand(&self, target: &str, state: &Secret) -> Result<Returned, &'static str> {
+    fn parse_callback(&self, target: &str, state: &Secret) -> Result<Returned, &'static str> {
         let url: Url = format!("http://localhost{target}")
             .parse()
             .map_err(|_| "This address is not valid.")?;
         if url.path() != self.redirect.path {
-            return Err("Nothing is here.");
+            return Err("Not found.");
         }
         let mut code = None;
         let mut error = None;
@@ -237,7 +234,7 @@ impl Listener {
     }
 }
 
-/// Compares without telling by the time it takes how much was right.
+/// Compares in constant time.
 fn same(one: &str, other: &str) -> bool {
     let differs = one
         .bytes()
@@ -246,7 +243,7 @@ fn same(one: &str, other: &str) -> bool {
     one.len() == other.len() && differs == 0
 }
 
-/// Reads up to the empty line that ends a head, if it comes in time and is not too long.
+/// Reads a request head, unless it is too slow or too long.
 async fn read_head(mut browser: TcpStream) -> (TcpStream, Option<String>) {
     let reading = async {
         let mut head = Vec::new();
@@ -264,7 +261,7 @@ async fn read_head(mut browser: TcpStream) -> (TcpStream, Option<String>) {
     (browser, head.ok().flatten())
 }
 
-/// Answers and closes. A browser that went away is no failure of the sign-in.
+/// Sends a response and closes the connection. A browser that has disconnected does not fail the sign-in.
 async fn respond(browser: &mut TcpStream, status: &str, to: Option<&str>, text: &str) {
     let page = format!(
         "<!doctype html><meta charset=\"utf-8\"><title>Felix</title><body><p id=\"said\">{text}</p>"
@@ -304,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_address_of_this_machine_is_a_redirect() {
+    fn only_loopback_redirect_addresses_are_accepted() {
         for good in [
             "http://127.0.0.1/callback",
             "http://localhost:8250/",
@@ -326,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_is_refused_and_the_answer_after_it_counts() {
+    async fn invalid_callbacks_are_refused_and_a_later_valid_one_is_accepted() {
         let (mut listener, address) = listener().await;
         let state: Secret = "right".into();
         let asking = async {
@@ -359,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_page_says_how_it_went() {
+    async fn the_last_page_shows_the_outcome() {
         let (mut listener, address) = listener().await;
         let done = Ok::<(), Failure>(());
         let asking = ask(address, "/callback/done", None);
@@ -368,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_provider_that_says_no_is_heard() {
+    async fn a_providers_refusal_is_returned() {
         let (mut listener, address) = listener().await;
         let state: Secret = "s".into();
         let asking = ask(address, "/callback?error=access_denied&state=s", None);

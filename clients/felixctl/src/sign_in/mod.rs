@@ -1,6 +1,7 @@
 //! Signs the user in at an identity provider, and picks the token to exchange at the control plane.
 //!
-//! The provider's token is used once and forgotten. [`crate::credentials`] keeps what the control plane gives for it.
+//! The provider's token is used once and discarded. [`crate::credentials`] saves the Felix tokens that it is
+//! exchanged for.
 
 pub(crate) mod browser;
 mod listener;
@@ -16,27 +17,27 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// Scopes asked for when nobody says otherwise.
+/// The default scopes.
 pub const SCOPE: &str = "openid profile email";
 
-/// How to sign in; a context remembers it.
+/// The options for signing in, which a context remembers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {
     /// The identity provider's exact issuer URL.
     pub issuer: String,
-    /// This program's name at the provider.
+    /// This program's client id at the provider.
     pub client_id: String,
-    /// File with its password there, for providers that give one to programs on desktops.
+    /// The file with the client secret, for providers that require one from desktop programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret_file: Option<PathBuf>,
     /// Scopes to ask for, separated by spaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<String>,
-    /// Whom the provider's access token shall be for.
+    /// The audience of the provider's access token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
-    /// Where the browser comes back to: a loopback address, with a port or without.
+    /// The loopback redirect address, with or without a port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<String>,
     /// Which of the provider's tokens is exchanged.
@@ -50,7 +51,7 @@ pub struct SignIn {
 pub enum Upstream {
     /// The ID token: its audience is this client
     IdToken,
-    /// The access token, where it is a JWT for the audience that was asked for
+    /// The access token, which must be a JWT for the requested audience
     AccessToken,
 }
 
@@ -61,7 +62,7 @@ impl SignIn {
         self.scope.as_deref().unwrap_or(SCOPE)
     }
 
-    /// Which token is exchanged: an access token was asked for when an audience was named.
+    /// The token to exchange. It defaults to the access token if an audience is set, otherwise the ID token.
     #[must_use]
     pub fn upstream(&self) -> Upstream {
         self.exchange.unwrap_or(match self.audience {

@@ -50,7 +50,7 @@ pub async fn run(sign_in: &SignIn, flow: Flow, timeout: Duration) -> Result<Toke
     let client = http::client(trust::client_config(&sign_in.issuer, &Tls::default())?)
         .timeout(timeout)
         .build()
-        .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot create the HTTP client: {error}")))?;
     let provider = Provider::new(settings, client);
     match flow {
         Flow::Device => Ok(device_flow(&provider).await?),

@@ -7,12 +7,12 @@ use super::Upstream;
 use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 
-/// The token to exchange, and whom it is about.
+/// The token to exchange, and its claims.
 #[derive(Clone, Debug)]
 pub struct Chosen {
     /// The token.
     pub token: Secret,
-    /// What it says, unverified: for display.
+    /// Its unverified claims, for display.
     pub claims: Claimed,
 }
 
@@ -23,10 +23,10 @@ pub struct Claimed {
 }
 
 impl Chosen {
-    /// The token that is exchanged.
+    /// Picks the token to exchange.
     ///
     /// # Errors
-    /// When the provider did not give it, or gave one that only itself can read.
+    /// When the provider did not return it, or it is not a JWT.
     pub fn among(tokens: Tokens, upstream: Upstream) -> Result<Self, Failure> {
         let (token, what) = match upstream {
             Upstream::IdToken => (tokens.user.map(|user| user.id_token), "ID token"),
@@ -58,13 +58,13 @@ impl Claimed {
         Ok(Self { body })
     }
 
-    /// A claim that is text.
+    /// Returns a string claim.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         self.body.get(name).and_then(Value::as_str)
     }
 
-    /// A name that people know.
+    /// A readable name: the email address, user name or full name.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         ["email", "preferred_username", "name"]
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn an_access_token_that_is_no_jwt_cannot_be_exchanged() {
+    fn an_opaque_access_token_cannot_be_exchanged() {
         let tokens = Tokens {
             access_token: Secret::new("opaque"),
             refresh_token: None,
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_that_people_know_is_the_first_there_is() {
+    fn the_display_name_prefers_the_email_address() {
         let token = token(&json!({"sub": "1", "name": "Ann", "email": "ann@example.com"}));
         let claims = Claimed::of(&token).expect("claims");
         assert_eq!(claims.name(), Some("ann@example.com"));

@@ -12,7 +12,7 @@ use crate::output::{Field, Report, counted};
 
 const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
 
-/// The codes of obstacles that waiting does not remove.
+/// The codes of obstacles that do not go away by waiting.
 const TOO_FEW_COPIES: &str = "too_few_copies";
 const OLD_RELEASE: &str = "old_release";
 
@@ -61,7 +61,7 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
         match found.iter().find(|it| text(it, "code") != OLD_RELEASE) {
             Some(obstacle) if is_lasting(obstacle) => Err(refusal(name, &found)),
             Some(obstacle) => Ok(Some(waiting(obstacle))),
-            // The answer took a few seconds, in which the drain may have been ended.
+            // The check took a few seconds, so make sure that the drain was not cancelled meanwhile.
             None => shards_left(api, name).await,
         }
     })
@@ -84,7 +84,7 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
     Ok(())
 }
 
-/// A line about the shards that have yet to leave a draining broker.
+/// A progress line about the shards that are still on a draining broker.
 async fn shards_left(api: &Api, name: &str) -> Result<Option<String>, Failure> {
     let broker = api.call(routes::broker(name).linearizable()).await?;
     if broker

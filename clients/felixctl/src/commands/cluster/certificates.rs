@@ -1,4 +1,5 @@
-//! `cluster names` and `cluster rotate-ca`: change the hosts' certificates, and wait until every host has followed.
+//! `cluster names` and `cluster rotate-ca`: change the hosts' certificates, and wait until every host has applied
+//! the change.
 
 use std::time::Duration;
 
@@ -87,7 +88,8 @@ async fn change(app: &App, change: Value) -> Result<Certificates, Failure> {
         let hosts = certificates.waiting_for.join(", ");
         if !hosts.is_empty() && hosts != shown {
             app.output.note(&format!(
-                "Waiting for {hosts}. A host that is down must return or be replaced; the change goes on if you stop this command."
+                "Waiting for {hosts}. A host that is down must return or be replaced; the \
+                 change continues if you stop this command."
             ));
             shown = hosts;
         }
@@ -100,7 +102,7 @@ async fn change(app: &App, change: Value) -> Result<Certificates, Failure> {
     }
 }
 
-/// Connects anew each time, because a rotation changes whom to trust.
+/// Connects again for each call, because a rotation changes the trusted authorities.
 async fn ask(app: &App, change: Option<&Value>) -> Result<Certificates, Failure> {
     let api = member_api(app, &app.settings()?).await?;
     let route = change.map_or_else(routes::host_certificates, routes::host_change_certificates);

@@ -38,19 +38,19 @@ pub(super) async fn run(app: &App, dry_run: bool) -> Result<(), Failure> {
 
 async fn await_migration(app: &App) -> Result<(), Failure> {
     let began = Instant::now();
-    // The migration revokes this command's token, so a failure on the way is expected.
+    // The migration revokes this command's token, so some calls are expected to fail.
     while !matches!(is_separate(app).await, Ok(Some(true))) {
         if began.elapsed() > MIGRATION_TIME {
             let message = "the hosts have not moved to the tenant felix-system yet";
-            let hint = "they keep trying; `journalctl -u felix` on a member says why";
+            let hint = "they keep trying; see `journalctl -u felix` on a member";
             return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
         }
         tokio::time::sleep(CHECK_AGAIN).await;
     }
     app.output.note(
-        "The hosts have moved to the tenant felix-system, and their keys that no host holds are revoked. Until now, any \
-         administrator of their old tenant could take the certificate authority's key. Replace it with \
-         `felixctl cluster rotate-ca`.",
+        "The hosts have moved to the tenant felix-system, and any of their keys that no host \
+         holds are revoked. Until now, any administrator of their old tenant could take the \
+         certificate authority's key. Replace it with `felixctl cluster rotate-ca`.",
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The checks `shards` and `moves`, and what brokers report about their disks.
+//! Runs the `shards` and `moves` checks, and checks the brokers' disks.
 
 use felix_controlplane_client::routes;
 use serde_json::Value;
@@ -24,7 +24,7 @@ struct Group<'a> {
     check: &'static str,
     state: String,
     reason: String,
-    /// For the first shard.
+    /// The advice for the first of the shards.
     advice: String,
     streams: Vec<&'a str>,
 }
@@ -53,9 +53,9 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
         if !stuck.is_empty() {
             let mut advice = field("/stuck/advice").to_owned();
-            // A change of the copies that is no move cannot be cancelled.
+            // Only a move can be cancelled, unlike other changes to the replicas.
             if !text(shard, "/move_reason").is_empty() {
-                advice.push_str("; `felixctl shard cancel` takes the move back");
+                advice.push_str("; `felixctl shard cancel` cancels the move");
             }
             note(Status::Problem, MOVES, "stuck", stuck, &advice);
         }
@@ -169,7 +169,8 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
                 text(log, "/stream")
             );
             let advice = format!(
-                "stop the broker, and replace {} by a backup, or move it out of the data directory to start the shard empty",
+                "stop the broker, and replace {} with a backup, or move it out of the data \
+                 directory to start the shard empty",
                 text(log, "/directory").trim_end_matches("/data")
             );
             findings.add(Status::Problem, SHARDS, detail, &advice);

@@ -78,7 +78,7 @@ async fn explain_standby(args: &GroupConsume, group: &Group) {
     }
 }
 
-/// Up to `max` jobs, or none once the worker is told to stop.
+/// Claims up to `max` jobs. Returns none once the worker is told to stop.
 async fn claim(worker: &mut Worker, signals: &mut Signals, max: u64) -> Result<Vec<Job>, Failure> {
     tokio::select! {
         biased;
@@ -159,7 +159,7 @@ async fn print_jobs(
     Ok(())
 }
 
-/// A lost claim is reported, and the worker goes on.
+/// Reports a lost claim and continues. Any other failure stops the worker.
 fn check(settled: Result<(), SettleFailed>) -> Result<(), Failure> {
     match settled {
         Err(SettleFailed::Call(error)) => return Err(Failure::from(error)),

@@ -53,7 +53,7 @@ async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
         for letter in letters.into_iter().take(limit) {
             let (key, key_encoding) = json_text(letter.key.as_deref());
             let (value, value_encoding) = json_text(letter.value.as_deref());
-            // A broker that tells only offsets has no time to tell.
+            // Zero means that the broker reported only offsets, without times.
             let at = Some(letter.set_aside_at_ms).filter(|&ms| ms != 0);
             rows.push(json!({
                 "shard": shard,
@@ -79,7 +79,7 @@ async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is done with dead letters.
+/// The action to apply to dead letters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Redrive,
@@ -94,7 +94,7 @@ async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Resul
     ];
     if !offsets.is_empty() && args.shard.is_none() {
         return Err(Failure::usage(
-            "--offset needs --shard: offsets are of one shard",
+            "--offset needs --shard, because each shard has its own offsets",
         ));
     }
     let open = Open::new(app).await?;

@@ -20,7 +20,7 @@ use crate::cli::GroupConsume;
 use crate::exit::Failure;
 use crate::parse::show_duration;
 
-/// How much of the end of standard error is kept. With the exit status it fits the 512 bytes of a reason.
+/// How many trailing bytes of standard error are kept. With the exit status, they fit in a 512-byte reason.
 const TAIL_BYTES: usize = 460;
 
 /// How long to wait for the rest of standard error. A background process can keep it open for ever.
@@ -34,7 +34,7 @@ pub(super) enum Outcome {
         status: String,
         reason: String,
     },
-    /// The worker is stopping, so the job is not to blame.
+    /// The worker is stopping, so this does not count as a failed attempt.
     Interrupted,
 }
 
@@ -71,7 +71,7 @@ impl Signals {
     }
 }
 
-/// Runs one job. An error is the worker's fault, not the job's.
+/// Runs one job. `Err` means that the worker failed. A failed job is an [`Outcome`].
 pub(super) async fn run(
     args: &GroupConsume,
     command: &str,
@@ -111,7 +111,7 @@ pub(super) async fn run(
     let status = child.wait().await?;
     feeding.abort();
     if signal.is_some() || !status.success() {
-        // Nothing of this attempt may run beside the next one.
+        // Kill leftover processes, so that they cannot overlap with the next attempt.
         group.signal(Signal::KILL);
     }
     group.dismiss().await;
@@ -147,8 +147,8 @@ fn spawn(stream: &str, command: &str, record: &GroupRecord, group: Pid) -> io::R
         .spawn()
 }
 
-/// Makes the shell around a single program outlive a signal, so that it reports the program's exit status. A shell
-/// that runs several commands must die instead: it would go on to the next, and report success for half a job.
+/// Wraps a single command so that its shell survives a signal and reports the command's exit status. A shell with
+/// several commands must die instead, or it would run the next one and report success for half a job.
 fn script(command: &str) -> String {
     let runs_script = |word| matches!(word, "." | "source" | "eval" | "!");
     if command.contains([';', '&', '|', '(', '`', '\n'])
@@ -186,7 +186,7 @@ impl ProcessGroup {
         let _ = kill_process_group(self.id, signal);
     }
 
-    /// Ends the leader alone. What a successful job started in the background runs on.
+    /// Kills only the leader. Background processes of a successful job keep running.
     async fn dismiss(mut self) {
         let _ = self.leader.kill().await;
     }
@@ -206,7 +206,7 @@ fn forward(stderr: Option<ChildStderr>) -> watch::Receiver<Vec<u8>> {
             };
             sender.send_modify(|tail| {
                 tail.extend_from_slice(&chunk);
-                // Keeping more than is shown tells `failure` that the start is missing.
+                // Keep more than is shown, so that `failure` can tell that the text was truncated.
                 tail.drain(..tail.len().saturating_sub(2 * TAIL_BYTES));
             });
             let _ = tokio::task::spawn_blocking(move || io::stderr().write_all(&chunk)).await;

@@ -1,4 +1,4 @@
-//! `group …`: polling and settling by hand, working through a group, and looking after it.
+//! `group …`: manages consumer groups, and polls and settles their records.
 
 mod consume;
 mod dead_letters;
@@ -80,7 +80,7 @@ pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure>
     }
 }
 
-/// A connection, for as long as a command needs it.
+/// The connection that a group command uses.
 struct Open {
     settings: Settings,
     client: Client,
@@ -97,7 +97,7 @@ impl Open {
         self.client.group(stream, group).map_err(Failure::from)
     }
 
-    /// The shards a command is about.
+    /// The shards that a command applies to.
     async fn shards(
         &self,
         app: &App,
@@ -117,7 +117,8 @@ impl Open {
         Ok((0..width.shards).collect())
     }
 
-    /// The error for a group that no shard knows. A caller who may not list groups cannot tell, and gets none.
+    /// Returns an error if no shard has the group. Returns `None` if the caller may not list groups, since it cannot
+    /// tell.
     async fn unknown_group(
         &self,
         app: &App,
@@ -139,7 +140,7 @@ impl Open {
         )
         .with_code("not_found")
         .with_matches(close_matches(group, names.iter().map(String::as_str)))
-        .with_hint("a group begins with its first worker, or with `felixctl group create`");
+        .with_hint("a group is created by its first worker, or by `felixctl group create`");
         Ok(Some(failure))
     }
 
@@ -169,7 +170,7 @@ fn capped_visibility(app: &App, visibility: Duration) -> Duration {
     )
 }
 
-/// Cuts a time to the broker's limit, with a warning.
+/// Caps a duration at the broker's limit, with a warning.
 fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     if time > limit {
         let (time, limit) = (show_duration(time), show_duration(limit));
@@ -351,18 +352,18 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
     all_settled(&unsettled)
 }
 
-/// What becomes of claims.
+/// The ways to settle claims.
 #[derive(Clone, Copy)]
 enum Settle {
-    /// Their records are finished.
+    /// Acknowledge the records.
     Finish,
-    /// Their records are handed out again after this long.
+    /// Redeliver the records after this delay.
     GiveBack(Duration),
-    /// They last this long from now.
+    /// Extend the claims to this long from now.
     Hold(Duration),
 }
 
-/// Finishes records, gives them back after a delay, or holds them for longer.
+/// Acknowledges records, returns them for redelivery, or extends their claims.
 async fn settle(app: &App, args: &GroupClaims, how: Settle) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[Field::plain("settled")];
     let claims: Vec<Claim> = args
@@ -409,7 +410,7 @@ fn claim(text: &str) -> Result<Claim, Failure> {
     }
 }
 
-/// A claim that no longer stands is a conflict: another may have the record.
+/// Reports an ended claim as a conflict, because another worker may have the record.
 fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     let Some(first) = unsettled.first() else {
         return Ok(());
@@ -421,7 +422,10 @@ fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     let message = format!("not settled: {}", offsets.join(", "));
     Err(Failure::new(Exit::Conflict, message)
         .with_code(first.code.clone())
-        .with_hint("the claim has lapsed, was settled, or ended with a move or restart; until the record is handed out again, you can ack it as OFFSET:ATTEMPT"))
+        .with_hint(
+            "the claim has expired, was settled, or ended with a move or restart; until the record \
+             is redelivered, you can ack it as OFFSET:ATTEMPT",
+        ))
 }
 
 /// Whether records are printed as JSON.
@@ -429,7 +433,7 @@ pub(super) fn in_json(shape: Shape) -> bool {
     matches!(shape, Shape::Json | Shape::Ndjson)
 }
 
-/// This machine's clock as Unix milliseconds; used for names that are drawn.
+/// The current time in Unix milliseconds, for generated worker names.
 pub(super) fn now_ms() -> u128 {
     felix_process::unix_time().as_millis()
 }
@@ -439,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_named_by_its_offset_and_perhaps_a_delivery() {
+    fn a_claim_is_an_offset_with_an_optional_attempt() {
         let named = |offset, attempts| Ok(Claim { offset, attempts });
         assert_eq!(claim("7"), named(7, 0));
         assert_eq!(claim("7:3"), named(7, 3));

@@ -12,7 +12,7 @@ use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::parse::show_duration;
 
-/// How many delays are spelled out.
+/// How many retry delays are listed.
 const DELAYS_SHOWN: u32 = 8;
 
 pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
@@ -62,7 +62,7 @@ fn changed(mut policy: RetryPolicy, args: &GroupPolicy) -> Result<Option<RetryPo
     policy.jitter_percent = args.jitter.unwrap_or(policy.jitter_percent);
     let [backoff, max, limit] =
         [policy.backoff, policy.backoff_max, RetryPolicy::DELAY_MAX].map(show_duration);
-    // Times are named as they were typed, not in milliseconds.
+    // Show durations in the units that the user types, not in milliseconds.
     let message = match policy.check() {
         Ok(()) => return Ok(Some(policy)),
         Err(_) if policy.backoff_max > RetryPolicy::DELAY_MAX => {

@@ -49,14 +49,14 @@ pub(super) fn write(text: &[u8]) -> io::Result<()> {
 
 /// Whether standard output is a pipe that has lost its reader.
 pub(super) async fn is_closed() -> bool {
-    /// A full pipe is never ready, and is not closed.
-    const PATIENCE: Duration = Duration::from_millis(100);
+    /// The wait must be short, because a full pipe never becomes writable.
+    const READY_TIMEOUT: Duration = Duration::from_millis(100);
     // The checked constructor would make the descriptor non-blocking, also for the jobs that share it.
     let out = io::stdout().as_fd().try_clone_to_owned();
     let Ok(out) = out.and_then(Sender::from_owned_fd_unchecked) else {
         return false;
     };
-    let ready = tokio::time::timeout(PATIENCE, out.ready(Interest::WRITABLE)).await;
+    let ready = tokio::time::timeout(READY_TIMEOUT, out.ready(Interest::WRITABLE)).await;
     matches!(ready, Ok(Ok(ready)) if ready.is_write_closed())
 }
 

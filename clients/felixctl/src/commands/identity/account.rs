@@ -123,7 +123,7 @@ async fn make(
     let mut created = Created::Unchanged;
     let issued = save_key(app, api, &create.key, async {
         created = api.make(routes.create_account(&spec)).await?.0;
-        // The file would carry whatever rights the account has already.
+        // Refuse an existing account, because the file would get whatever rights it already has.
         if created != Created::New && create.key.credentials.is_some() {
             let hint = format!("for another file with its rights, run `felixctl service-account key add {name} --credentials FILE`");
             let message = format!("service account {name} exists already");
@@ -194,7 +194,7 @@ async fn save_key(
             file.sync_all()?;
         }
         (Some(_), Some(path), Err(_)) => {
-            // The refusal is what matters; an empty file that stays is only in the way.
+            // Remove the empty file, but report the original error.
             let _ = fs::remove_file(path);
         }
         _ => {}
@@ -215,7 +215,7 @@ async fn ask_key(
     let expires = expires_in.map(|life| now_seconds().saturating_add(life.as_secs()));
     let expires_at_ms = expires.map(|seconds| TimeMs(seconds.saturating_mul(1_000)));
     let route = routes.add_account_key(name, &ServiceKeySpec { expires_at_ms });
-    // The parser's own words may quote the key.
+    // The parser's error could quote the key, so do not show it.
     let unreadable = |_| "the control plane's answer holds no key".into();
     api.read(route, unreadable).await
 }

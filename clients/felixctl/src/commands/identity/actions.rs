@@ -1,4 +1,4 @@
-//! `rbac actions`: the vocabulary of rules. `docs/reference/permissions.md` is generated from it.
+//! `rbac actions`: lists the actions that rules can allow. `docs/reference/permissions.md` is generated from it.
 
 use felix_auth::{Action, Audience, Permission, TENANT_ADMIN_ROLE, expand, tenant_admin_policies};
 use serde_json::json;

@@ -15,7 +15,7 @@ use crate::commands::App;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 
-/// Lines asked for in one page.
+/// The number of records to request per page.
 const PAGE_LINES: usize = 1_000;
 /// How often `tail` asks for more.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub(in crate::commands) async fn run(app: &App, command: AuditCommand) -> Result
     }
 }
 
-/// One of the two logs, seen through a filter.
+/// The tenant's or the cluster's audit log, with a filter.
 struct Log {
     api: Api,
     tenant: TenantRoutes,
@@ -58,7 +58,8 @@ struct Log {
 }
 
 impl Log {
-    /// The lines after a number, oldest first. With a filter, a page may be empty and not the last.
+    /// Returns the records after a sequence number, oldest first. With a filter, even a page before the last may be
+    /// empty.
     async fn page(&self, after: u64) -> Result<AuditPage, Failure> {
         let filter = &self.filter;
         let mut route = match filter.cluster {
@@ -109,8 +110,7 @@ async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Follows from the end on. In JSON each line is a document of its own, whatever the shape: a list
-/// that never ends cannot be one document.
+/// Prints new records as they arrive. JSON output is one document per line, because the list never ends.
 async fn tail(app: &App, log: &Log) -> Result<(), Failure> {
     let mut after = log.page(0).await?.head.seq;
     loop {

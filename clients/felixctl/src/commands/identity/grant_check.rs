@@ -12,7 +12,7 @@ use crate::output::Output;
 use crate::parse::show_size;
 use crate::settings::TOKEN_BYTES_MAX;
 
-/// About what a token takes besides its permissions: header, signature and the other claims.
+/// The approximate size of a token without its permissions: the header, signature and other claims.
 const TOKEN_BASE_BYTES: usize = 600;
 
 /// Checks a role that was just given or extended. The change itself has succeeded, so a caller who

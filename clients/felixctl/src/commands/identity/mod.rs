@@ -1,6 +1,5 @@
-//! The commands that administrators use: roles, identity providers, keys, service accounts,
-//! sessions, revocations, the audit log and quotas. Each is a request to the control plane; what
-//! may be done by whom is decided there.
+//! The administration commands for roles, identity providers, keys, service accounts, sessions, revocations, the
+//! audit log and quotas. The control plane decides who may run each one.
 
 mod account;
 mod actions;
@@ -29,19 +28,19 @@ use crate::api::Api;
 use crate::exit::Failure;
 use crate::parse::show_time;
 
-/// The control plane, and the routes of the tenant in force.
+/// Returns a control plane client and the current tenant's routes.
 async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
     let settings = app.settings()?;
     let tenant = routes::tenant(settings.tenant()?);
     Ok((app.controlplane(&settings).await?, tenant))
 }
 
-/// A field that is text.
+/// Reads a string field.
 fn text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
     value.get(field).and_then(Value::as_str)
 }
 
-/// A time in Unix milliseconds, for people.
+/// Formats Unix milliseconds for display.
 fn show_ms(value: &Value) -> String {
     value.as_i64().map_or_else(|| "-".into(), show_time)
 }

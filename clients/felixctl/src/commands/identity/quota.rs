@@ -21,7 +21,7 @@ const FIELDS: &[Field] = &[
     Field::shown("stream_retention_bytes", size),
     Field::plain("topic_retention_seconds"),
 ];
-/// The word that lifts a limit.
+/// The value that removes a limit.
 const NONE: &str = "none";
 
 pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result<(), Failure> {
@@ -139,7 +139,7 @@ fn limit(
         .map_err(|why| Failure::usage(format!("--{flag}: {why}")))
 }
 
-/// The limits that a scope has already. What is not given on the command line stays as it is.
+/// The scope's current limits, which are kept unless the command line changes them.
 fn held(items: Vec<Value>, scope: &QuotaScope) -> Map<String, Value> {
     let (kind, name) = match (&scope.of_namespace, &scope.of_principal) {
         (Some(namespace), _) => ("namespace", Some(namespace)),
@@ -160,7 +160,7 @@ fn limits(mut item: Value) -> Map<String, Value> {
     }
 }
 
-/// Scope, name and limits side by side.
+/// Flattens the scope, name and limits into one row.
 fn flat(item: Value) -> Value {
     let scope = item.get("scope").cloned().unwrap_or_default();
     let name = item.get("name").cloned().unwrap_or_default();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_given_and_nonsense_are_refused() {
+    fn missing_or_invalid_limits_are_refused() {
         assert!(given(&set()).is_err());
         let nonsense = given(&QuotaSet {
             connections: Some("many".into()),

@@ -122,7 +122,7 @@ fn grouping_body(rule: &GroupingRule) -> Grouping {
     Grouping { user, role }
 }
 
-/// A rule with a slip in it is refused here, where the right spelling can be named.
+/// Validates a rule before it is sent, so that the error can suggest the right spelling.
 fn check(rule: &PolicyRule) -> Result<(), Failure> {
     let action: Action = rule
         .action
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_with_a_slip_in_it_is_not_sent() {
+    fn a_misspelt_rule_is_refused_before_it_is_sent() {
         let rule = |object: &str, action: &str| PolicyRule {
             subject: "role:w".into(),
             object: object.into(),

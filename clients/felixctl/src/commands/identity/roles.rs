@@ -1,4 +1,4 @@
-//! The ready roles, and the check that a role exists before it is given.
+//! Defines the ready (built-in) roles, and checks that a role exists before it is assigned.
 
 use felix_auth::Action;
 use felix_controlplane_client::routes::TenantRoutes;
@@ -27,7 +27,7 @@ pub(super) const READY: [(&str, &[Action], &[Action]); 3] = [
 
 /// The roles that have rules in a tenant, or that hold other roles.
 pub(super) struct Roles {
-    /// `None` if the caller may not list them. The control plane then judges alone.
+    /// `None` if the caller may not list them. In that case only the control plane checks the role.
     defined: Option<Vec<String>>,
 }
 
@@ -48,7 +48,7 @@ impl Roles {
         })
     }
 
-    /// Refuses a role that is neither defined nor ready.
+    /// Refuses a role that is neither defined nor built in.
     pub(super) fn check(&self, role: &str) -> Result<(), Failure> {
         let Some(defined) = &self.defined else {
             return Ok(());

@@ -57,7 +57,7 @@ async fn rotate(
     let old = keys(api, routes.signing_keys()).await?.current;
     let (staged, _) = stage(api, routes).await?;
     app.output.say(&format!(
-        "key {staged} is staged; it signs in {} s, once every broker knows it",
+        "key {staged} is staged; it starts signing in {} s, once every broker knows it",
         settle.as_secs()
     ))?;
     tokio::time::sleep(settle).await;
@@ -68,7 +68,7 @@ async fn rotate(
     show(app, &keys)
 }
 
-/// A stolen key is worth nothing from the moment it is replaced, and nothing is waited for.
+/// Replaces all keys without waiting, so that a stolen key stops working at once.
 async fn emergency(app: &App, api: &Api, routes: &TenantRoutes, yes: bool) -> Result<(), Failure> {
     let settings = app.settings()?;
     let tenant = settings.tenant()?;
@@ -82,7 +82,7 @@ async fn emergency(app: &App, api: &Api, routes: &TenantRoutes, yes: bool) -> Re
     show(app, &keys)
 }
 
-/// Makes a key; its id is the one that was not there before.
+/// Stages a key, and finds its id by comparing the keys before and after.
 async fn stage(api: &Api, routes: &TenantRoutes) -> Result<(String, SigningKeys), Failure> {
     let before = keys(api, routes.signing_keys()).await?;
     let after = keys(api, routes.stage_key()).await?;

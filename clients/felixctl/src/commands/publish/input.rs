@@ -1,4 +1,4 @@
-//! Reads the input of `pub` on a thread of its own, a bounded distance ahead of the sender.
+//! Reads the input of `pub` on its own thread, with bounded read-ahead.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, IsTerminal as _, Read as _};
@@ -20,14 +20,14 @@ use crate::parse::show_size;
 const READ_AHEAD_BYTES: usize = 2 << 20;
 /// JSON spells a control character with six bytes.
 const JSON_LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX;
-/// Input with ever new field names must not flood the terminal.
+/// Limits warnings, so that input with many different field names cannot flood the terminal.
 const WARNINGS_MAX: usize = 20;
 const AS_IT_IS: &str = "to publish each line as it is, leave out --ndjson";
 
 /// A record and its place in the input.
 #[derive(Debug)]
 pub(super) struct Line {
-    /// Its line, together with the blank lines before it.
+    /// Its line number, and those of the blank lines before it.
     pub(super) numbers: RangeInclusive<u64>,
     pub(super) record: Record,
 }
@@ -113,7 +113,7 @@ impl Input {
         }
     }
 
-    /// Takes the next record if it has been read already and `fits`.
+    /// Takes the next record if it is already buffered and `fits` accepts it.
     pub(super) fn next_if(&mut self, fits: impl FnOnce(&Record) -> bool) -> Option<Line> {
         if self.peeked.is_none() {
             self.peeked = self.queue.try_recv().ok().map(|(line, _)| line);

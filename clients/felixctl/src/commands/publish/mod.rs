@@ -1,8 +1,7 @@
-//! `pub`: publishes its input in rounds, and always knows which lines are stored.
+//! `pub`: publishes its input in rounds, and tracks which lines are stored.
 //!
-//! A round takes the records that have been read so far and waits for every answer before the next
-//! one starts. So a refused batch can be sent again without being overtaken, and a failure or
-//! Ctrl-C leaves nothing in flight.
+//! A round sends the records that have been read so far, and waits for every answer before the next round starts. So
+//! a refused batch can be resent in order, and a failure or Ctrl-C leaves nothing in flight.
 
 mod input;
 mod record;
@@ -29,7 +28,7 @@ use crate::parse::LineSet;
 use crate::progress::{self, Unit};
 use crate::settings::Settings;
 
-/// Bounds of a round, and so of what a lost connection leaves unknown.
+/// The limits of a round. They also bound how many records a lost connection can leave unconfirmed.
 const ROUND_RECORDS_MAX: usize = 1024;
 const ROUND_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a refused batch is sent again.
@@ -74,7 +73,7 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
     } = rounds;
     progress.finish_and_clear();
     if tally.unknown.is_empty() {
-        // Ctrl-C only cuts the goodbye short: the outcome is already known.
+        // The outcome is already known, so Ctrl-C here only skips the clean close.
         let _ = stop.or(client.close()).await;
     }
     let listed = args.is_scheduled() && (published.is_ok() || tally.records > 0);
@@ -111,7 +110,7 @@ async fn layout(
         stream_stats::record_bytes_max(client, settings.namespace(), &args.stream),
     );
     router.width = Some(width?);
-    // If the broker does not tell its limit, every record is sent alone.
+    // If the broker does not report its limit, send each record alone.
     Ok((router, limit.unwrap_or(0)))
 }
 
@@ -130,10 +129,10 @@ struct Rounds<'a> {
     args: &'a Pub,
     sender: Sender,
     router: Router,
-    /// A record that may be over this limit gets a round of its own, so that only it is refused.
+    /// A record that may exceed this limit is sent in its own round, so that no other record is refused with it.
     record_bytes_max: usize,
-    /// Records in the next round. It shrinks under a quota, so that one large batch does not use
-    /// up the rate that other publishers share.
+    /// The most records in the next round. It shrinks under a quota, so that one large batch does not use up the
+    /// rate that other publishers share.
     window: usize,
     stop: Stop,
     tally: Tally<'a>,
@@ -154,7 +153,8 @@ impl Rounds<'_> {
             if !warned && lines.iter().any(moves) {
                 warned = true;
                 self.app.output.warn(
-                    "some records go to other shards than they were exported from; --keep-shards prevents this",
+                    "some records go to a different shard than they were exported from; \
+                     --keep-shards prevents this",
                 );
             }
             self.round(self.sender.batches(lines, self.router)).await?;
@@ -179,8 +179,8 @@ impl Rounds<'_> {
         lines
     }
 
-    /// Sends batches until all are stored. Gives up when none gets through for `--timeout` beyond
-    /// the pause that the broker first asked for.
+    /// Sends batches until all are stored. Gives up if none is stored for `--timeout`, counted from the end of the
+    /// broker's first requested pause.
     async fn round(&mut self, mut batches: Vec<Batch>) -> Result<(), Failure> {
         let mut deadline = None;
         loop {
@@ -285,7 +285,7 @@ impl Stop {
         })
     }
 
-    /// Does the work, unless a signal comes first.
+    /// Runs `work`, unless a signal arrives first.
     fn or<T>(&mut self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, Failure>> {
         let work = Box::pin(work);
         async {

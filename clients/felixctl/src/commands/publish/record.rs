@@ -62,7 +62,7 @@ impl Record {
         Ok((record, ignored))
     }
 
-    /// An upper bound of its size in a batch of its own.
+    /// An upper bound on its size when it is sent alone in a batch.
     pub(super) fn bytes(&self) -> usize {
         const RECORD_OVERHEAD: usize = 96;
         const HEADER_OVERHEAD: usize = 10;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_the_command_line_stands_in_for_a_missing_one() {
+    fn a_record_without_a_key_gets_the_key_from_the_command_line() {
         let defaults = Record {
             key: Some("k".into()),
             ..Record::default()

@@ -14,7 +14,7 @@ use super::input::Line;
 use super::record::Record;
 use crate::cli::{AckWord, Pub};
 
-/// Lets the client give up first, because its error names the broker's last refusal.
+/// Extra time that lets the client time out first, because its error names the broker's last refusal.
 const GRACE: Duration = Duration::from_secs(1);
 
 const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether the shard is served";
@@ -22,7 +22,7 @@ const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether t
 /// Records for one shard. The broker stores all of them or none.
 pub(super) struct Batch {
     pub(super) shard: u32,
-    /// Whether the shard must be named, because one key does not lead to it.
+    /// Whether the shard must be named, because the batch's keys differ or would route to another shard.
     explicit: bool,
     pub(super) lines: Vec<Line>,
 }
@@ -50,8 +50,8 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// A key decides the shard, so that the key's later records follow the imported ones. A record
-    /// without a key returns to the shard it was exported from.
+    /// Routes a record with a key by that key, so that later records of the key join the imported ones. A record
+    /// without a key goes to the shard that it was exported from.
     pub(super) fn shard(self, record: &Record) -> u32 {
         match (record.shard, self.width) {
             (Some(shard), _) if self.keep_shards => shard,
@@ -87,8 +87,8 @@ impl Sender {
         })
     }
 
-    /// Makes one batch per shard, so that a batch that is sent again cannot be overtaken. An
-    /// idempotent producer keeps the order itself, and takes only one key per batch.
+    /// Makes one batch per shard, so that resending a batch keeps the order. An idempotent producer keeps the order
+    /// itself, and takes only one key per batch.
     pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let mut newest: BTreeMap<u32, usize> = BTreeMap::new();
@@ -131,7 +131,7 @@ impl Sender {
         let mut schedules = Vec::new();
         for batch in batches {
             let records = batch.lines.iter().map(|line| &line.record);
-            // After one batch could not be sent, a later one would leave a gap.
+            // Once a batch fails to send, fail the rest too, or they would leave a gap.
             if let Some(Err(error)) = receipts.last() {
                 receipts.push(Err(felix_client::PublishFailed::clone(error)));
                 continue;

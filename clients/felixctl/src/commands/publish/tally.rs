@@ -14,7 +14,7 @@ pub(super) struct Tally<'a> {
     args: &'a Pub,
     pub(super) records: u64,
     stored: LineSet,
-    /// The stored lines and those of `--skip-lines`: what the next run must skip.
+    /// The lines that the next run must skip: the stored lines and those of `--skip-lines`.
     done: LineSet,
     /// Lines that were sent and not answered.
     pub(super) unknown: LineSet,
@@ -80,7 +80,7 @@ impl<'a> Tally<'a> {
         Ok(output.say(&self.summary())?)
     }
 
-    /// Adds to a failure what was stored before it, and how to resume.
+    /// Adds the stored lines and resume instructions to a failure.
     pub(super) fn explain(&self, mut failure: Failure) -> Failure {
         if self.records == 0 && self.unknown.is_empty() {
             return failure;

@@ -51,7 +51,7 @@ pub(super) async fn start(
             0 => format!("{kind} {name} has only shard 0"),
             last => format!("{kind} {name} has shards 0 to {last}"),
         }),
-        // The destination is what was not found, or the caller may not list shards.
+        // Either the destination was not found, or the caller may not list shards.
         Ok(_) | Err(_) => failure,
     })
 }
@@ -104,7 +104,7 @@ pub(super) async fn rebalance(app: &App, api: &Api, wait: bool) -> Result<(), Fa
     Ok(app.output.say(outcome)?)
 }
 
-/// Waits until the move that `started` answered has ended, one way or the other.
+/// Waits until the move that `started` describes has finished or was cancelled.
 pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<(), Failure> {
     let key = |shard: &Value| {
         (
@@ -122,7 +122,8 @@ pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<()
     .await
 }
 
-/// Reports progress until `left`, which is given the list of moves, has nothing to say. The control plane may restart meanwhile.
+/// Reports progress until `left`, which is given the list of moves, returns `None`. It tolerates a restart of the
+/// control plane.
 pub(in crate::commands) async fn wait_until(
     app: &App,
     api: &Api,
@@ -157,7 +158,7 @@ pub(in crate::commands) async fn wait_until(
 fn stuck(item: &Value) -> Option<String> {
     let stuck = item.get("stuck")?;
     Some(format!(
-        "The move of {} is stuck, because {}: {}. `felixctl shard cancel` takes it back",
+        "The move of {} is stuck, because {}: {}. `felixctl shard cancel` cancels it",
         text(item, "stream"),
         text(stuck, "reason"),
         text(stuck, "advice")
@@ -182,7 +183,7 @@ fn progress(moves: &Value) -> String {
     }
 }
 
-/// Why no move starts by itself, if that is so.
+/// The reason that automatic moves are on hold, if they are.
 fn held_up(status: &Value) -> Option<&'static str> {
     let reasons = [
         ("paused", "Moves are paused until `felixctl shard resume`."),
@@ -207,7 +208,7 @@ fn row(item: &Value) -> Value {
     let mut row = item.clone();
     if let Some(fields) = row.as_object_mut() {
         fields.insert("stream".into(), full_name(item).into());
-        // The API's names for the steps are fixed by other tools.
+        // Other tools depend on the API's step names, so translate them only here.
         let step = match text(item, "step") {
             "fenced" => "handing over",
             _ if item.get("caught_up") == Some(&Value::Bool(true)) => "finishing",

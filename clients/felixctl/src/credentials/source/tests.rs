@@ -1,4 +1,4 @@
-//! Renewal against a control plane of a few lines: it counts what it is asked and says yes or no.
+//! Tests renewal against a fake control plane that counts requests and can refuse them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex as StdMutex};
@@ -9,29 +9,33 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-/// What the control plane says to the next refresh.
-type Mood = Arc<StdMutex<&'static str>>;
+/// The HTTP status of the control plane's next answer.
+type NextStatus = Arc<StdMutex<&'static str>>;
 
 struct Fake {
     url: String,
     asked: Arc<AtomicUsize>,
-    mood: Mood,
+    next_status: NextStatus,
 }
 
 async fn fake() -> Fake {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     let asked = Arc::new(AtomicUsize::new(0));
-    let mood: Mood = Arc::new(StdMutex::new("200 OK"));
-    let (counted, minded) = (Arc::clone(&asked), Arc::clone(&mood));
+    let next_status: NextStatus = Arc::new(StdMutex::new("200 OK"));
+    let (counted, shared_status) = (Arc::clone(&asked), Arc::clone(&next_status));
     tokio::spawn(async move {
         while let Ok((caller, _)) = listener.accept().await {
             let number = counted.fetch_add(1, Ordering::SeqCst);
-            let status = *minded.lock().expect("a mood");
+            let status = *shared_status.lock().expect("a status");
             answer(caller, status, number).await;
         }
     });
-    Fake { url, asked, mood }
+    Fake {
+        url,
+        asked,
+        next_status,
+    }
 }
 
 async fn answer(mut caller: TcpStream, status: &str, number: usize) {
@@ -67,7 +71,7 @@ impl Fake {
         Source::new(Holder::Person, Audience::Broker, self.exchange(), store)
     }
 
-    /// Credentials whose token came `age` seconds ago and lives `life` seconds.
+    /// Credentials whose token arrived `age` seconds ago and lasts `life` seconds.
     fn kept(&self, age: u64, life: u64) -> Credentials {
         let issued_at = now_seconds() - age;
         let mut kept = Credentials::new(&self.url, "dev");
@@ -89,7 +93,7 @@ impl Fake {
     }
 
     fn refuses(&self) {
-        *self.mood.lock().expect("a mood") = "403 Forbidden";
+        *self.next_status.lock().expect("a status") = "403 Forbidden";
     }
 }
 
@@ -98,7 +102,7 @@ fn store(directory: &tempfile::TempDir) -> Store {
 }
 
 #[tokio::test]
-async fn a_fresh_token_is_given_out_and_nobody_is_asked() {
+async fn a_fresh_token_is_reused_without_a_request() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     store.save(&fake.kept(10, 900)).expect("saved");
@@ -129,7 +133,7 @@ async fn many_commands_at_once_spend_one_refresh_token() {
 }
 
 #[tokio::test]
-async fn a_refused_renewal_is_not_tried_again_and_the_held_token_is_used_while_it_is_good() {
+async fn after_a_refused_renewal_the_old_token_is_used_without_a_retry() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     fake.refuses();
@@ -141,7 +145,7 @@ async fn a_refused_renewal_is_not_tried_again_and_the_held_token_is_used_while_i
 }
 
 #[tokio::test]
-async fn an_ended_session_says_so_and_how_to_begin_another() {
+async fn an_ended_session_tells_the_user_to_sign_in() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     fake.refuses();
@@ -177,7 +181,7 @@ async fn an_unreachable_control_plane_does_not_end_a_session() {
 }
 
 #[tokio::test]
-async fn whoever_asks_again_was_refused_and_gets_another_token() {
+async fn next_token_returns_a_different_token() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     store.save(&fake.kept(10, 900)).expect("saved");
@@ -187,7 +191,7 @@ async fn whoever_asks_again_was_refused_and_gets_another_token() {
 }
 
 #[tokio::test]
-async fn tokens_of_another_tenant_are_not_shown_to_this_one() {
+async fn saved_tokens_of_another_tenant_are_not_used() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     let mut kept = fake.kept(10, 900);
