@@ -1,9 +1,9 @@
-//! What `--help` says, and that every command and flag says something.
+//! Checks the help text of every command and flag.
 
 use clap::Command;
 use felixctl::cli::{self, with_short_help};
 
-/// Every command with its full name, the deepest first in no particular order.
+/// Every command with its full name, sorted by name.
 fn every_command() -> Vec<(String, Command)> {
     let mut root = with_short_help(cli::command());
     root.build();
@@ -94,7 +94,7 @@ fn every_command_and_every_flag_explains_itself() {
 }
 
 #[test]
-fn every_command_that_destroys_takes_yes() {
+fn every_rm_command_accepts_yes() {
     for (name, command) in every_command() {
         if name.ends_with(" rm") {
             let yes = command.get_arguments().any(|arg| arg.get_id() == "yes");
@@ -104,6 +104,6 @@ fn every_command_that_destroys_takes_yes() {
 }
 
 #[test]
-fn the_definition_of_the_command_line_is_sound() {
+fn the_command_line_definition_passes_claps_checks() {
     cli::command().debug_assert();
 }

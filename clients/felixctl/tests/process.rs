@@ -1,14 +1,16 @@
-//! The program as a shell sees it: exit statuses, standard output and standard error, without a
-//! server to speak to.
+//! Tests the exit statuses and output of `felixctl` without a server.
 
-#![expect(clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::expect_used,
+    reason = "a failed expectation should fail the test"
+)]
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// A home directory of its own, so that the contexts of whoever runs the tests stay untouched.
+/// A temporary home directory, so that the tests never touch the developer's contexts.
 struct Home {
     directory: tempfile::TempDir,
 }
@@ -34,7 +36,7 @@ impl Home {
             .expect("felixctl runs")
     }
 
-    /// Runs and checks the exit status; gives back standard output.
+    /// Runs a command that must succeed, and returns its standard output.
     fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
         assert!(
@@ -45,7 +47,7 @@ impl Home {
         text(&output.stdout)
     }
 
-    /// Runs and gives back the exit status and standard error.
+    /// Runs a command, and returns its exit status and standard error.
     fn fails(&self, args: &[&str]) -> (i32, String) {
         let output = self.run(args);
         (
@@ -82,7 +84,7 @@ fn help_and_version_exit_with_0_on_standard_output() {
 }
 
 #[test]
-fn a_command_that_knows_no_server_says_which_flag_is_missing() {
+fn a_command_without_a_server_address_names_the_missing_flag() {
     let (exit, stderr) = Home::new().fails(&["stream", "ls"]);
     assert_eq!(exit, 2);
     assert!(stderr.contains("--controlplane"), "{stderr}");
@@ -114,7 +116,7 @@ fn a_control_plane_that_does_not_answer_exits_with_5() {
 }
 
 #[test]
-fn contexts_are_added_listed_selected_shown_and_forgotten() {
+fn contexts_are_added_listed_selected_shown_and_removed() {
     let home = Home::new();
     home.ok(&[
         "context",
@@ -148,7 +150,7 @@ fn contexts_are_added_listed_selected_shown_and_forgotten() {
     let (exit, _) = home.fails(&["context", "add", "dev", "--tenant", "x"]);
     assert_eq!(exit, 7);
     let (exit, stderr) = home.fails(&["context", "rm", "prod"]);
-    assert_eq!(exit, 2, "without a terminal nobody can be asked: {stderr}");
+    assert_eq!(exit, 2, "without a terminal, rm needs --yes: {stderr}");
     home.ok(&["context", "rm", "prod", "--yes"]);
     assert_eq!(home.ok(&["context", "ls", "-o", "name"]), "dev\n");
 }
@@ -255,7 +257,7 @@ fn auth_explain_exits_with_4_when_the_answer_is_no() {
 }
 
 #[test]
-fn output_that_nobody_reads_any_more_is_no_error() {
+fn a_closed_output_pipe_is_not_an_error() {
     let home = Home::new();
     let mut command = Command::new(env!("CARGO_BIN_EXE_felixctl"));
     command
@@ -272,7 +274,7 @@ fn output_that_nobody_reads_any_more_is_no_error() {
 }
 
 #[test]
-fn a_restore_of_what_is_no_backup_exits_with_3() {
+fn restoring_a_missing_backup_exits_with_3() {
     let home = Home::new();
     let from = home.path().join("nothing");
     let to = home.path().join("data");

@@ -1,4 +1,4 @@
-//! What is printed of settings and credentials, by programs and by `Debug`, shows no secret.
+//! Checks that settings and credentials never print a secret, in JSON or through `Debug`.
 
 use felix_auth::Audience;
 use felixctl::cli::Connection;

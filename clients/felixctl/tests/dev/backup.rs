@@ -1,4 +1,4 @@
-//! Backups of a running node, and what restoring them gives.
+//! Backs up a running node and restores it.
 
 use std::path::{Path, PathBuf};
 
@@ -59,10 +59,13 @@ fn a_damaged_backup_is_not_restored() {
     let args = ["restore", copy.to_str().expect("a path"), "--data-dir"];
     let (exit, stderr) = node.fails(&[&args[..], &[data.to_str().expect("a path")]].concat());
     assert_eq!(exit, 1, "{stderr}");
-    assert!(!data.exists(), "nothing has the name of a data directory");
+    assert!(
+        !data.exists(),
+        "a failed restore must not create the data directory"
+    );
 }
 
-/// The first file of a stream below a directory whose name ends so.
+/// The first file under `directory` whose name ends with `end`.
 fn find(directory: &Path, end: &str) -> Option<PathBuf> {
     let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();

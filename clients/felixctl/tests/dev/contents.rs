@@ -1,4 +1,4 @@
-//! Looking at what streams hold: their numbers, their last records, several at once.
+//! Tests stream statistics, `--last`, and following several streams.
 
 use serde_json::json;
 

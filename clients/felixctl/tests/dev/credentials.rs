@@ -1,9 +1,9 @@
-//! Credentials files, the ready roles, and tokens after a refusal.
+//! Tests credentials files, the ready roles, and token renewal after a refusal.
 
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::node::Node;
-use super::shell::Ran;
+use super::shell::Finished;
 
 fn with_account(node: Node, role: &str) -> Node {
     node.sh(&format!(
@@ -13,7 +13,7 @@ fn with_account(node: Node, role: &str) -> Node {
     node
 }
 
-fn as_account(node: &Node, line: &str) -> Ran {
+fn as_account(node: &Node, line: &str) -> Finished {
     node.sh(&format!("{line} --credentials-file w.felix"))
 }
 
@@ -64,7 +64,7 @@ fn creating_an_account_again_says_that_it_keeps_its_rights() {
 }
 
 #[test]
-fn kafka_settings_need_a_lasting_file_and_name_its_namespace() {
+fn kafka_settings_need_a_regular_file_and_warn_about_its_namespace() {
     let node = with_account(Node::ephemeral(), "role:worker");
     let text = credentials(&node).replace("kafka = []", "kafka = [\"kafka.example:9092\"]");
     node.feed("credentials kafka /dev/stdin", &text)
@@ -94,7 +94,7 @@ fn an_unknown_role_is_refused_before_anything_is_created() {
 }
 
 #[test]
-fn a_tenants_own_role_with_the_name_of_a_ready_one_gains_no_rules() {
+fn a_custom_role_named_like_a_ready_role_gains_no_rules() {
     let node = Node::ephemeral();
     node.sh("rbac policy add role:worker stream:dev/default/orders stream.subscribe")
         .ok();

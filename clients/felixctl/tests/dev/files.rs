@@ -1,4 +1,4 @@
-//! Files are read as people's tools save them, and a wrong file is named without being quoted.
+//! Tests that files are read in common encodings, and that errors name a bad file without quoting it.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -89,7 +89,7 @@ fn a_mistake_in_the_contexts_file_is_located_without_showing_the_secret() {
 }
 
 #[test]
-fn paths_in_the_contexts_file_start_at_home_or_beside_it() {
+fn paths_in_the_contexts_file_are_relative_to_it_or_to_home() {
     let node = Node::ephemeral();
     write(&node, ".config/t.jwt", "found");
     for path in ["t.jwt", "~/.config/t.jwt"] {

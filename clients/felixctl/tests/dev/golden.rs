@@ -1,10 +1,10 @@
-//! What the read commands print, field by field.
+//! Checks the output of the read commands, field by field.
 
 use serde_json::{Value, json};
 
 use super::node::Node;
 
-/// Replaces what differs from run to run, at any depth.
+/// Replaces the values that differ between runs, at any depth.
 fn redacted(mut value: Value) -> Value {
     const VARYING: [&str; 16] = [
         "newest",
@@ -46,7 +46,7 @@ fn redacted(mut value: Value) -> Value {
     value
 }
 
-/// The provider of people is named by its address, whose port the system chose.
+/// Masks the port in the identity provider's address, because the system chose it.
 fn without_port(text: &str) -> String {
     const HERE: &str = "http://127.0.0.1:";
     let Some((before, rest)) = text.split_once(HERE) else {

@@ -1,4 +1,4 @@
-//! The node itself: how it is found, stopped, started again and measured.
+//! Tests connecting to, stopping, restarting and benchmarking a development node.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ fn a_token_without_the_permission_exits_with_4() {
 }
 
 #[test]
-fn the_ready_file_connects_a_program_that_knows_nothing_else() {
+fn the_ready_file_is_enough_to_connect() {
     let node = Node::ephemeral();
     let ready = node.ready();
     let field = |name: &str| ready[name].as_str().expect(name).to_owned();
@@ -61,7 +61,10 @@ fn a_node_stops_cleanly_and_has_its_records_when_it_starts_again() {
     let node = Node::start(tempfile::tempdir().expect("a home"), &[]);
     node.ok(&["pub", "orders", "kept"]);
     let (exit, stderr) = node.fails(&["dev", "--port-base", "0", "--no-context"]);
-    assert_eq!(exit, 7, "a directory has one node: {stderr}");
+    assert_eq!(
+        exit, 7,
+        "a second node must not use the same directory: {stderr}"
+    );
     let (home, status) = node.stop();
     assert_eq!(status, Some(0));
     let again = Node::start(home, &[]);
@@ -129,7 +132,7 @@ fn an_emergency_rotation_reaches_the_ready_file_and_the_context_while_the_node_r
         fresh.then_some(ready)
     });
     for name in ["brokers", "controlplane_url", "tenant", "gateway_url"] {
-        assert_eq!(after[name], before[name], "{name} is as it was");
+        assert_eq!(after[name], before[name], "{name} must not change");
     }
     // The context was written before the ready file.
     node.ok(&["stream", "ls"]);
@@ -139,7 +142,7 @@ fn an_emergency_rotation_reaches_the_ready_file_and_the_context_while_the_node_r
     assert_eq!(exit, 4, "{stderr}");
 }
 
-/// Looks again and again, for as long as a busy machine may need.
+/// Polls until `look` returns a value. The deadline is generous, for busy machines.
 fn eventually<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {

@@ -106,7 +106,8 @@ async fn memory_does_not_grow_with_the_number_of_keys_listed() {
     }
 }
 
-/// The most memory that felixctl used to list `keys` keys. Its last lines stay unread, so it is still running.
+/// The peak memory that `felixctl` used to list `keys` keys. The last lines are left unread, so that it is still
+/// running.
 fn peak_bytes(node: &Node, shape: &str, keys: usize) -> usize {
     let line = format!("cache ls-keys config --limit {keys} -o {shape}");
     let mut child = node.spawn(&line, Stdio::null());

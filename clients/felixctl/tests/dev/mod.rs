@@ -1,6 +1,9 @@
-//! The program against a real node: `felixctl dev` in one process, commands in others.
+//! Runs `felixctl` commands against a real node that `felixctl dev` started.
 
-#![expect(clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::expect_used,
+    reason = "a failed expectation should fail the test"
+)]
 
 mod backup;
 mod cluster;

@@ -1,4 +1,4 @@
-//! A node in a process of its own, and the commands of the person who started it.
+//! Starts a development node in its own process, and runs commands against it.
 
 #![expect(clippy::indexing_slicing, reason = "a missing field fails the test")]
 
@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// A development node and the home directory of the person who started it.
+/// A development node and its user's home directory.
 pub(crate) struct Node {
     pub(crate) home: tempfile::TempDir,
     process: Child,
@@ -19,7 +19,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts a node whose data goes with it.
+    /// Starts a node with temporary data.
     pub(crate) fn ephemeral() -> Self {
         Self::start(tempfile::tempdir().expect("a home"), &["--ephemeral"])
     }
@@ -39,7 +39,8 @@ impl Node {
         node
     }
 
-    /// As [`Self::cluster`], for tests that hold a claim: a new leader hands claimed records out again.
+    /// Like [`Self::cluster`], but leaders never move. Tests that hold a claim need this, because a new leader
+    /// redelivers claimed records.
     pub(crate) fn steady_cluster() -> Self {
         let brokers = std::env::var_os("FELIX_TEST_NODES").and_then(|it| it.into_string().ok());
         let flags = ["--ephemeral", "--nodes", brokers.as_deref().unwrap_or("3")];
@@ -63,7 +64,8 @@ impl Node {
         node
     }
 
-    /// The shard and offset of each record. Every new leader of a replicated shard takes an offset for itself.
+    /// The shard and offset of each record. Offsets may have gaps, because each new leader of a replicated shard
+    /// uses one.
     pub(crate) fn positions(&self, stream: &str) -> Vec<(u32, u64)> {
         let read = self.ok(&["read", stream, "-f", "%p %o\\n"]);
         let pairs = read.lines().filter_map(|line| line.split_once(' '));
@@ -71,7 +73,7 @@ impl Node {
         parsed.collect::<Option<_>>().expect("numbers")
     }
 
-    /// Starts a node and returns when it said that it is ready.
+    /// Starts a node and waits until it is ready.
     pub(crate) fn start(home: tempfile::TempDir, flags: &[&str]) -> Self {
         let mut process = felixctl(home.path())
             .args(["dev", "--port-base", "0", "--ready-file"])
@@ -83,7 +85,7 @@ impl Node {
         let mut lines = BufReader::new(process.stdout.take().expect("standard output")).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ctrl-C stops it")));
         assert!(ready, "the node ended before it was ready");
-        // The node writes on; somebody has to read.
+        // Keep reading, so that the node does not block on a full pipe.
         std::thread::spawn(move || lines.for_each(drop));
         Self {
             home,
@@ -126,7 +128,7 @@ impl Node {
         serde_json::from_str(&file.expect("the ready file")).expect("json")
     }
 
-    /// Presses Ctrl-C and waits; gives back the home directory and the exit status.
+    /// Sends Ctrl-C and waits. Returns the home directory and the exit status.
     pub(crate) fn stop(mut self) -> (tempfile::TempDir, Option<i32>) {
         let pid = Pid::from_child(&self.process);
         kill_process(pid, Signal::INT).expect("the node is told to stop");

@@ -1,4 +1,4 @@
-//! The people of a development node: who signs in may do what a board and the console need.
+//! Tests that the development provider's users have the rights that the whiteboard and the console need.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +12,7 @@ const VERIFIER: &str = "a-verifier-of-more-than-forty-three-characters-~";
 const BACK: &str = "http://127.0.0.1:1/callback";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_signs_in_opens_a_board_and_only_the_first_of_them_administers() {
+async fn any_user_can_open_a_board_but_only_ada_administers() {
     let node = tokio::task::spawn_blocking(Node::ephemeral)
         .await
         .expect("a node");
@@ -56,7 +56,7 @@ async fn who_signs_in_opens_a_board_and_only_the_first_of_them_administers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_moved_its_ports_trusts_its_own_provider_and_forgets_the_old_one() {
+async fn a_node_on_new_ports_replaces_its_old_issuer() {
     let home = tempfile::tempdir().expect("a home");
     let first = tokio::task::spawn_blocking(|| Node::start(home, &[]))
         .await
@@ -98,7 +98,7 @@ async fn the_gateway_tells_pages_where_to_sign_in() {
 }
 
 fn client() -> Client {
-    // It fails when that was said before, which is as good.
+    // This fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let none = reqwest::redirect::Policy::none();
     Client::builder().redirect(none).build().expect("a client")

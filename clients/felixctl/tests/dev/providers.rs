@@ -2,7 +2,7 @@
 
 use super::files::write;
 use super::node::Node;
-use super::shell::Ran;
+use super::shell::Finished;
 use super::sign_in::login;
 use super::stand_in::{self, API, AUTH0_ROLES, Vendor};
 
@@ -96,8 +96,8 @@ impl Tenant {
         Self { node, issuer }
     }
 
-    /// `flags` begin with the client's id.
-    async fn login(&self, flags: &str) -> Ran {
+    /// `flags` must start with the client id.
+    async fn login(&self, flags: &str) -> Finished {
         let flags = format!("--issuer {} --client-id {flags}", self.issuer);
         match flags.contains("--device") {
             true => self.node.sh(&format!("login {flags}")),

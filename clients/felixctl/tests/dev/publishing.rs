@@ -1,4 +1,4 @@
-//! `pub` and the lists report what really happened, and an export imports unchanged.
+//! Tests that `pub` and the list commands report accurately, and that an export imports unchanged.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::node::Node;
-use super::shell::{Ran, numbers};
+use super::shell::{Finished, numbers};
 
 #[test]
 fn under_a_rate_quota_every_line_is_stored_once_and_in_order() {
@@ -85,7 +85,7 @@ fn an_interrupted_import_says_where_to_resume() {
         node.sh(&format!("sub {stream} --from earliest --count 1"))
             .ok();
         kill_process(Pid::from_child(&child), signal).unwrap();
-        let error = Ran::from(child).error();
+        let error = Finished::from(child).error();
         assert_eq!(error["exit"], 130);
         let stored = node.positions(stream);
         assert_eq!(error["published"], stored.len());
@@ -159,7 +159,7 @@ fn lines_saved_on_windows_become_the_same_records() {
 }
 
 #[test]
-fn nothing_is_dropped_or_cut_in_silence() {
+fn surprising_input_gets_a_warning_or_an_error() {
     let node = Node::ephemeral();
     node.feed(
         "pub orders --ndjson",

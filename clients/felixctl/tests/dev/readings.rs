@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use super::node::{Node, felixctl, text};
 
-/// What a refused command says in JSON.
+/// Runs a command that fails, and returns its exit status and JSON error.
 fn refused(node: &Node, args: &[&str]) -> (i32, Value) {
     let (exit, stderr) = node.fails(&[args, &["--json"]].concat());
     (exit, serde_json::from_str(&stderr).expect("json"))
 }
 
-/// Case B49: the current version is in the JSON of the refusal, and the exit status is a conflict.
+/// A failed condition exits with the conflict status, and its JSON error includes the current version.
 #[test]
 fn a_key_is_set_read_changed_under_a_condition_and_removed() {
     let node = Node::cluster();
@@ -47,7 +47,7 @@ fn a_key_is_set_read_changed_under_a_condition_and_removed() {
 }
 
 #[test]
-fn a_value_comes_from_standard_input_byte_for_byte_and_lives_for_a_while() {
+fn a_value_from_standard_input_is_stored_exactly_with_its_ttl() {
     let node = Node::ephemeral();
     let mut put = felixctl(node.home.path())
         .args(["cache", "put", "config", "raw", "--ttl", "1h"])
@@ -67,7 +67,7 @@ fn a_value_comes_from_standard_input_byte_for_byte_and_lives_for_a_while() {
 }
 
 #[test]
-fn keys_are_listed_and_watched_from_what_they_hold() {
+fn keys_are_listed_and_a_retained_watch_shows_their_values() {
     let node = Node::cluster();
     for key in ["a-1", "a-2", "b"] {
         node.ok(&["cache", "put", "config", key, "v"]);
@@ -114,7 +114,7 @@ fn a_counter_counts() {
 }
 
 #[test]
-fn a_group_is_polled_settled_and_looked_after() {
+fn a_group_can_be_polled_settled_moved_and_deleted() {
     let node = Node::steady_cluster();
     for value in ["one", "two", "three"] {
         node.ok(&["pub", "orders", value]);
@@ -169,7 +169,7 @@ fn a_group_is_polled_settled_and_looked_after() {
 }
 
 #[test]
-fn a_worker_runs_a_command_for_each_record_and_gives_back_what_failed() {
+fn a_worker_runs_a_command_for_each_record_and_retries_failures() {
     let node = Node::steady_cluster();
     for value in ["good", "bad"] {
         node.ok(&["pub", "orders", value, "--key", "k"]);
@@ -193,7 +193,7 @@ fn a_worker_runs_a_command_for_each_record_and_gives_back_what_failed() {
 }
 
 #[test]
-fn what_cannot_be_processed_is_listed_redriven_and_discarded() {
+fn dead_letters_are_listed_and_redriven() {
     let node = Node::steady_cluster();
     node.ok(&["pub", "orders", "poison"]);
     let (_, offset) = node.positions("orders")[0];
@@ -233,7 +233,7 @@ fn what_cannot_be_processed_is_listed_redriven_and_discarded() {
 }
 
 #[test]
-fn a_commit_lands_with_its_state_and_names_what_stood_in_its_way() {
+fn a_commit_updates_state_and_a_conflict_reports_the_current_version() {
     let node = Node::cluster();
     let commit = ["commit", "orders", "order-7"];
     let paid = [
@@ -258,7 +258,7 @@ fn a_commit_lands_with_its_state_and_names_what_stood_in_its_way() {
 }
 
 #[test]
-fn a_record_waits_for_its_time_or_is_taken_back() {
+fn a_scheduled_record_is_delivered_unless_it_is_cancelled() {
     let node = Node::cluster();
     let made = node.json(&["pub", "orders", "later", "--in", "1h"]);
     let id = made["items"][0]["id"].as_str().expect("a name").to_owned();

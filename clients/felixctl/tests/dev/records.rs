@@ -1,4 +1,4 @@
-//! Publishing, following, reading, and the streams it happens on.
+//! Tests publishing, following, reading and managing streams.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::node::{Node, felixctl, text};
 
 #[test]
-fn a_newcomer_publishes_and_reads_back_key_headers_and_value() {
+fn a_published_record_is_read_back_with_its_key_headers_and_value() {
     let node = Node::cluster();
     let said = node.ok(&[
         "pub",
@@ -34,7 +34,7 @@ fn a_newcomer_publishes_and_reads_back_key_headers_and_value() {
 }
 
 #[test]
-fn what_read_prints_as_json_is_published_again_by_pub() {
+fn pub_imports_the_json_output_of_read() {
     let node = Node::cluster();
     node.ok(&["pub", "orders", "one", "--key", "k", "-H", "a=b"]);
     node.ok(&["stream", "create", "copy"]);
@@ -57,7 +57,7 @@ fn what_read_prints_as_json_is_published_again_by_pub() {
     );
 }
 
-/// Case B71: a misspelt name does not hang; it exits with 3 and names the right one.
+/// Without `--wait`, a missing stream fails at once instead of hanging.
 #[test]
 fn a_misspelt_stream_exits_with_3_and_names_the_right_one() {
     let node = Node::cluster();
@@ -81,7 +81,6 @@ fn a_misspelt_stream_exits_with_3_and_names_the_right_one() {
     assert_eq!((exit, &error["did_you_mean"][0]), (3, &json!("orders")));
 }
 
-/// The other half of case B71: who wants to wait says so.
 #[test]
 fn with_wait_a_subscription_begins_when_the_stream_appears() {
     let node = Node::cluster();
@@ -103,7 +102,6 @@ fn with_wait_a_subscription_begins_when_the_stream_appears() {
     assert_eq!(text(&output.stdout), "here\n");
 }
 
-/// Case B72: JSON on every read command, with a versioned schema and reviewed fields.
 #[test]
 fn streams_are_created_changed_and_removed() {
     let node = Node::cluster();
@@ -136,10 +134,10 @@ fn streams_are_created_changed_and_removed() {
     assert_eq!(
         changed["retention_age_seconds"],
         json!(604_800),
-        "the other bound stays"
+        "the other limit must not change"
     );
     let (exit, stderr) = node.fails(&["stream", "rm", "clicks"]);
-    assert_eq!(exit, 2, "without a terminal nobody can be asked: {stderr}");
+    assert_eq!(exit, 2, "without a terminal, rm needs --yes: {stderr}");
     node.ok(&["stream", "rm", "clicks", "--yes"]);
     let (exit, _) = node.fails(&["stream", "info", "clicks"]);
     assert_eq!(exit, 3);

@@ -8,15 +8,15 @@ use serde_json::Value;
 
 use super::node::{Node, felixctl, text};
 
-/// What a finished command left behind.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
-pub(super) struct Ran {
+pub(super) struct Finished {
     exit: Option<i32>,
     pub(super) stdout: String,
     pub(super) stderr: String,
 }
 
-impl From<Child> for Ran {
+impl From<Child> for Finished {
     fn from(child: Child) -> Self {
         let output = child.wait_with_output().expect("felixctl ends");
         Self {
@@ -27,7 +27,7 @@ impl From<Child> for Ran {
     }
 }
 
-impl Ran {
+impl Finished {
     #[track_caller]
     pub(super) fn ok(self) -> String {
         self.says(0, &[]);
@@ -54,11 +54,11 @@ impl Ran {
 
 impl Node {
     /// Runs a command line, split at spaces, in the home directory.
-    pub(super) fn sh(&self, line: &str) -> Ran {
+    pub(super) fn sh(&self, line: &str) -> Finished {
         self.feed(line, "")
     }
 
-    pub(super) fn feed(&self, line: &str, input: impl AsRef<[u8]>) -> Ran {
+    pub(super) fn feed(&self, line: &str, input: impl AsRef<[u8]>) -> Finished {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(input.as_ref()).expect("written");
         file.rewind().expect("rewound");

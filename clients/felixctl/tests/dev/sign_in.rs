@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use super::node::Node;
-use super::shell::Ran;
+use super::shell::Finished;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn login_uses_a_context_of_its_own_and_logout_returns_to_the_old_one() {
@@ -47,7 +47,7 @@ async fn the_hint_for_a_user_without_a_role_names_the_principal_of_the_mapped_cl
 }
 
 /// Runs `login` and plays the browser.
-pub(super) async fn login(node: &Node, flags: &str) -> Ran {
+pub(super) async fn login(node: &Node, flags: &str) -> Finished {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut child = node.spawn(&format!("login --no-browser {flags}"), Stdio::null());
     let mut lines = BufReader::new(child.stderr.take().expect("piped"))
@@ -56,10 +56,10 @@ pub(super) async fn login(node: &Node, flags: &str) -> Ran {
     let page = lines
         .find(|line| line.starts_with("  http"))
         .expect("a page to open");
-    // The last page may be gone before it is fetched; the exit status tells how it went.
+    // The listener may close before the last page is fetched, so rely on the exit status.
     let _ = reqwest::get(format!("{}&prompt=none&login_hint=Grace", page.trim())).await;
     let stderr = lines.collect();
-    let mut ran = Ran::from(child);
+    let mut ran = Finished::from(child);
     ran.stderr = stderr;
     ran
 }

@@ -1,4 +1,4 @@
-//! An identity provider that answers as Keycloak, Entra ID, Okta, Auth0 or Google documents it.
+//! A fake identity provider that follows the documented behaviour of Keycloak, Entra ID, Okta, Auth0 or Google.
 //!
 //! The client `felixctl` is registered as the guide says. The client `unready` has the vendor's usual mistake.
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use super::node::{Node, text};
 
 #[test]
-fn a_terminal_shows_progress_and_that_sub_waits_and_a_pipe_shows_neither() {
+fn progress_and_waiting_hints_appear_only_on_a_terminal() {
     let node = Node::ephemeral();
     for (line, hint) in [
         ("pub orders x --count 2000", "publishing"),
@@ -58,7 +58,7 @@ fn a_terminal_lists_internal_shards_only_on_request() {
     assert!(node.sh("shard ls").ok().contains("_felix"));
 }
 
-/// What a command shows on the terminal that util-linux's `script` gives it.
+/// Runs a command on a pseudo-terminal from util-linux's `script`, and returns its output.
 fn on_terminal(node: &Node, line: &str) -> String {
     let command = format!("stty cols 100 rows 30 && \"$FELIXCTL\" {line}");
     let output = Command::new("/usr/bin/script")

@@ -1,4 +1,4 @@
-//! What a new user types works, or the answer says what to type instead.
+//! Tests that common input from new users works, or gets an error that says what to type instead.
 
 use std::process::Command;
 
@@ -112,7 +112,7 @@ fn a_grant_that_cannot_work_gives_a_warning() {
 #[test]
 fn a_closed_port_on_this_machine_is_reported_without_waiting_for_the_timeout() {
     let node = Node::ephemeral();
-    // A connected socket keeps its port, and is closed to every other sender.
+    // A connected UDP socket reserves its port, but looks closed to every other sender.
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
     socket.connect(address).unwrap();
