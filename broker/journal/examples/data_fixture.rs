@@ -1,5 +1,5 @@
-//! Writes the data directory that a release leaves for its successors to read: run once for each format version, and
-//! the result is committed under `tests/fixtures/data/v<format>` and never written again.
+//! Writes a data directory that later releases must be able to read. Run it once for each format version, commit the
+//! result under `tests/fixtures/data/v<format>`, and never change it.
 //!
 //! `cargo run -p felix-journal --example data_fixture -- <directory>`
 
@@ -19,7 +19,7 @@ use felix_model::{
     patch,
 };
 
-/// Batch `number` of three records; the fixture's test knows the same rule.
+/// Builds batch `number`, of three records. The fixture's test expects the same contents.
 fn batch(number: u64) -> Bytes {
     let compression = if number % 4 == 3 {
         Compression::Zstd
@@ -69,7 +69,7 @@ fn main() {
         segment_bytes: 20_000,
         ..LogOptions::default()
     };
-    // Shard 0 was closed in order; shard 1 was being written when its process was killed.
+    // Shard 0 is closed cleanly. Shard 1 looks as if its process was killed during a write.
     for shard in [0, 1] {
         let dir = data.log_dir(&stream, Incarnation(3), ShardIndex(shard));
         let (mut log, _) = Log::open(Arc::new(RealDisk), &dir, options).unwrap();

@@ -1,4 +1,4 @@
-//! Measures the journal alone: records a second by sync mode, and the longest time a group waited around a roll.
+//! Benchmarks the journal alone: records per second in each sync mode, and the longest wait for a write.
 //!
 //! `cargo run --profile dist -p felix-journal --example journal_bench [-- <directory> [<seconds> [none|periodic|commit|idle [<logs>]]]]`
 
@@ -20,9 +20,9 @@ use felix_journal::{
 };
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, TimeMs, patch};
 
-/// What the writers wait for.
+/// The log's progress, on which the writers wait.
 #[derive(Default)]
-struct Told {
+struct Progress {
     state: Mutex<State>,
     changed: Condvar,
     failed: AtomicU64,
@@ -35,22 +35,22 @@ struct State {
     waiting: Vec<(u64, Arc<Turnstile>)>,
 }
 
-/// Where one client waits for its own record.
+/// Blocks one client until its record is confirmed.
 #[derive(Default)]
 struct Turnstile {
     open: Mutex<bool>,
     changed: Condvar,
 }
 
-/// Completions that count in one of the two ways.
+/// Confirms records when they are written or, with `on_flush`, when they are flushed.
 struct Count {
-    told: Arc<Told>,
+    progress: Arc<Progress>,
     on_flush: bool,
 }
 
 impl Count {
     fn reached(&self, end: Offset, flush: bool) {
-        let mut state = self.told.state.lock().unwrap();
+        let mut state = self.progress.state.lock().unwrap();
         if flush {
             state.flushed = end.0;
         } else {
@@ -68,7 +68,7 @@ impl Count {
             wait
         });
         drop(state);
-        self.told.changed.notify_all();
+        self.progress.changed.notify_all();
         for turnstile in free {
             *turnstile.open.lock().unwrap() = true;
             turnstile.changed.notify_one();
@@ -87,7 +87,7 @@ impl Completions for Count {
 
     fn failed(&self, from: Offset, why: WriteFailure) {
         eprintln!("failed from {from}: {why:?}");
-        self.told.failed.fetch_add(1, Ordering::Relaxed);
+        self.progress.failed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -108,9 +108,9 @@ fn stamped(template: &[u8], base: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn open(journal: &Journal, dir: &Path, sync: SyncMode, told: &Arc<Told>) -> LogHandle {
+fn open(journal: &Journal, dir: &Path, sync: SyncMode, progress: &Arc<Progress>) -> LogHandle {
     let count = Count {
-        told: Arc::clone(told),
+        progress: Arc::clone(progress),
         on_flush: sync == SyncMode::OnCommit,
     };
     journal
@@ -121,15 +121,15 @@ fn open(journal: &Journal, dir: &Path, sync: SyncMode, told: &Arc<Told>) -> LogH
 
 /// One producer that keeps at most 1 MiB in the queue, as a broker's budget would.
 fn stream(journal: &Journal, dir: &Path, sync: SyncMode, records: u64, seconds: u64) {
-    let told = Arc::new(Told::default());
-    let handle = open(journal, dir, sync, &told);
+    let progress = Arc::new(Progress::default());
+    let handle = open(journal, dir, sync, &progress);
     let template = template(records, 256);
     let window = (1024 * 1024 / template.len() as u64).max(1) * records;
     let (start, mut next, mut longest_wait) = (Instant::now(), 0, Duration::ZERO);
     let stop = Arc::new(AtomicBool::new(false));
     let forgetting = std::thread::spawn({
         let (handle, stop) = (handle.clone(), Arc::clone(&stop));
-        // The disk of a bench machine is finite.
+        // Retention keeps the benchmark from filling the disk.
         let policy = RetentionPolicy {
             max_bytes: Some(2 << 30),
             max_age_ms: None,
@@ -147,9 +147,9 @@ fn stream(journal: &Journal, dir: &Path, sync: SyncMode, records: u64, seconds: 
             next += records;
         }
         let waited = Instant::now();
-        let mut state = told.state.lock().unwrap();
+        let mut state = progress.state.lock().unwrap();
         while next - state.written.max(state.flushed) > window {
-            state = told.changed.wait(state).unwrap();
+            state = progress.changed.wait(state).unwrap();
         }
         drop(state);
         longest_wait = longest_wait.max(waited.elapsed());
@@ -158,7 +158,7 @@ fn stream(journal: &Journal, dir: &Path, sync: SyncMode, records: u64, seconds: 
     stop.store(true, Ordering::Relaxed);
     forgetting.join().unwrap();
     let written = {
-        let state = told.state.lock().unwrap();
+        let state = progress.state.lock().unwrap();
         state.written.max(state.flushed)
     };
     println!(
@@ -174,15 +174,15 @@ fn stream(journal: &Journal, dir: &Path, sync: SyncMode, records: u64, seconds: 
 
 /// Clients that each write one small batch and wait for it to be durable.
 fn clients(journal: &Journal, dir: &Path, clients: usize, records: u64, seconds: u64) {
-    let told = Arc::new(Told::default());
-    let handle = open(journal, dir, SyncMode::OnCommit, &told);
+    let progress = Arc::new(Progress::default());
+    let handle = open(journal, dir, SyncMode::OnCommit, &progress);
     let next = Arc::new(Mutex::new(0_u64));
     let template = Arc::new(template(records, 256));
     let start = Instant::now();
     let threads: Vec<_> = (0..clients)
         .map(|_| {
-            let (told, handle, next, template) = (
-                Arc::clone(&told),
+            let (progress, handle, next, template) = (
+                Arc::clone(&progress),
                 handle.clone(),
                 Arc::clone(&next),
                 Arc::clone(&template),
@@ -197,7 +197,8 @@ fn clients(journal: &Journal, dir: &Path, clients: usize, records: u64, seconds:
                         let mut next = next.lock().unwrap();
                         let base = *next;
                         *next += records;
-                        told.state
+                        progress
+                            .state
                             .lock()
                             .unwrap()
                             .waiting
@@ -232,9 +233,9 @@ fn clients(journal: &Journal, dir: &Path, clients: usize, records: u64, seconds:
     handle.close().unwrap();
 }
 
-/// What ten thousand idle logs cost.
+/// Measures the memory, files and threads that idle logs use.
 fn idle(journal: &Journal, dir: &Path, logs: usize) {
-    let told = Arc::new(Told::default());
+    let progress = Arc::new(Progress::default());
     let before = resident();
     let start = Instant::now();
     let handles: Vec<LogHandle> = (0..logs)
@@ -243,7 +244,7 @@ fn idle(journal: &Journal, dir: &Path, logs: usize) {
                 journal,
                 &dir.join(number.to_string()),
                 SyncMode::Periodic { ms: 250 },
-                &told,
+                &progress,
             )
         })
         .collect();
@@ -268,7 +269,7 @@ fn resident() -> u64 {
         * 4096
 }
 
-/// The longest time this machine keeps a thread that only looks at the clock from running: what no journal can beat.
+/// The longest scheduling pause of a thread that only reads the clock. The journal's longest wait cannot be shorter.
 fn pause_of_the_machine(seconds: u64) -> Duration {
     let (start, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
     while start.elapsed() < Duration::from_secs(seconds) {

@@ -1,5 +1,5 @@
-//! Writes a log with every kind of batch into a directory and says, as JSON, what a reader must find in it: for
-//! `tests/kafka/dump_log_segments.py`, which lets Kafka's own tool read the same files.
+//! Writes a log with every kind of batch, and prints its expected contents as JSON. `tests/kafka/dump_log_segments.py`
+//! compares them with what Kafka's own tool reads from the files.
 //!
 //! `cargo run -p felix-journal --example kafka_segments -- <directory> [compacted]`
 
@@ -22,7 +22,7 @@ use felix_model::{
 };
 use serde_json::json;
 
-/// What is written, one batch at a time.
+/// Appends batches, and records their expected contents.
 struct Writer {
     log: Log,
     records: Vec<serde_json::Value>,
@@ -113,7 +113,7 @@ fn mixed(round: u32, codec: Compression) -> Vec<Draft> {
     (0..6).map(draft).collect()
 }
 
-/// Compacts all that is closed; answers what must be left.
+/// Compacts the closed segments, and returns the records that must remain.
 fn compact(log: &mut Log, records: Vec<serde_json::Value>) -> Vec<serde_json::Value> {
     let reader = log.reader();
     log.sync().unwrap();

@@ -1,7 +1,7 @@
-//! Copying a log while it is written, and bringing a copy back.
+//! Backs up a log while it is being written, and restores a backup.
 //!
-//! A copy is a log directory like any other: segments up to a batch boundary, a durable mark, no indexes. It opens,
-//! inspects and restores as one.
+//! A copy is an ordinary log directory: segments up to a batch boundary and a durable mark, but no indexes. It can be
+//! opened and inspected like any other log.
 
 pub mod tree;
 
@@ -21,7 +21,7 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
-/// What a copy holds.
+/// The offsets and size of a finished copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copied {
     /// Oldest offset in the copy.
@@ -35,16 +35,16 @@ pub struct Copied {
 /// Why no copy was made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyRefused {
-    /// The place to copy to holds something already.
+    /// The target directory is not empty.
     #[error("{} is not empty", .0.display())]
     NotEmpty(PathBuf),
     /// There is no log to copy.
     #[error("{} holds no log", .0.display())]
     NoLog(PathBuf),
-    /// What is to be copied is damaged.
+    /// The source log is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
-    /// Retention removed segments as fast as they were copied.
+    /// Retention or compaction removed segments before they were copied, on every attempt.
     #[error("retention or compaction removed records before they were copied; try again")]
     TooFast,
     /// The log could not be made durable first.
@@ -55,20 +55,21 @@ pub enum CopyRefused {
     Io(#[from] DiskError),
 }
 
-/// How often a copy starts anew because retention was quicker.
+/// The most attempts at a copy. It starts over when retention or compaction removes a segment that it needs.
 const ATTEMPTS: usize = 3;
 
-/// How many of the oldest segments a copy opens at its start. Retention and compaction cannot take an open file away.
+/// How many of the oldest segments a copy opens up front. An open file stays readable if retention or compaction
+/// deletes it.
 const SEGMENTS_HELD: usize = 32;
 
 /// How much is copied at a time.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Copies everything durable that ends at or below `until` (exclusive) into an empty or missing directory. Every batch
-/// is checked on the way. Blocking; writes to the log go on.
+/// Copies the durable batches that end at or below `until` (exclusive) into an empty or missing directory, and checks
+/// each one. Blocking; writes to the log continue.
 ///
 /// # Errors
-/// See [`CopyRefused`]; what was copied so far is left for inspection.
+/// See [`CopyRefused`]. The partial copy is left for inspection.
 pub fn copy(
     reader: &LogReader,
     disk: &dyn Disk,
@@ -78,15 +79,15 @@ pub fn copy(
     copy_current(reader, disk, dir, || Ok(until))
 }
 
-/// Like [`copy`], up to the end that `flush` returns for each attempt. Compaction drops a record because a later one
-/// replaces it, so a copy up to an end that was fixed earlier could hold neither. Blocking.
+/// Like [`copy`], but calls `flush` before each attempt and copies up to the end that it returns. A fixed end is unsafe
+/// with compaction: the copy could miss both a dropped record and the later one that replaced it. Blocking.
 pub fn copy_current(
     reader: &LogReader,
     disk: &dyn Disk,
     dir: &Path,
     mut flush: impl FnMut() -> Result<Offset, SyncFailed>,
 ) -> Result<Copied, CopyRefused> {
-    claim(disk, dir)?;
+    create_empty_dir(disk, dir)?;
     let shared = reader.shared();
     for _ in 0..ATTEMPTS {
         let cleaned_to = shared.cleaned_to();
@@ -95,7 +96,7 @@ pub fn copy_current(
         let mut segments = shared.segments().clone();
         let ids = segments.iter().map(|segment| segment.id);
         if !ids.take(before.len()).eq(before) {
-            // Records were removed during the flush, perhaps in favour of records beyond `until`.
+            // Compaction may have dropped records during the flush, and their replacements may lie beyond `until`.
             continue;
         }
         segments.retain(|segment| segment.base <= until);
@@ -108,7 +109,7 @@ pub fn copy_current(
     Err(CopyRefused::TooFast)
 }
 
-/// Brings a copy back: into an empty or missing directory, every batch checked on the way. Nothing may be using either.
+/// Restores a copy into an empty or missing directory, and checks every batch. Neither directory may be in use.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     from: &Path,
@@ -142,7 +143,8 @@ fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused>
             return Err(DiskError::new("open", &dir, &busy).into());
         }
     };
-    // Opening takes a damaged last batch for a torn write and leaves it out. The mark shows that it was durable.
+    // Recovery treats a damaged last batch as a torn write and leaves it out. If the mark covers that batch, it was
+    // durable, so the copy is damaged.
     let end = reader.durable_end();
     match read_mark(disk.as_ref(), dir)? {
         Some(mark) if mark.next > end.0 => Err(CopyRefused::Damaged(Damage {
@@ -159,8 +161,8 @@ fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused>
     }
 }
 
-/// Makes sure that a directory is there and empty.
-fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), CopyRefused> {
+/// Creates the directory if necessary, and fails unless it is empty.
+fn create_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), CopyRefused> {
     durable::create_dirs(disk, dir)?;
     if disk.list(dir).doing("list", dir)?.is_empty() {
         Ok(())
@@ -170,7 +172,7 @@ fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), CopyRefused> {
 }
 
 enum Failed {
-    /// Retention was quicker.
+    /// Retention or compaction removed a segment before it was copied.
     Gone,
     Because(CopyRefused),
 }
@@ -235,7 +237,7 @@ fn copy_segments(
         durable::replace(disk, &dir.join(APPEND_TIMES), &times)?;
     }
     if let Some(mut place) = place {
-        // The mark remembers generations of which no batch is left.
+        // The mark may hold a newer generation than any remaining batch.
         let marked = read_mark(source, &shared.dir)?.map_or(0, |mark| mark.last_generation);
         place.generation = place.generation.max(marked);
         durable::replace(disk, &mark_file(dir), &place.mark(disk))?;
@@ -244,7 +246,7 @@ fn copy_segments(
     Ok(copied)
 }
 
-/// What a copy's manifest says of a segment that ends there.
+/// The manifest entry for a compacted segment whose copy stops at `end`.
 fn entry_of(base: u64, sparse: Sparse, end: &End) -> Entry {
     let copied = Sparse {
         bytes: end.bytes,
@@ -261,7 +263,7 @@ fn entry_of(base: u64, sparse: Sparse, end: &End) -> Entry {
     }
 }
 
-/// Where a segment's copy ends: the last batch boundary at or below `until`, with everything before it checked.
+/// Finds the last batch boundary at or below `until` in a segment, and checks every batch before it.
 fn boundary(
     shared: &Shared,
     segment: &Segment,
@@ -275,7 +277,7 @@ fn boundary(
             Ok(Some(found)) if found.next() > until => return Ok(end),
             Ok(Some(found)) => end.grow(&found, &scan),
             Ok(None) => {
-                // The copy gets no seal, so a wrong offset could never be found in it.
+                // Check the offsets now. The copy has no seal, so a wrong offset in it could not be detected later.
                 let checked = segment.check_headers(shared, &scan);
                 checked.map_err(|damage| Failed::Because(damage.into()))?;
                 end.next = scan.expected.min(until);

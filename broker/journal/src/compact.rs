@@ -1,4 +1,4 @@
-//! When a log is worth compacting, and the rule for streams: of each key the newest record stays.
+//! Decides when a log is worth compacting, and implements the rule for streams: keep each key's newest record.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
@@ -11,8 +11,8 @@ use crate::limits;
 use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
 use crate::reader::{LogReader, ReadRefused};
 
-/// Whether the dirty part of a log is more than half of it, and enough to be worth a pass: over time each byte is then
-/// written again about twice.
+/// Whether the dirty part is more than half of the log and large enough to be worth a pass. With this threshold, each
+/// byte is rewritten about twice.
 #[must_use]
 pub fn is_due(log: &LogReader) -> bool {
     let dirty = log.dirty_bytes();
@@ -23,10 +23,10 @@ pub fn is_due(log: &LogReader) -> bool {
 const PAGE_BYTES: usize = 1024 * 1024;
 
 /// Keeps the newest record of each key, records without a key, and records that carry the broker's own operations. A
-/// record without a value deletes its key; it stays for a while, so that whoever reads the log hears of it.
+/// tombstone stays for a grace period, so that readers see the deletion.
 #[derive(Debug)]
 pub struct NewestByKey {
-    /// Two keyed hashes make one that nobody can find two keys for.
+    /// Two keyed hashes form a 128-bit hash, so that a publisher cannot craft colliding keys.
     hashers: [RandomState; 2],
     newest: HashMap<[u64; 2], u64, BuildHasherDefault<Folded>>,
     covered: Offset,
@@ -36,18 +36,17 @@ pub struct NewestByKey {
     deletions_below: Offset,
 }
 
-/// Batches of idempotent producers, by their first offsets. They stay whole, for what is left of one tells nothing of what
-/// was in it.
+/// The first offsets of idempotent producers' batches. Compaction keeps these batches whole, because a thin batch no
+/// longer shows which sequence numbers it held.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
-    /// The last committed one of each producer: it tells which comes next.
+    /// Each producer's last committed batch, which determines its next sequence number.
     pub last: BTreeSet<Offset>,
-    /// Those before: they tell whether one is sent again, which nobody does later than
-    /// [`limits::PRODUCER_GRACE_MS`].
+    /// The earlier batches, used to detect retries. They are kept for [`limits::PRODUCER_GRACE_MS`].
     pub earlier: BTreeSet<Offset>,
 }
 
-/// Keys are hashes already.
+/// A trivial hasher for map keys that are already hashes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Folded(u64);
 
@@ -70,11 +69,11 @@ impl Hasher for Folded {
 }
 
 impl NewestByKey {
-    /// Gathers the keys of a log from where it was compacted last up to `options.below`. It ends earlier when there are
-    /// more than [`limits::COMPACT_KEYS_MAX`]; see [`NewestByKey::covered`]. `pause` is as in [`crate::CompactJob::run`].
+    /// Collects a log's keys, from the end of its compacted part up to `options.below`. Stops early at
+    /// [`limits::COMPACT_KEYS_MAX`] keys; see [`NewestByKey::covered`]. `pause` works as in [`crate::CompactJob::run`].
     ///
     /// # Errors
-    /// The log's. What retention removes meanwhile is passed over.
+    /// If the log cannot be read. Records that retention removes meanwhile are skipped.
     pub fn gather(
         log: &LogReader,
         options: CompactOptions,
@@ -83,7 +82,7 @@ impl NewestByKey {
         Self::gather_at_most(limits::COMPACT_KEYS_MAX, log, options, pause)
     }
 
-    /// The same with another bound on keys.
+    /// Like [`NewestByKey::gather`], with another limit on the number of keys.
     pub fn gather_at_most(
         keys_max: usize,
         log: &LogReader,
@@ -131,7 +130,7 @@ impl NewestByKey {
         Ok(keys)
     }
 
-    /// Takes note of one batch; answers where it ends, unless it holds more new keys than there is room for.
+    /// Adds a batch's keys and returns its end offset. Breaks when `keys_max` is reached.
     fn note(
         &mut self,
         records: Records,
@@ -153,7 +152,7 @@ impl NewestByKey {
         Ok(ControlFlow::Continue(header.next_offset()))
     }
 
-    /// Keeps batches by which idempotent producers are recognised after a restart.
+    /// Keeps the batches that are needed to recognise idempotent producers after a restart.
     #[must_use]
     pub fn with_remembered(mut self, remembered: Remembered, now: TimeMs) -> Self {
         let since = now.0.saturating_sub(limits::PRODUCER_GRACE_MS);
@@ -162,14 +161,14 @@ impl NewestByKey {
         self
     }
 
-    /// Lets deletions go that are older than `grace_ms` at the time `now`.
+    /// Drops the tombstones that are older than `grace_ms` at `now`.
     #[must_use]
     pub fn with_deletions_until(mut self, now: TimeMs, grace_ms: u64) -> Self {
         self.deletions_until = now.0.checked_sub(grace_ms);
         self
     }
 
-    /// How far the keys are known (exclusive): the log is compacted below it.
+    /// The offset up to which keys were collected (exclusive). Compact the log below it.
     #[must_use]
     pub fn covered(&self) -> Offset {
         self.covered
@@ -181,7 +180,7 @@ impl NewestByKey {
         self.newest.len()
     }
 
-    /// Whether no later record of its key is known. One without a key has none.
+    /// Whether no later record with the same key is known. Always true for a record without a key.
     #[must_use]
     pub fn is_newest(&self, record: &Record) -> bool {
         let known = record
@@ -215,8 +214,8 @@ impl NewestByKey {
     }
 }
 
-/// Whether a record does more than put a value: it has headers of the broker other than the publisher's name and the
-/// producer's sequence. A scheduled record does not, and what follows its schedule is its user's.
+/// Whether a record carries broker operations: internal headers other than the publisher's name and the producer's
+/// sequence. A scheduled record counts as a plain one, because the headers after its schedule come from the user.
 fn has_operations(record: &Record) -> bool {
     if schedule_id(record).is_ok_and(|id| id.is_some()) {
         return false;

@@ -6,7 +6,7 @@
 //! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/data/    one log
 //! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/group/   its group log
 //! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/data/      one log
-//! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/index      what it came to, to start faster
+//! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/index      its saved index, to start faster
 //! ```
 
 use std::io;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::{durable, spare};
 
-/// Layout this build reads and writes. A newer one is refused, an older one is brought forward.
+/// The layout version that this build reads and writes. It refuses a newer layout and upgrades an older one.
 pub const FORMAT_VERSION: u32 = 1;
 
 const LOCK: &str = "lock";
@@ -32,10 +32,10 @@ const CACHES: &str = "caches";
 /// directories: `<first part>+/<rest>@<incarnation>`.
 const NAME_PART_BYTES: usize = 234;
 
-/// What a file system puts into its own root.
+/// The directory that a file system creates in its own root.
 const FILE_SYSTEM_OWN: &str = "lost+found";
 
-/// Whose data a directory holds, and in which format.
+/// The node and cluster that own a data directory, and its format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
@@ -50,7 +50,7 @@ pub struct Identity {
 /// Why a data directory was not opened. Nothing in it was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataDirRefused {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("{} is in use by another process", root.display())]
     InUse {
         /// The directory.
@@ -64,7 +64,7 @@ pub enum DataDirRefused {
     Foreign {
         /// The directory.
         root: PathBuf,
-        /// Whose it is.
+        /// The identity stored in the directory.
         found: Identity,
         /// The cluster of this process.
         cluster: ClusterId,
@@ -81,7 +81,7 @@ pub enum DataDirRefused {
         /// The newest this build knows.
         supported: u32,
     },
-    /// It holds files and does not say whose they are.
+    /// It holds files but no identity file.
     #[error("{} holds {entry:?} but no {IDENTITY}: it is not a data directory, or has lost its identity. A broker whose shards all have other copies can start with an empty directory instead", root.display())]
     NoIdentity {
         /// The directory.
@@ -89,12 +89,12 @@ pub enum DataDirRefused {
         /// One of the files.
         entry: String,
     },
-    /// Its identity cannot be understood.
-    #[error("{} cannot be understood: {why}", file.display())]
+    /// Its identity file cannot be parsed.
+    #[error("cannot parse {}: {why}", file.display())]
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         why: String,
     },
     /// The disk failed.
@@ -102,7 +102,7 @@ pub enum DataDirRefused {
     Io(#[from] DiskError),
 }
 
-/// A data directory that this process has locked. The lock goes with the value, also when the process is killed.
+/// A data directory that this process has locked. The lock is released on drop, or when the process dies.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
@@ -123,11 +123,11 @@ pub type CachePlace = CacheLocation;
 pub struct LogLocation {
     /// The stream.
     pub stream: StreamId,
-    /// Which stream of that name.
+    /// The stream's incarnation.
     pub incarnation: Incarnation,
-    /// Which log of the stream.
+    /// The shard.
     pub shard: ShardIndex,
-    /// Where it is.
+    /// The log's directory.
     pub dir: PathBuf,
 }
 
@@ -136,16 +136,16 @@ pub struct LogLocation {
 pub struct CacheLocation {
     /// The cache.
     pub cache: CacheId,
-    /// Which cache of that name.
+    /// The cache's incarnation.
     pub incarnation: Incarnation,
-    /// Which log of the cache.
+    /// The shard.
     pub shard: ShardIndex,
-    /// Where it is.
+    /// The log's directory.
     pub dir: PathBuf,
 }
 
 impl DataDir {
-    /// Locks a data directory and checks whose it is. An empty or missing one becomes this node's.
+    /// Locks a data directory and checks that it belongs to this node. Initialises an empty or missing one.
     pub fn open(
         disk: &dyn Disk,
         root: &Path,
@@ -185,13 +185,13 @@ impl DataDir {
         &self.root
     }
 
-    /// Whose it is.
+    /// The directory's owner and format.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Where the log of a shard is, or will be.
+    /// The path of a shard's log, which need not exist yet.
     #[must_use]
     pub fn log_dir(
         &self,
@@ -202,19 +202,19 @@ impl DataDir {
         log_dir(&self.root, stream, incarnation, shard)
     }
 
-    /// The logs there are, in order. Directories that are not named like one are passed over with a warning.
+    /// Lists the streams' logs in order. Logs a warning for each directory whose name does not fit the layout.
     pub fn logs(&self, disk: &dyn Disk) -> Result<Vec<LogLocation>, DiskError> {
         logs(disk, &self.root)
     }
 }
 
-/// Whose a data directory is, without locking it; none when it does not say.
+/// Reads a data directory's identity without locking it. `None` if there is no identity file.
 pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, DataDirRefused> {
     let bytes = spare::read(disk, &root.join(IDENTITY), is_damaged)?;
     bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
 }
 
-/// Writes the identity of a directory that is in use again if it was removed, because no process could start from it.
+/// Rewrites the identity file if it was removed while the directory is in use. The broker could not restart without it.
 pub fn keep_identity(
     disk: &dyn Disk,
     root: &Path,
@@ -228,7 +228,7 @@ pub fn keep_identity(
     write_identity(disk, root, identity)
 }
 
-/// Gives a backup the identity of a data directory, from the spare if the file is damaged.
+/// Copies a data directory's identity into a backup. Uses the spare if the file is damaged.
 pub fn copy_identity(disk: &dyn Disk, root: &Path, to: &Path) -> Result<(), DiskError> {
     match spare::read(disk, &root.join(IDENTITY), is_damaged)? {
         Some(bytes) => durable::replace(disk, &to.join(IDENTITY), &bytes),
@@ -261,7 +261,7 @@ fn parse_identity(root: &Path, bytes: &[u8]) -> Result<Identity, DataDirRefused>
     })
 }
 
-/// Where the log of a shard is under `root`, or will be.
+/// The path of a shard's log under `root`, which need not exist yet.
 #[must_use]
 pub fn log_dir(
     root: &Path,
@@ -286,7 +286,7 @@ pub fn log_dir(
         .join("data")
 }
 
-/// Where a shard's group log is under `root`, or will be: a log beside the shard's.
+/// The path of a shard's group log under `root`, which need not exist yet.
 #[must_use]
 pub fn group_log_dir(
     root: &Path,
@@ -297,7 +297,7 @@ pub fn group_log_dir(
     group_log_beside(&log_dir(root, stream, incarnation, shard))
 }
 
-/// Where the group log beside a shard's log is.
+/// The path of the group log beside a shard's log.
 #[must_use]
 pub fn group_log_beside(log_dir: &Path) -> PathBuf {
     log_dir.with_file_name(GROUP_LOG)
@@ -342,7 +342,7 @@ pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError
     group_logs(disk, root)
 }
 
-/// Where the log of a cache's shard is under `root`, or will be.
+/// The path of a cache shard's log under `root`, which need not exist yet.
 #[must_use]
 pub fn cache_log_dir(
     root: &Path,
@@ -368,12 +368,12 @@ pub fn logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError>
     walk(disk, &root.join(STREAMS), place)
 }
 
-/// The logs of caches under `root`, in order. Directories that are not named like one are passed over with a warning.
+/// Lists the caches' logs under `root` in order. Logs a warning for each directory whose name does not fit the layout.
 pub fn cache_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<CacheLocation>, DiskError> {
     walk(disk, &root.join(CACHES), cache_place)
 }
 
-/// What the directories four levels below `top` are called, and where the log of each is.
+/// Parses the four directory names of a log (tenant, namespace, resource, shard) and its path into a location.
 type ParsePath<T> = fn(&str, &str, &str, &str, &Path) -> Option<T>;
 
 fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: ParsePath<T>) -> Result<Vec<T>, DiskError> {
@@ -389,7 +389,9 @@ fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: ParsePath<T>) -> Result<Vec<
                             found.push(place)
                         }
                         Some(_) => {}
-                        None => tracing::warn!(dir = %dir.display(), "not the directory of a log"),
+                        None => {
+                            tracing::warn!(dir = %dir.display(), "skipping a directory that is not named like a log")
+                        }
                     }
                 }
             }
@@ -465,7 +467,7 @@ fn directories_or_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<crate::disk::
     }
 }
 
-/// Only the version, whatever else is there.
+/// Only the version field of the identity file.
 #[derive(Deserialize)]
 struct Format {
     format: u32,
@@ -488,7 +490,7 @@ fn check(
     })
 }
 
-/// Makes an empty directory this node's.
+/// Writes this node's identity into an empty directory, or restores a missing identity from its spare.
 fn claim(
     disk: &dyn Disk,
     root: &Path,
@@ -565,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_whatever_else_it_says() {
+    fn a_newer_format_is_refused_even_with_unknown_fields() {
         let disk = SimDisk::new(1);
         let (cluster, node) = ids();
         durable::create_dirs(&disk, Path::new("/data")).unwrap();

@@ -1,8 +1,8 @@
-//! What the journal needs of a disk, as a trait, so that the same code runs over a real file system and over
-//! one that tears, loses and reorders what was not synced.
+//! The disk operations that the journal uses. The same code runs on a real file system and on a simulated one that
+//! tears, loses and reorders unsynced writes.
 //!
-//! Everything here blocks. Nothing here is durable by itself: `sync_data` makes a file's bytes durable and
-//! `sync_dir` makes a directory's entries durable, and only the helpers in `durable` pair the two.
+//! Every call blocks, and none is durable by itself. `sync_data` makes a file's bytes durable, and `sync_dir` a
+//! directory's entries. The helpers in `durable` combine the calls correctly.
 
 use std::fmt::Debug;
 use std::io;
@@ -18,12 +18,12 @@ mod sim;
 pub use real::RealDisk;
 pub use sim::{Call, CallKind, Fault, Hook, SimDisk};
 
-/// A file system seen by the journal.
+/// The file system operations that the journal uses.
 pub trait Disk: Send + Sync + Debug + 'static {
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` when there is no such file; any other error is the disk's.
+    /// `NotFound` if there is no such file, or any other I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file for reading only; writing through it fails.
@@ -32,66 +32,64 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates an empty file. Its directory entry is durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// `AlreadyExists` when the name is taken; any other error is the disk's.
+    /// `AlreadyExists` if the name is taken, or any other I/O error.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Gives a file or directory a new name, replacing a file that had it.
+    /// Renames a file or directory, replacing any file at `to`.
     ///
     /// # Errors
-    /// Whatever the disk says; the old name then still holds.
+    /// Any I/O error. The old name then remains.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file's name. Open handles go on working.
+    /// Removes a file's name. Open handles keep working.
     ///
     /// # Errors
-    /// `NotFound` when there is no such file; any other error is the disk's.
+    /// `NotFound` if there is no such file, or any other I/O error.
     fn unlink(&self, path: &Path) -> io::Result<()>;
 
     /// The entries of a directory, in no particular order.
     ///
     /// # Errors
-    /// `NotFound` when there is no such directory; any other error is the disk's.
+    /// `NotFound` if there is no such directory, or any other I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
 
     /// Creates one directory, whose parent exists.
     ///
     /// # Errors
-    /// `AlreadyExists` when the name is taken; any other error is the disk's.
+    /// `AlreadyExists` if the name is taken, or any other I/O error.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Removes one empty directory.
     ///
     /// # Errors
-    /// Whatever the disk says, also when the directory is not empty.
+    /// If the directory is not empty, or on any other I/O error.
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the entries of a directory durable.
     ///
     /// # Errors
-    /// Whatever the disk says; the entries may then be lost in a power cut.
+    /// Any I/O error. A power cut may then lose the entries.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// How much room the file system holding `dir` has.
+    /// The size and free space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 
-    /// Takes a file's lock, creating the file when missing. The lock goes with the handle, also when the process
-    /// is killed.
+    /// Locks a file, creating it if necessary. The lock is released when the handle is dropped or the process dies.
     ///
     /// # Errors
-    /// `WouldBlock` while another handle holds it; any other error is the disk's.
+    /// `WouldBlock` while another handle holds the lock, or any other I/O error.
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Tells one run of the machine from the next: while it stays the same, what was written but not synced is
-    /// still there. None when the machine cannot say.
+    /// The machine's boot id, if it has one. While the id stays the same, unsynced writes have not been lost.
     fn boot(&self) -> Option<Boot>;
 
-    /// When a file was last written. None when the disk cannot say.
+    /// A file's modification time, if it is known.
     fn modified(&self, _path: &Path) -> Option<TimeMs> {
         None
     }
 }
 
-/// Identity of one run of the machine, from power on to power off.
+/// Identifies one boot of the machine.
 pub type Boot = [u8; 16];
 
 /// An open file. All methods take `&self`: one writer and any number of readers share it.
@@ -102,17 +100,17 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Writes all buffers back to back, starting at a position.
     ///
     /// # Errors
-    /// Whatever the disk says; any part of the bytes may then have been written.
+    /// Any I/O error. Some of the bytes may have been written.
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()>;
 
     /// Makes the file's bytes and length durable.
     ///
     /// # Errors
-    /// Whatever the disk says. The kernel may have dropped the bytes that could not be written, so that
-    /// asking again would succeed without their being there: a caller must not ask again.
+    /// Any I/O error. Never retry a failed sync: the kernel may have dropped the unwritten bytes, so a second sync
+    /// would succeed without them.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Cuts or extends the file; space reserved past the new length is given back.
+    /// Truncates or extends the file, and frees any space reserved past the new length.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// The file's length in bytes.
@@ -121,11 +119,11 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Reserves space up to `bytes` from the start of the file without changing its length.
     ///
     /// # Errors
-    /// `Unsupported` where the file system cannot; `StorageFull` when there is no room.
+    /// `Unsupported` if the file system cannot preallocate, or `StorageFull`.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
 
-    /// Whether the file is shorter than `bytes`, or is no longer the one at `path`. Without a path it only looks whether the
-    /// file has any name, which is quicker, but which some file systems get wrong. `false` when the disk cannot say.
+    /// Whether the file is shorter than `bytes`, or is no longer the file at `path`. Without a path it checks the link
+    /// count instead, which is faster but wrong on some file systems. Returns `false` if the check fails.
     fn was_changed(&self, _bytes: u64, _path: Option<&Path>) -> bool {
         false
     }
@@ -142,16 +140,16 @@ pub struct Entry {
     pub bytes: u64,
 }
 
-/// Room on a file system, in bytes.
+/// The size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Size of the file system.
     pub total: u64,
-    /// What a process without special rights may still use.
+    /// The space available to an unprivileged process.
     pub available: u64,
 }
 
-/// A disk operation that failed: what was being done, to which file, and what the disk said.
+/// A failed disk operation, with its file and the operating system's error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {doing} {}: {message}", path.display())]
 pub struct DiskError {
@@ -161,7 +159,7 @@ pub struct DiskError {
     pub path: PathBuf,
     /// The kind the operating system reported.
     pub kind: io::ErrorKind,
-    /// The operating system's own words.
+    /// The operating system's message.
     pub message: String,
 }
 
@@ -177,7 +175,7 @@ impl DiskError {
         }
     }
 
-    /// Whether room on the disk is what was missing.
+    /// Whether the operation failed for lack of space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         is_full(self.kind)
@@ -198,7 +196,7 @@ pub(crate) fn is_full(kind: io::ErrorKind) -> bool {
     )
 }
 
-/// Adds what was being done to an `io::Result`.
+/// Adds the operation and the path to an I/O error.
 pub(crate) trait Doing<T> {
     /// Names the verb and the file.
     fn doing(self, verb: &'static str, path: &Path) -> Result<T, DiskError>;
@@ -210,7 +208,7 @@ impl<T> Doing<T> for io::Result<T> {
     }
 }
 
-/// Reads until `into` is full or the file ends; says how many bytes there were.
+/// Reads until `into` is full or the file ends, and returns the number of bytes read.
 pub(crate) fn read_full(file: &dyn DiskFile, into: &mut [u8], position: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < into.len() {

@@ -1,5 +1,5 @@
-//! The only way to change directory entries: each helper also syncs the directory, so that a power cut cannot
-//! undo it or do it out of order.
+//! Changes directory entries durably. Each helper also syncs the directory, so that a power cut cannot undo or reorder
+//! the change. All code that changes directory entries must use these helpers.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::disk::{Disk, DiskError, DiskFile, Doing};
 /// Creates an empty file whose name survives a power cut.
 ///
 /// # Errors
-/// The disk's, `AlreadyExists` among them.
+/// Any I/O error, including `AlreadyExists`.
 pub fn create(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
     let file = disk.create(path).doing("create", path)?;
     sync_parent(disk, path)?;
@@ -20,13 +20,13 @@ pub fn create(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, DiskErr
 /// Renames within one directory; durable when it returns.
 ///
 /// # Errors
-/// The disk's; after a failed sync either name may survive a power cut.
+/// Any I/O error. After a failed sync, either name may survive a power cut.
 pub fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
     disk.rename(from, to).doing("rename", from)?;
     sync_parent(disk, to)
 }
 
-/// Removes a file's name; durable when it returns. A file that is not there is removed already.
+/// Removes a file durably. Succeeds if the file does not exist.
 pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     match disk.unlink(path) {
         Ok(()) => sync_parent(disk, path),
@@ -35,11 +35,11 @@ pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Creates a directory and those above it that are missing, syncing each parent. Parents of those that are there
-/// already are synced as well: whoever created them may have been interrupted before that.
+/// Creates a directory and its missing ancestors, and syncs each parent. It also syncs the parents of existing
+/// directories, because the process that created them may have crashed before it did so.
 pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    // Asking to create it says whether it is there, at the same price for a directory of ten thousand entries.
+    // Trying to create the directory is a cheap test for its existence, however many entries it has.
     let created = match (disk.create_dir(dir), parent) {
         (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
             create_dirs(disk, parent)?;
@@ -47,7 +47,7 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     Err(DiskError::new("create", dir, &error))
                 }
-                // Made here, or by somebody who was quicker and may not have synced yet.
+                // If another thread created it first, that thread may not have synced the parent yet.
                 Ok(()) | Err(_) => sync_parent(disk, dir),
             };
         }
@@ -56,7 +56,7 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match created {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        // Only the way through an older directory may be open to us.
+        // The directory may already exist, in a place where we only have permission to traverse.
         Err(error) => {
             return match disk.list(dir) {
                 Err(listed) if listed.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -68,16 +68,16 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let Some(parent) = parent else { return Ok(()) };
     create_dirs(disk, parent)?;
     match disk.sync_dir(parent) {
-        // What may not even be opened was not created here.
+        // We did not create anything in a directory that we may not open, so it needs no sync.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced.doing("sync", parent),
     }
 }
 
-/// Puts `bytes` into a file so that a power cut leaves the old content or the new, never a mixture.
+/// Replaces a file's content atomically: a power cut leaves either the old content or the new.
 ///
 /// # Errors
-/// The disk's; the old content then still holds.
+/// Any I/O error. The old content then remains.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(TEMPORARY);
@@ -90,10 +90,10 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskErr
     rename(disk, &temporary, path)
 }
 
-/// Ending of a file that is being written by [`replace`]; one that is found later was never finished.
+/// The suffix of a file that [`replace`] is writing. Such a file found after a restart is incomplete.
 pub const TEMPORARY: &str = ".tmp";
 
-/// Reads a whole small file; none when it is not there.
+/// Reads a whole small file. `None` if it does not exist.
 pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
     let file = match disk.open_read_only(path) {
         Ok(file) => file,
@@ -107,11 +107,11 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> 
     Ok(Some(bytes))
 }
 
-/// Removes a log's directory and all in it. The directory is renamed first, so that a crash half way leaves no
-/// log with a hole, only a directory ending in `.dropped` that a second call removes.
+/// Removes a log's directory and its contents. It first renames the directory to `<dir>.dropped`, so that a crash
+/// cannot leave a log with a hole. A second call removes such a leftover.
 ///
 /// # Errors
-/// The disk's; asking again goes on where it stopped.
+/// Any I/O error. A second call finishes the removal.
 pub fn remove_log(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let mut dropped = dir.as_os_str().to_os_string();
     dropped.push(".dropped");
@@ -129,10 +129,10 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     remove_tree(disk, &dropped)
 }
 
-/// Removes a directory and all below it; one that is not there is removed already.
+/// Removes a directory recursively. Succeeds if it does not exist.
 ///
 /// # Errors
-/// The disk's; asking again goes on where it stopped.
+/// Any I/O error. A second call finishes the removal.
 pub fn remove_tree(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match disk.list(dir) {
         Ok(_) => remove_contents(disk, dir)?,
@@ -143,10 +143,10 @@ pub fn remove_tree(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     sync_parent(disk, dir)
 }
 
-/// Removes all that is in a directory.
+/// Empties a directory.
 ///
 /// # Errors
-/// The disk's; asking again goes on where it stopped.
+/// Any I/O error. A second call finishes the removal.
 pub fn remove_contents(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     for entry in disk.list(dir).doing("list", dir)? {
         let path = dir.join(&entry.name);
@@ -168,8 +168,8 @@ fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     disk.sync_dir(parent).doing("sync", parent)
 }
 
-/// A change of directory entries that still has to be made durable by a [`sync_later`] of that directory: what a
-/// segment roll uses, so that the writer does not wait for the disk.
+/// Marks a directory change that is not durable until [`sync_later`] syncs that directory. Rolling a segment uses it,
+/// so that the writer does not wait for the disk.
 #[derive(Debug)]
 #[must_use = "the new name is not durable until the directory is synced"]
 pub(crate) struct Unsynced;
@@ -197,8 +197,8 @@ pub(crate) fn sync_later(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     disk.sync_dir(dir).doing("sync", dir)
 }
 
-/// Removes a derived file, which nothing is lost with: one that comes back in a power cut belongs to no segment and
-/// is removed at the next open.
+/// Removes a derived file without a sync. If a power cut brings it back, it belongs to no segment, and the next open
+/// removes it.
 pub(crate) fn unlink_derived(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     match disk.unlink(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

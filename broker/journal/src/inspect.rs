@@ -1,4 +1,4 @@
-//! A look at a log that changes nothing: every byte is read, and what an open would do is said.
+//! Checks every byte of a log without changing it, and reports what opening the log would do.
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,7 @@ use crate::log::{
 /// that were set aside.
 ///
 /// # Errors
-/// The disk's, or that of `each`. A damaged batch, or a directory without segments, is `InvalidData`.
+/// Any I/O error, or the error from `each`. A damaged batch, or a directory without segments, is `InvalidData`.
 pub fn read_batches(
     disk: &dyn Disk,
     dir: &Path,
@@ -55,20 +55,20 @@ pub fn read_batches(
     Ok(())
 }
 
-/// What an open of the log would do.
+/// The predicted result of opening the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It would open, and change nothing but what is derived.
+    /// The log would open, and only derived files would change.
     Clean,
-    /// It would cut off a torn end or remove leftovers, and open.
+    /// The log would open after recovery cut off a torn tail or removed leftover files.
     WouldRepair,
-    /// It would refuse.
+    /// The log would not open.
     WouldRefuse,
 }
 
 impl Verdict {
-    /// What a command that inspects exits with: 0 clean, 6 would repair, 7 would refuse.
+    /// The exit code of an inspection command: 0 clean, 6 would repair, 7 would refuse.
     #[must_use]
     pub fn exit_code(self) -> u8 {
         match self {
@@ -79,16 +79,16 @@ impl Verdict {
     }
 }
 
-/// What was found in a log directory. The JSON field names are a stable contract.
+/// The report on one log directory. The JSON field names are a stable contract.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Inspection {
     /// The directory.
     pub dir: String,
-    /// What an open would do.
+    /// The predicted result of opening the log.
     pub verdict: Verdict,
-    /// Why, when it is not clean.
+    /// The reason for a verdict other than clean.
     pub reason: Option<String>,
-    /// Where an open would cut or refuse.
+    /// The position of the torn tail or the damage.
     pub place: Option<DamageLocation>,
     /// Oldest offset.
     pub start: Offset,
@@ -96,9 +96,9 @@ pub struct Inspection {
     pub end: Offset,
     /// How far the log is known to have been synced (exclusive); none without a readable mark.
     pub durable_end: Option<Offset>,
-    /// Below it (exclusive) compaction has collapsed the history.
+    /// The log is compacted below this offset (exclusive).
     pub cleaned_to: Offset,
-    /// Below it (exclusive) deletions may be gone.
+    /// Compaction may have dropped tombstones below this offset (exclusive).
     pub tombstone_floor: Offset,
     /// Good batches.
     pub batches: u64,
@@ -108,7 +108,7 @@ pub struct Inspection {
     pub bytes: u64,
     /// Files that an interrupted change left behind.
     pub leftovers: Vec<String>,
-    /// Oldest first.
+    /// The segments, oldest first.
     pub segments: Vec<SegmentReport>,
 }
 
@@ -121,11 +121,11 @@ pub type Place = DamageLocation;
 pub struct DamageLocation {
     /// The file.
     pub file: String,
-    /// The segment, by its first offset: what `repair` wants.
+    /// The segment's first offset, to pass to `repair`.
     pub segment: Offset,
-    /// The byte at which the bad batch begins: what `repair` wants.
+    /// The byte at which the bad batch begins, to pass to `repair`.
     pub position: u64,
-    /// The offset that belongs there.
+    /// The offset expected at that byte.
     pub offset: Offset,
 }
 
@@ -142,7 +142,7 @@ pub struct SegmentReport {
     pub next: Offset,
     /// Length in bytes.
     pub bytes: u64,
-    /// Good batches from the start on.
+    /// The number of good batches before the first bad one.
     pub batches: u64,
     /// Records in them.
     pub records: u64,
@@ -152,11 +152,11 @@ pub struct SegmentReport {
     pub last_generation: u32,
     /// Whether every batch passed its checksum and follows the one before it.
     pub valid: bool,
-    /// The first place that did not.
+    /// The first batch that failed those checks.
     pub bad: Option<BadBatch>,
-    /// What the files derived from it are worth.
+    /// The state of its index files.
     pub index: Derived,
-    /// The same of its seal.
+    /// The state of its seal.
     pub seal: Derived,
 }
 
@@ -167,30 +167,31 @@ pub type BadPlace = BadBatch;
 /// The first bytes of a segment that are not a good batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BadBatch {
-    /// Where it begins.
+    /// Its byte position in the segment.
     pub position: u64,
-    /// What is wrong there.
+    /// The check that failed.
     pub why: String,
-    /// Where the next good batch begins, if there is one.
+    /// The position of the next good batch, if there is one.
     pub valid_after: Option<u64>,
 }
 
-/// State of a file that can be made again.
+/// The state of a file that can be rebuilt from its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Derived {
-    /// There is none; the newest segment needs none.
+    /// The file does not exist, which is normal for the newest segment.
     Missing,
-    /// It agrees with the segment.
+    /// The file matches the segment.
     Good,
-    /// It does not, and would not be used.
+    /// The file does not match the segment, and would be ignored.
     Wrong,
 }
 
-/// Reads a whole log and says what an open would do. Nothing is changed; a log in use may look torn at its end.
+/// Reads a whole log and reports what opening it would do. Changes nothing. A log in use may appear to have a torn
+/// tail.
 ///
 /// # Errors
-/// The disk's, `NotFound` for a missing directory among them.
+/// Any I/O error, including `NotFound` for a missing directory.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Inspection, DiskError> {
     let listing = Listing::read(disk, dir)?;
     if !listing.exists {
@@ -205,7 +206,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Inspection, DiskError> {
     let mut leftovers = listing.leftovers;
     for held in &listing.logs {
         segments.push(segment(disk, dir, held, newest == Some(held.base))?);
-        // It would be given its place.
+        // Recovery would rename this compacted file to its final name.
         leftovers.extend(held.swap.and_then(|_| file_name(&held.path(dir))));
     }
     let mark = read_mark(disk, dir)?;
@@ -242,7 +243,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Inspection, DiskError> {
     Ok(inspection)
 }
 
-/// Where the good batches end.
+/// The offset after the last good batch.
 fn end(segments: &[SegmentReport]) -> Offset {
     let mut end = segments
         .first()
@@ -278,7 +279,7 @@ impl Inspection {
         } else if !self.leftovers.is_empty() {
             self.verdict = Verdict::WouldRepair;
             self.reason = Some(format!(
-                "{} leftover files would be removed or put into their place",
+                "{} leftover files would be removed or renamed",
                 self.leftovers.len()
             ));
         }
@@ -441,7 +442,7 @@ fn file_name(path: &Path) -> Option<String> {
         .map(|name| name.to_string_lossy().into_owned())
 }
 
-/// Holds each entry of the offset index against the batches.
+/// Checks each entry of the offset index against the batches.
 fn index(
     disk: &dyn Disk,
     dir: &Path,
@@ -487,7 +488,7 @@ fn seal(
     Ok(if fits { Derived::Good } else { Derived::Wrong })
 }
 
-/// Looks at every log of a data directory; see [`inspect`].
+/// Inspects every log in a data directory; see [`inspect`].
 pub fn inspect_all(disk: &dyn Disk, root: &Path) -> Result<Vec<Inspection>, DiskError> {
     let logs = crate::data_dir::logs(disk, root)?;
     let group_logs = crate::data_dir::group_logs(disk, root)?;

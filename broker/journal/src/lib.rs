@@ -1,15 +1,14 @@
-//! Logs on disk: segments, group commit, recovery, and the tools that look at them offline.
+//! Stores logs on disk: segments, group commit, recovery and offline tools.
 //!
-//! What lives here: the [`Disk`] trait with the real and the simulated disk, one shard's [`Log`] with its
-//! [`LogReader`], the [`Journal`] that writes many logs with a few threads, the data directory's identity, and
-//! inspection, repair and backup. The bytes on disk are drawn in `docs/reference/storage.md`.
+//! This crate has the [`Disk`] trait with a real and a simulated disk, one shard's [`Log`] and [`LogReader`], and the
+//! [`Journal`], which writes many logs with a few threads. It also has the data directory's identity, inspection,
+//! repair and backup. `docs/reference/storage.md` describes the file formats.
 //!
-//! What never lives here: what an acknowledgement means, who may read, which offsets a batch gets. Batches arrive
-//! with their final offsets and leave as they were written; nothing here looks inside a record, except to find
-//! the first one of a given time, and for compaction, which lets whole records go.
+//! It does not decide what an ack means, who may read, or which offsets a batch gets. Batches arrive with their final
+//! offsets and are read back unchanged. The journal parses records only to search by time and to compact.
 //!
-//! Where to begin: [`Log::open`] and [`Log::append`], then `log/recover.rs` for what is believed after a crash,
-//! then [`Journal`] for the threads around it.
+//! Start with [`Log::open`] and [`Log::append`], then `log/recover.rs` for crash recovery, then [`Journal`] for the
+//! threads.
 
 pub mod backup;
 pub mod compact;

@@ -1,4 +1,4 @@
-//! One shard's log: a row of segments, of which the last takes appends.
+//! One shard's log: a sequence of segments. Appends go to the last one.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub(crate) use seal::{Seal, UNCOVERED_BYTES};
 pub(crate) use segment::{SearchFailed, Segment};
 pub(crate) use shared::Shared;
 
-/// Where a log's durable mark is.
+/// The path of a log's durable mark.
 pub(crate) fn mark_file(dir: &Path) -> PathBuf {
     dir.join(names::MARK)
 }
@@ -79,10 +79,10 @@ pub struct Log {
     dated_to: u64,
     /// The segment that takes appends: the last of `shared.segments`.
     active: Arc<Segment>,
-    /// Checksum of the active segment's headers (see `seal`); none when it was opened without reading it all.
+    /// The checksum of the active segment's headers (see `seal`). `None` if recovery did not read the whole segment.
     headers_crc: Option<u32>,
     last_generation: u32,
-    /// Bytes of the active segment's file that have space reserved; none where the disk cannot.
+    /// Bytes preallocated for the active segment. `None` after preallocation failed.
     reserved: Option<u64>,
     /// An empty file that the next roll only has to rename.
     prepared: Option<Arc<dyn DiskFile>>,
@@ -91,7 +91,7 @@ pub struct Log {
     unsynced: Vec<Arc<Segment>>,
     /// Rolled segments without a seal, oldest first.
     unsealed: Vec<chores::Unsealed>,
-    /// Renames and creations in the directory, and how many of them are durable.
+    /// The number of renames and creations in the directory. `entries_synced` counts those that are durable.
     entries_changed: u64,
     entries_synced: u64,
     mark_file: Option<Arc<dyn DiskFile>>,
@@ -107,8 +107,8 @@ impl Log {
         Self::open_in(&OpenFiles::new(disk, limits::OPEN_FILES), dir, options)
     }
 
-    /// What [`Recovered::lost_durable_bytes`] would be if the log in a directory were opened now. Changes nothing, so that what
-    /// was lost can be noted before its traces are.
+    /// Predicts [`Recovered::lost_durable_bytes`] without changing anything. The caller can then record the loss before
+    /// recovery removes the evidence.
     pub fn lost_durable_bytes(
         disk: &dyn Disk,
         dir: &Path,
@@ -117,7 +117,7 @@ impl Log {
         Ok(plan(disk, dir, options.verify_bytes)?.lost_durable_bytes())
     }
 
-    /// As [`Log::open`], sharing a bounded set of open files with other logs.
+    /// Like [`Log::open`], but shares a cache of open files with other logs.
     pub fn open_in(
         files: &Arc<OpenFiles>,
         dir: &Path,
@@ -152,7 +152,7 @@ impl Log {
         Ok(())
     }
 
-    /// Headers of batches that continue the log.
+    /// Checks that the batches continue the log, and returns their headers.
     fn check(&self, batches: &[Bytes]) -> Result<Vec<BatchHeader>, AppendFailed> {
         let mut expected = self.end();
         let mut headers = Vec::with_capacity(batches.len());
@@ -176,7 +176,7 @@ impl Log {
         Ok(headers)
     }
 
-    /// How many batches still go into the active segment. An empty segment takes at least one, however large.
+    /// How many of the batches fit into the active segment. An empty segment takes at least one, however large.
     fn fitting(&self, headers: &[BatchHeader]) -> usize {
         let mut bytes = self.active.bytes();
         let mut fitting = 0;
@@ -221,8 +221,8 @@ impl Log {
         Ok(())
     }
 
-    /// Takes back what a failed write left behind. Whoever is told that there was no room is told that nothing was
-    /// written: that must hold after a power cut, too, which could bring the bytes back and forget the cut.
+    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs: a full disk is reported as
+    /// "nothing was written", so a power cut must not bring those bytes back.
     fn undo(
         &self,
         file: &dyn DiskFile,
@@ -241,7 +241,7 @@ impl Log {
         })
     }
 
-    /// Takes what was written into the indexes and shows it to readers.
+    /// Indexes the written batches and makes them visible to readers.
     fn note(&mut self, batches: &[Bytes], headers: &[BatchHeader]) {
         let mut reach = self.active.reach();
         let mut live = self.active.live();
@@ -268,7 +268,7 @@ impl Log {
         self.shared.set_end(reach.next);
     }
 
-    /// Reserves space ahead of the writer while a log is young, so that its file does not grow in crumbs.
+    /// Preallocates space while the segment is small, to avoid fragmenting its file.
     fn reserve(&mut self, file: &dyn DiskFile, upto: u64) {
         let Some(reserved) = self.reserved else {
             return;
@@ -279,11 +279,11 @@ impl Log {
         }
         let ahead = upto + upto.max(limits::RESERVE_STEP_BYTES);
         let ahead = ahead.min(self.options.segment_bytes.max(upto));
-        // A disk that cannot, or is nearly full, is asked no more for this segment; the write itself decides.
+        // After a failure, stop preallocating for this segment. The write itself may still succeed.
         self.reserved = file.reserve(ahead).is_ok().then_some(ahead);
     }
 
-    /// Opens what an append needs and an idle log has let go.
+    /// Reopens the files and reloads the index that an idle log released.
     fn wake(&mut self) -> Result<(), AppendFailed> {
         let io = |error: DiskError| {
             if error.is_full() {
@@ -337,7 +337,7 @@ impl Log {
         Ok(())
     }
 
-    /// Begins a new segment. Nothing is synced here: the next sync takes care of the old one and of the new name.
+    /// Starts a new segment without syncing. The next sync covers the old segment and the new directory entry.
     fn roll(&mut self) -> Result<(), AppendFailed> {
         let io = |error: DiskError| {
             if error.is_full() {
@@ -352,7 +352,7 @@ impl Log {
         let mut reserved = Some(0);
         let file = match self.prepared.take() {
             Some(file) => {
-                // All that could be reserved for it is.
+                // The prepare job already reserved as much space as it could.
                 reserved = Some(self.options.segment_bytes);
                 let next = self.shared.dir.join(names::NEXT);
                 let durable::Unsynced =
@@ -395,7 +395,7 @@ impl Log {
         LogReader::new(Arc::clone(&self.shared))
     }
 
-    /// Oldest offset held.
+    /// The oldest offset in the log.
     #[must_use]
     pub fn start(&self) -> Offset {
         Offset(self.shared.start())
@@ -413,13 +413,13 @@ impl Log {
         Offset(self.shared.durable())
     }
 
-    /// Whether a disk failure left the log in doubt, so that it takes no more writes.
+    /// Whether a disk failure left the log in an unknown state, so that it refuses writes.
     #[must_use]
     pub fn is_poisoned(&self) -> bool {
         self.shared.is_poisoned()
     }
 
-    /// Bytes of log held.
+    /// The log's size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.shared.bytes()

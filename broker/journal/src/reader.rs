@@ -1,4 +1,4 @@
-//! Reading a log while it is being written.
+//! Reads a log while it is being written.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -24,10 +24,10 @@ pub struct Page {
     pub batches: Vec<Bytes>,
     /// Oldest offset the log held when the page was read.
     pub start: Offset,
-    /// It was read where the log was compacted: batches may be missing before, between and after those of the page, and
-    /// records from them.
+    /// The page comes from a compacted part of the log, so batches and records may be missing anywhere in it.
     pub is_sparse: bool,
-    /// Where to go on. All below it from the offset asked for on is in the page, or was compacted away.
+    /// The offset for the next read. Every record from the requested offset up to it is in the page or was compacted
+    /// away.
     pub next: Offset,
 }
 
@@ -35,12 +35,12 @@ pub struct Page {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadRefused {
     /// Retention has removed that offset.
-    #[error("offset is below the oldest one held, {oldest}")]
+    #[error("offset is below the start of the log, {oldest}")]
     BelowStart {
         /// Oldest offset held.
         oldest: Offset,
     },
-    /// Nothing was written there yet.
+    /// The offset is past the end of the log.
     #[error("offset is past the end, {end}")]
     PastEnd {
         /// One past the newest offset readable (exclusive).
@@ -49,12 +49,12 @@ pub enum ReadRefused {
     /// The disk failed.
     #[error(transparent)]
     Io(#[from] DiskError),
-    /// What is on disk is not what was written.
+    /// The data on disk is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
 
-/// The first record of a time.
+/// The first record at or after a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimePoint {
     /// Its offset.
@@ -63,7 +63,7 @@ pub struct TimePoint {
     pub timestamp_ms: i64,
 }
 
-/// What a full check of a log read.
+/// The totals of a full check of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Batches that passed.
@@ -72,16 +72,16 @@ pub struct Scrubbed {
     pub bytes: u64,
 }
 
-/// Reads a log from any thread while its writer appends, rolls and forgets. Blocking. Cheap to clone.
+/// Reads a log from any thread while the writer appends, rolls and removes segments. Blocking. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// How often a read starts anew because retention, or a wrong index, was in its way.
+/// The most attempts at a read. It starts over when a segment was removed or its index was wrong.
 const ATTEMPTS: usize = 8;
 
-/// Smallest read: the disk would not be faster with less.
+/// The smallest read. A smaller one would be no faster.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
 /// Largest read at once, unless a single batch is larger.
@@ -96,11 +96,11 @@ impl LogReader {
         &self.shared
     }
 
-    /// Whole batches from the one holding `from` on, that end at or below `until` (exclusive), at most `max_bytes` but
-    /// at least one if there is one. Where the log was compacted, batches may be missing before, between and after them.
+    /// Reads whole batches, starting with the one that holds `from` and ending at or below `until` (exclusive). Returns
+    /// at most `max_bytes`, but at least one batch if there is one. In a compacted part, batches may be missing.
     ///
-    /// A page ends with its segment, so it may be shorter than `max_bytes` although more follows: [`Page::next`] says where
-    /// to go on. In a replica, the read waits while damage in its way is mended.
+    /// A page stops at the end of its segment, so it may be short although more follows. Continue at [`Page::next`]. In
+    /// a replica, a read that meets damage waits until the damage is mended.
     pub fn read(&self, from: Offset, max_bytes: usize, until: Offset) -> Result<Page, ReadRefused> {
         self.mending(|| self.read_page(from, max_bytes, until))
     }
@@ -152,7 +152,7 @@ impl LogReader {
                         next,
                     });
                 }
-                // What is left of this segment was compacted away.
+                // The rest of this segment was compacted away.
                 Ok(Found { next, .. }) => position = next,
                 Err(refused) => {
                     attempts -= 1;
@@ -160,7 +160,7 @@ impl LogReader {
                 }
             }
         }
-        // Only a log that forgets faster than it is read comes here; it has forgotten `from` as well.
+        // Retention kept removing segments faster than we read them, so `from` is gone too.
         Err(ReadRefused::BelowStart {
             oldest: Offset(self.shared.start()),
         })
@@ -169,7 +169,7 @@ impl LogReader {
     /// The record at an offset; none when compaction has removed it.
     ///
     /// # Errors
-    /// See [`ReadRefused`]; the end itself is past the end. A batch whose records cannot be read is damage.
+    /// See [`ReadRefused`]. Reading at the end offset is `PastEnd`, and records that do not decode are `Damaged`.
     pub fn record(&self, offset: Offset) -> Result<Option<Record>, ReadRefused> {
         match self.find_record(offset, 1)? {
             // A larger read checks that the record is not hidden by a damaged offset.
@@ -197,7 +197,7 @@ impl LogReader {
         Ok(None)
     }
 
-    /// A batch that passed its checksum and whose records do not.
+    /// Builds the error for a batch that passed its checksum but whose records do not decode.
     fn unreadable(&self, offset: Offset, refused: &BatchRefused) -> ReadRefused {
         let base = self
             .shared
@@ -211,7 +211,7 @@ impl LogReader {
         })
     }
 
-    /// Whether it is worth asking again: the segment has gone, or its index was wrong and is made again.
+    /// Returns `Ok` if the read should be retried: the segment is gone, or its index was wrong and has been rebuilt.
     fn try_again(&self, segment: &Segment, refused: Refused) -> Result<(), ReadRefused> {
         match refused {
             Refused::Gone => Ok(()),
@@ -257,16 +257,16 @@ impl LogReader {
                     return Ok(found);
                 }
                 Ok(_) => return Ok(found),
-                // What is good before a bad batch is delivered; the next read begins at the bad one.
+                // Return the good batches. The next read starts at the bad one and reports it.
                 Err(_) if !found.batches.is_empty() => return Ok(found),
                 Err(refused) => return Err(refused),
             }
         }
     }
 
-    /// The first record below `until` (exclusive) whose time is at or after `time_ms`, however times go back and
-    /// forth; none when there is no such record. Control batches are skipped. The index counts their times, so a search
-    /// for an earlier time reads on from such a batch.
+    /// Finds the first record below `until` (exclusive) whose time is at or after `time_ms`. Times need not be in
+    /// order. Control batches are skipped, but their times are in the index, so the search may have to read on past
+    /// one.
     pub fn offset_for_time(
         &self,
         time_ms: i64,
@@ -293,8 +293,7 @@ impl LogReader {
         Ok(None)
     }
 
-    /// The first segment from an offset on that begins below `until` and whose largest time is late enough: it holds
-    /// the first such record.
+    /// The first segment that begins between `from` and `until` and has a time at or after `time_ms`.
     fn late_enough(&self, from: u64, time_ms: i64, until: Offset) -> Option<Arc<Segment>> {
         let segments = self.shared.segments();
         let mut later = segments.iter().filter(|segment| segment.base >= from);
@@ -319,7 +318,7 @@ impl LogReader {
         let mut promised = earlier.map(|moment| (moment.timestamp, from));
         loop {
             cursor.fill_for_next()?;
-            // What the index says is proved wherever its batch lies, also past `until`.
+            // Check the index entry against its batch, even if that batch lies past `until`.
             let limit = if promised.is_some() {
                 u64::MAX
             } else {
@@ -348,7 +347,7 @@ impl LogReader {
         }
     }
 
-    /// Oldest offset held.
+    /// The oldest offset in the log.
     #[must_use]
     pub fn start(&self) -> Offset {
         Offset(self.shared.start())
@@ -372,19 +371,19 @@ impl LogReader {
         Offset(self.shared.durable())
     }
 
-    /// Below it (exclusive) compaction has collapsed the history: of each key only the newest record is left.
+    /// The log is compacted below this offset (exclusive): only each key's newest record remains.
     #[must_use]
     pub fn cleaned_to(&self) -> Offset {
         Offset(self.shared.cleaned_to())
     }
 
-    /// Below it (exclusive) deletions may be gone: whoever resumes below it may not hear of a key that was deleted.
+    /// Tombstones below this offset (exclusive) may be gone. A reader that resumes below it may miss a deletion.
     #[must_use]
     pub fn tombstone_floor(&self) -> Offset {
         Offset(self.shared.tombstone_floor())
     }
 
-    /// Where the segment that takes appends begins: what lies below can be compacted.
+    /// The first offset of the active segment. Records below it can be compacted.
     #[must_use]
     pub fn closed_end(&self) -> Offset {
         let segments = self.shared.segments();
@@ -402,7 +401,7 @@ impl LogReader {
         dirty.map(|segment| segment.bytes()).sum()
     }
 
-    /// Bytes of log held.
+    /// The log's size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.shared.bytes()
@@ -476,7 +475,7 @@ struct Found {
 enum Refused {
     /// Retention removed it in the meantime, or compaction put another into its place.
     Gone,
-    /// Its index said something untrue.
+    /// Its index had a wrong entry.
     WrongIndex,
     Because(ReadRefused),
 }
@@ -490,7 +489,7 @@ impl From<SearchFailed> for Refused {
     }
 }
 
-/// The first record of a batch at or after a time. Records that cannot be read leave the batch as the answer.
+/// Finds a batch's first record at or after a time. Returns the start of the batch if its records do not decode.
 fn first_in(batch: &Bytes, header: &BatchHeader, time_ms: i64) -> TimePoint {
     let whole = TimePoint {
         offset: Offset(u64::try_from(header.base_offset).unwrap_or(0)),

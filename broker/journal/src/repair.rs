@@ -1,5 +1,5 @@
-//! What an operator may do with a log that was refused: cut it at a place he names, or drop it. Offline: nothing may be
-//! using the log.
+//! Offline repairs for a log that does not open: cut it at a position that the operator gives, or drop it. The log must
+//! not be in use.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::log::{
     read_mark, segment_path,
 };
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Repaired {
     /// One past the newest offset kept (exclusive).
@@ -26,14 +26,14 @@ pub struct Repaired {
 /// Why nothing was repaired. Nothing was changed, unless the disk failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepairRefused {
-    /// The place named is not where the good batches of that segment end or a batch begins.
+    /// The position is not a batch boundary.
     #[error(
         "segment {segment} has no batch boundary at byte {position}; the nearest before it is at {nearest}"
     )]
     NotABoundary {
         /// The segment, by its first offset.
         segment: Offset,
-        /// The place asked for.
+        /// The requested position.
         position: u64,
         /// The last boundary before it.
         nearest: u64,
@@ -44,16 +44,16 @@ pub enum RepairRefused {
         /// First offset asked for.
         segment: Offset,
     },
-    /// Something before that place is damaged as well, so that cutting there would not help.
-    #[error("damaged before that place: {0}")]
+    /// There is damage before the position, so cutting there would not help.
+    #[error("there is earlier damage: {0}")]
     DamagedBefore(Damage),
-    /// The disk failed; asking again goes on where it stopped.
+    /// The disk failed. A second call finishes the repair.
     #[error(transparent)]
     Io(#[from] DiskError),
 }
 
-/// Cuts a log at a byte of a segment: everything before it stays, everything after it, later segments included, goes.
-/// The place is the one an inspection or a refused open named, so that nobody cuts by guess.
+/// Truncates a log at a byte of a segment, and removes all later segments. Use the position that an inspection or a
+/// failed open reported.
 pub fn cut(
     disk: &dyn Disk,
     dir: &Path,
@@ -93,13 +93,13 @@ pub fn cut(
             nearest: end.bytes,
         });
     }
-    // The offsets that are cut will be given again: under a new generation, so that readers notice.
+    // The removed offsets will be reused. Raise the generation, so that readers notice.
     let marked = read_mark(disk, dir)?.map_or(0, |mark| mark.last_generation);
     end.generation = end.generation.max(marked).saturating_add(1);
     apply(disk, dir, &listing, at, &end)
 }
 
-/// Reads a segment up to a place; damage before it is refused, unless it is where the place itself is.
+/// Reads a segment up to byte `limit`, and fails on any damage before it.
 fn good_until(
     disk: &dyn Disk,
     dir: &Path,
@@ -139,7 +139,7 @@ fn damaged(dir: &Path, base: u64, position: u64, offset: u64, kind: DamageKind) 
     })
 }
 
-/// The mark first, then the newest segment, so that a crash half way leaves a log that is longer, not one with a hole.
+/// Lowers the mark and then removes segments newest first, so that a crash part-way never leaves a hole.
 fn apply(
     disk: &dyn Disk,
     dir: &Path,
@@ -178,7 +178,7 @@ fn apply(
     })
 }
 
-/// Lets the manifest say no more than will be there. Nothing that follows the cut was compacted.
+/// Removes everything after the cut from the manifest.
 fn shorten_manifest(
     disk: &dyn Disk,
     dir: &Path,
@@ -204,10 +204,10 @@ fn shorten_manifest(
     manifest.write(disk, dir)
 }
 
-/// Removes a log for good, whatever state it is in.
+/// Deletes a log permanently, even a damaged one.
 ///
 /// # Errors
-/// The disk's; asking again goes on where it stopped.
+/// Any I/O error. A second call finishes the removal.
 pub fn drop_log(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     durable::remove_log(disk, dir)
 }

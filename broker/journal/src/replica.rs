@@ -70,7 +70,7 @@ pub fn truncate(disk: &Arc<dyn Disk>, dir: &Path, end: Offset) -> Result<(), Cut
 /// Replaces the closed log in `dir` by the complete copy that [`stage`] built.
 ///
 /// # Errors
-/// The disk's. [`finish_replacement`] then leaves either the old log or the new one.
+/// Any I/O error. [`finish_replacement`] then leaves either the old log or the new one.
 pub fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     durable::rename(disk, &staged(dir), &dir.with_added_extension("ready"))?;
     finish_replacement(disk, dir)
@@ -79,7 +79,7 @@ pub fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
 /// Completes a committed replacement and removes an incomplete one. Call it before opening a replica's log.
 ///
 /// # Errors
-/// The disk's; a second call goes on where the first stopped.
+/// Any I/O error. A second call finishes the work.
 pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let ready = dir.with_added_extension("ready");
     match disk.list(&ready) {
@@ -96,13 +96,14 @@ pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> 
     }
 }
 
-/// Where a log that was given up is kept until its replacement has caught up.
+/// The path at which an abandoned log is kept until its replacement has caught up.
 #[must_use]
 pub fn damaged_copy(dir: &Path) -> PathBuf {
     dir.with_added_extension("damaged")
 }
 
-/// Moves the closed log in `dir` to [`damaged_copy`]. An earlier one stays instead, because it was never replaced in full.
+/// Moves the closed log in `dir` to [`damaged_copy`]. If an earlier copy is there, it stays, because its replacement
+/// never caught up.
 pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let kept = damaged_copy(dir);
     if disk.list(&kept).is_ok() || disk.list(dir).is_err() {

@@ -1,7 +1,7 @@
 //! Keeps a second copy of a small file that cannot be derived from anything else.
 //!
-//! The spare, `<name>.spare`, holds the file's bytes and their CRC-32C. The file itself always counts first. The spare
-//! is used only when the file exists and is damaged, because a release that knows no spares may have replaced or removed
+//! The spare, `<name>.spare`, holds the file's bytes and their CRC-32C. The file itself takes priority. The spare is
+//! used only when the file exists and is damaged, because an older release without spares may have replaced or removed
 //! the file.
 
 use std::io::{ErrorKind, IoSlice};
@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 
-/// Two versions of a file that differ in no more bytes than this are taken for one that was damaged.
+/// A file that differs from its spare in at most this many bytes counts as damaged, not as a newer version.
 const DAMAGED_BYTES_MAX: usize = 4;
 
 /// Like [`durable::replace`], and writes the spare.
 ///
 /// # Errors
-/// The disk's, unless only the spare could not be written.
+/// Any I/O error on the file itself. A failure to write the spare is only logged.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
     // A crash must not leave the old spare beside the new file.
     durable::unlink(disk, &spare_path(path))?;
@@ -59,7 +59,7 @@ pub(crate) fn read_spare(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>
     Ok(intact.map(|(spare, _)| spare.to_vec()))
 }
 
-/// Whether a file without a checksum of its own is its spare with a few changed bytes.
+/// Whether a file differs from its spare in only a few bytes. Use it for files without a checksum of their own.
 #[must_use]
 pub fn is_near(file: &[u8], spare: &[u8]) -> bool {
     let differing = file.iter().zip(spare).filter(|(a, b)| a != b);

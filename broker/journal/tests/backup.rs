@@ -1,4 +1,4 @@
-//! Copies of a live log, and bringing them back.
+//! Tests backups of a live log, and restoring them.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -44,7 +44,7 @@ fn a_copy_is_a_prefix_that_ends_at_a_batch_boundary_and_opens_as_a_log() {
 }
 
 #[test]
-fn a_copy_keeps_the_start_and_end_of_a_log_that_has_forgotten_everything() {
+fn a_copy_keeps_the_start_and_end_of_a_log_that_retention_emptied() {
     let (disk, mut log) = filled();
     let policy = RetentionPolicy {
         max_bytes: None,
@@ -86,7 +86,7 @@ fn a_restored_log_goes_on_where_its_copy_ends() {
 }
 
 #[test]
-fn a_damaged_log_is_not_copied_and_a_used_place_is_not_overwritten() {
+fn a_copy_refuses_a_damaged_log_and_a_non_empty_target() {
     let (disk, log) = filled();
     let used = backup::copy(&log.reader(), &disk, &dir(), Offset(60)).unwrap_err();
     assert_eq!(used, CopyRefused::NotEmpty(dir()));
@@ -110,7 +110,7 @@ fn a_copy_that_compaction_overtakes_still_has_every_key() {
     let flush = || {
         let end = log.end();
         if end == first_end {
-            // Every key gets a newer record, and loses those below `end`.
+            // Give every key a newer record, so that compaction drops its records below `end`.
             log.append(&[written.batch(end.0, 40, 9)]).unwrap();
             log.close_segment().unwrap();
             log.sync().unwrap();

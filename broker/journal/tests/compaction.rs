@@ -1,4 +1,4 @@
-//! Compaction: what it leaves, and what readers see of it.
+//! Tests which records survive compaction, and how readers see a compacted log.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -16,7 +16,7 @@ use felix_model::{
 };
 
 #[test]
-fn the_newest_record_of_each_key_stays_at_its_offset_and_what_has_no_key_stays_too() {
+fn compaction_keeps_each_keys_newest_record_and_records_without_a_key() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 9);
     let (before, end) = (log.bytes(), log.end());
@@ -36,13 +36,13 @@ fn the_newest_record_of_each_key_stays_at_its_offset_and_what_has_no_key_stays_t
     assert_eq!(written.check(&log.reader(), "opened"), written.left(below));
     assert_eq!(log.reader().cleaned_to(), Offset(below));
     assert_eq!(log.reader().scrub(|_| ()).unwrap().bytes, log.bytes());
-    // Nothing is left to be done.
+    // A second compaction has nothing to do.
     let again = compact(&mut log);
     assert_eq!((again.segments, again.records_dropped), (0, 0));
 }
 
 #[test]
-fn every_record_can_be_read_by_its_offset_and_what_is_gone_is_none() {
+fn a_read_by_offset_returns_none_only_for_dropped_records() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 9);
     compact(&mut log);
@@ -58,7 +58,7 @@ fn every_record_can_be_read_by_its_offset_and_what_is_gone_is_none() {
 }
 
 #[test]
-fn a_read_from_any_offset_to_any_other_finds_what_is_left_between_them() {
+fn a_read_of_any_range_returns_its_remaining_records() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 5);
     compact(&mut log);
@@ -72,7 +72,7 @@ fn a_read_from_any_offset_to_any_other_finds_what_is_left_between_them() {
             while next < until {
                 let page = reader.read(Offset(next), 1, Offset(until)).unwrap();
                 if page.batches.is_empty() && page.next.0 == next {
-                    // The batch that holds it goes on past the end that was asked for.
+                    // The batch that holds this offset ends past `until`.
                     break;
                 }
                 assert!(page.next.0 > next);
@@ -90,7 +90,7 @@ fn a_read_from_any_offset_to_any_other_finds_what_is_left_between_them() {
 }
 
 #[test]
-fn a_time_is_found_at_the_first_record_left_that_has_it() {
+fn a_lookup_by_time_finds_the_first_remaining_record() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 9);
     compact(&mut log);
@@ -105,7 +105,7 @@ fn a_time_is_found_at_the_first_record_left_that_has_it() {
     }
 }
 
-/// A reader that opened a file before it was replaced, or looks at a segment that was.
+/// Readers may hold a file or a segment that compaction replaces.
 #[test]
 fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
     let disk = SimDisk::new(1);
@@ -118,7 +118,7 @@ fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
     .unwrap();
     let hook_reader = reader;
     let hook_written = written.clone();
-    // At every change of the disk there is a whole log to be read, with no more missing than may be.
+    // At every disk change the log must be readable, and only obsolete records may be missing.
     let may_go: BTreeSet<u64> = {
         let left = written.left(keep.covered().0);
         written
@@ -128,12 +128,12 @@ fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
             .filter(|offset| !left.contains(offset))
             .collect()
     };
-    let looks = Arc::new(std::sync::atomic::AtomicU64::new(0));
-    let looked = Arc::clone(&looks);
+    let checks = Arc::new(std::sync::atomic::AtomicU64::new(0));
+    let counted = Arc::clone(&checks);
     let inside = std::sync::atomic::AtomicBool::new(false);
     disk.set_hook(Some(Arc::new(move |call| {
         use std::sync::atomic::Ordering::SeqCst;
-        // The rename is made while readers wait.
+        // Readers are locked out during the rename.
         if !call.kind.changes()
             || call.kind == felix_journal::disk::CallKind::Rename
             || inside.swap(true, SeqCst)
@@ -147,7 +147,7 @@ fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
                 "{offset}"
             );
         }
-        looked.fetch_add(1, SeqCst);
+        counted.fetch_add(1, SeqCst);
         inside.store(false, SeqCst);
     })));
     job.run(
@@ -157,10 +157,10 @@ fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
     )
     .unwrap();
     disk.set_hook(None);
-    assert!(looks.load(std::sync::atomic::Ordering::SeqCst) > 20);
+    assert!(checks.load(std::sync::atomic::Ordering::SeqCst) > 20);
 }
 
-/// Lets everything go.
+/// Drops every record.
 struct Nothing;
 
 impl Keep for Nothing {
@@ -175,7 +175,7 @@ fn compact_all(log: &mut Log) {
 }
 
 #[test]
-fn a_log_of_which_nothing_is_left_goes_on_where_it_ended() {
+fn a_log_that_compaction_emptied_keeps_its_end_offset() {
     for reopen in [false, true] {
         let disk = SimDisk::new(1);
         let (mut log, mut written) = filled(&disk, 9);
@@ -199,7 +199,7 @@ fn a_log_of_which_nothing_is_left_goes_on_where_it_ended() {
 }
 
 #[test]
-fn small_neighbours_become_one_segment_although_nothing_goes() {
+fn small_segments_are_merged_even_if_no_record_is_dropped() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, small());
     let mut written = Written::default();
@@ -216,7 +216,7 @@ fn small_neighbours_become_one_segment_although_nothing_goes() {
 }
 
 #[test]
-fn a_scheduled_record_goes_as_one_that_was_published_when_its_key_has_a_newer_one() {
+fn a_scheduled_record_is_compacted_like_a_published_one() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, small());
     for (base, id) in [(0, b"id-1"), (1, b"id-2")] {
@@ -238,7 +238,7 @@ fn a_scheduled_record_goes_as_one_that_was_published_when_its_key_has_a_newer_on
 }
 
 #[test]
-fn deletions_stay_for_their_grace_and_the_floor_tells_when_they_are_gone() {
+fn dropping_tombstones_after_their_grace_period_raises_the_floor() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 40);
     let below = log.close_segment().unwrap();
@@ -268,7 +268,7 @@ fn deletions_stay_for_their_grace_and_the_floor_tells_when_they_are_gone() {
 }
 
 #[test]
-fn more_keys_than_there_is_room_for_are_compacted_in_several_passes() {
+fn a_log_with_more_keys_than_the_limit_is_compacted_in_several_passes() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 60);
     log.close_segment().unwrap();
@@ -291,7 +291,7 @@ fn more_keys_than_there_is_room_for_are_compacted_in_several_passes() {
 }
 
 #[test]
-fn the_last_batch_of_a_producer_stays_whole_and_those_before_for_a_while() {
+fn a_producers_last_batch_and_recent_batches_stay_whole() {
     let first_two = |reader: &felix_journal::LogReader| {
         let page = reader.read(Offset(0), 4_000, reader.end()).unwrap();
         let headers = page
@@ -383,7 +383,7 @@ fn batches_that_were_thinned_keep_their_ends_and_pass_every_check() {
 }
 
 #[test]
-fn any_history_of_writes_rolls_compactions_and_openings_leaves_what_it_must() {
+fn random_writes_rolls_compactions_and_restarts_keep_the_right_records() {
     for seed in 0..60 {
         let mut dice = Dice::new(seed);
         let disk = SimDisk::new(seed);

@@ -13,53 +13,54 @@ use felix_model::{BatchHeader, Offset, Record, TimeMs};
 
 const KEYS: u64 = 7;
 
-/// What must be there when the machine stopped.
+/// The results that the log had reported before the crash.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Confirmed {
     written: Written,
     /// Everything below was appended.
     end: u64,
     /// Everything below was synced.
     durable: u64,
-    /// History may be collapsed up to here, …
+    /// The log may be compacted up to this offset.
     may_clean: u64,
-    /// … and is up to here.
+    /// The log is known to be compacted up to this offset.
     cleaned: u64,
-    /// Nothing above was asked to be forgotten.
+    /// Retention was never allowed past this offset.
     start_max: u64,
 }
 
-/// Writes, compacts, writes on, compacts what was compacted and what is new, forgets. Stops at the first error.
-fn live(disk: &SimDisk, told: &mut Told) -> Option<()> {
+/// Runs several rounds of writes and compaction, with retention in between. Stops at the first error.
+fn run_workload(disk: &SimDisk, confirmed: &mut Confirmed) -> Option<()> {
     let (mut log, _) = Log::open(Arc::new(disk.clone()), &dir(), small()).ok()?;
     for round in 0..4 {
         for step in 0..(if round == 1 { 3 } else { 14 }) {
             let base = log.end().0;
-            let batch = told.written.batch(base, 2 + step % 3, KEYS);
+            let batch = confirmed.written.batch(base, 2 + step % 3, KEYS);
             log.append(&[batch]).ok()?;
-            told.end = log.end().0;
+            confirmed.end = log.end().0;
         }
-        // Small segments lie side by side, so that several become one.
+        // Create adjacent small segments, so that compaction merges them.
         if round < 3 {
             log.close_segment().ok()?;
         }
-        told.durable = log.sync().ok()?.0;
-        told.may_clean = log.reader().closed_end().0;
-        told.cleaned = try_compact(&mut log)?.cleaned_to.0;
+        confirmed.durable = log.sync().ok()?.0;
+        confirmed.may_clean = log.reader().closed_end().0;
+        confirmed.cleaned = try_compact(&mut log)?.cleaned_to.0;
         if round == 2 {
             let policy = RetentionPolicy {
                 max_bytes: Some(log.bytes() / 2),
                 max_age_ms: None,
             };
-            told.start_max = told.durable;
-            log.retain(policy, TimeMs(0), Offset(told.durable)).ok()?;
+            confirmed.start_max = confirmed.durable;
+            log.retain(policy, TimeMs(0), Offset(confirmed.durable))
+                .ok()?;
         }
     }
     log.close().ok()
 }
 
 /// Opens after a crash and checks every promise; then compacts again, writes on, and opens once more.
-fn check(disk: &SimDisk, told: &Told, at_least: u64, context: &str) {
+fn check(disk: &SimDisk, confirmed: &Confirmed, at_least: u64, context: &str) {
     let report = inspect(disk, &dir());
     let opened = Log::open(Arc::new(disk.clone()), &dir(), small());
     let (mut log, _) = opened.unwrap_or_else(|refused| panic!("{context}: {refused}"));
@@ -68,7 +69,7 @@ fn check(disk: &SimDisk, told: &Told, at_least: u64, context: &str) {
         assert_eq!(
             report.end,
             log.end(),
-            "{context}: what was inspected is what opens"
+            "{context}: the inspection and the opened log have different ends"
         );
     }
     let (start, end) = (log.start().0, log.end().0);
@@ -76,13 +77,13 @@ fn check(disk: &SimDisk, told: &Told, at_least: u64, context: &str) {
         end >= at_least,
         "{context}: ends at {end}, {at_least} was promised"
     );
-    assert!(start <= told.start_max, "{context}: starts at {start}");
+    assert!(start <= confirmed.start_max, "{context}: starts at {start}");
     let cleaned = log.reader().cleaned_to().0;
     assert!(
-        (told.cleaned..=told.may_clean).contains(&cleaned),
+        (confirmed.cleaned..=confirmed.may_clean).contains(&cleaned),
         "{context}: {cleaned}"
     );
-    let mut written = told.written.clone();
+    let mut written = confirmed.written.clone();
     written.0.split_off(&end);
     let found = written.check(&log.reader(), context);
     let from_start = |offsets: BTreeSet<u64>| -> BTreeSet<u64> {
@@ -91,9 +92,9 @@ fn check(disk: &SimDisk, told: &Told, at_least: u64, context: &str) {
             .filter(|offset| *offset >= start)
             .collect()
     };
-    // Segments are compacted one after the other: what is gone may go, and what is certain to be done is done.
-    let most = from_start(written.left(told.cleaned));
-    let least = from_start(written.left(told.may_clean));
+    // Segments are compacted one at a time, so the result lies between the confirmed compaction and the attempted one.
+    let most = from_start(written.left(confirmed.cleaned));
+    let least = from_start(written.left(confirmed.may_clean));
     assert!(
         found.is_subset(&most),
         "{context}: {:?} came back",
@@ -118,7 +119,7 @@ fn check(disk: &SimDisk, told: &Told, at_least: u64, context: &str) {
     assert_eq!(found, from_start(written.left(end)), "{context}");
 }
 
-/// Files that nobody needs, as an opened log must not have them.
+/// The temporary files in the log's directory. An opened log must have none.
 fn leftovers(disk: &SimDisk) -> Vec<String> {
     let entries = disk.list(&dir()).unwrap();
     let names = entries.into_iter().map(|entry| entry.name);
@@ -130,23 +131,28 @@ fn leftovers(disk: &SimDisk) -> Vec<String> {
 #[test]
 fn a_crash_at_any_step_of_a_compaction_loses_nothing_and_brings_nothing_back() {
     let whole = SimDisk::new(9);
-    live(&whole, &mut Told::default()).unwrap();
+    run_workload(&whole, &mut Confirmed::default()).unwrap();
     let calls = whole.calls();
     assert!(calls > 150, "{calls}");
     for step in 0..calls {
         let disk = SimDisk::new(9);
         disk.fail(step, Fault::Crash);
-        let mut told = Told::default();
-        let _ = live(&disk, &mut told);
+        let mut confirmed = Confirmed::default();
+        let _ = run_workload(&disk, &mut confirmed);
         assert!(disk.calls() > step, "step {step} was not reached");
         let killed = disk.fork();
         killed.kill();
-        check(&killed, &told, told.end, &format!("killed at step {step}"));
+        check(
+            &killed,
+            &confirmed,
+            confirmed.end,
+            &format!("killed at step {step}"),
+        );
         for seed in 0..8 {
             let cut = disk.fork();
             cut.power_cut(step * 100 + seed);
             let context = format!("power cut at step {step}, seed {seed}");
-            check(&cut, &told, told.durable, &context);
+            check(&cut, &confirmed, confirmed.durable, &context);
         }
     }
 }
@@ -154,12 +160,12 @@ fn a_crash_at_any_step_of_a_compaction_loses_nothing_and_brings_nothing_back() {
 #[test]
 fn finishing_an_interrupted_compaction_can_itself_be_interrupted_at_every_step() {
     let whole = SimDisk::new(3);
-    live(&whole, &mut Told::default()).unwrap();
+    run_workload(&whole, &mut Confirmed::default()).unwrap();
     for first in (0..whole.calls()).step_by(3) {
         let disk = SimDisk::new(3);
         disk.fail(first, Fault::Crash);
-        let mut told = Told::default();
-        let _ = live(&disk, &mut told);
+        let mut confirmed = Confirmed::default();
+        let _ = run_workload(&disk, &mut confirmed);
         disk.power_cut(first);
         let calls = {
             let disk = disk.fork();
@@ -174,7 +180,7 @@ fn finishing_an_interrupted_compaction_can_itself_be_interrupted_at_every_step()
                 let _ = Log::open(Arc::new(disk.clone()), &dir(), small());
                 disk.power_cut(seed);
                 let context = format!("first {first}, then step {step}, seed {seed}");
-                check(&disk, &told, told.durable, &context);
+                check(&disk, &confirmed, confirmed.durable, &context);
             }
         }
     }
@@ -183,31 +189,31 @@ fn finishing_an_interrupted_compaction_can_itself_be_interrupted_at_every_step()
 #[test]
 fn one_failing_call_never_costs_a_record_and_never_brings_one_back() {
     let whole = SimDisk::new(4);
-    live(&whole, &mut Told::default()).unwrap();
+    run_workload(&whole, &mut Confirmed::default()).unwrap();
     for step in 0..whole.calls() {
         for fault in [Fault::Io, Fault::Full] {
             let disk = SimDisk::new(4);
             disk.fail(step, fault);
-            let mut told = Told::default();
-            let _ = live(&disk, &mut told);
+            let mut confirmed = Confirmed::default();
+            let _ = run_workload(&disk, &mut confirmed);
             disk.heal();
             let killed = disk.fork();
             killed.kill();
             let context = format!("{fault:?} at {step}, killed");
-            check(&killed, &told, told.durable, &context);
+            check(&killed, &confirmed, confirmed.durable, &context);
             for seed in 0..2 {
                 let cut = disk.fork();
                 cut.power_cut(seed);
                 let context = format!("{fault:?} at {step}, power cut {seed}");
-                check(&cut, &told, told.durable, &context);
+                check(&cut, &confirmed, confirmed.durable, &context);
             }
         }
     }
 }
 
-/// The process lives on after the failure, and so does the log unless it says that it is poisoned.
+/// The process survives the failure, and the log stays usable unless it is poisoned.
 #[test]
-fn a_log_whose_compaction_failed_goes_on_or_says_that_it_cannot() {
+fn a_log_stays_usable_or_is_poisoned_after_a_failed_compaction() {
     let build = |disk: &SimDisk| {
         let (mut log, _) = open(disk, small());
         let mut written = Written::default();
@@ -261,10 +267,10 @@ fn a_log_whose_compaction_failed_goes_on_or_says_that_it_cannot() {
     assert!(poisoned > 0 && poisoned < calls);
 }
 
-/// A rule that knows the newest records although they were only written.
-struct Knows(BTreeSet<u64>);
+/// Keeps exactly these offsets. It can name records that were written but not yet synced.
+struct KeepOffsets(BTreeSet<u64>);
 
-impl Keep for Knows {
+impl Keep for KeepOffsets {
     fn keep(&mut self, _: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
         stay.extend(
             records
@@ -275,7 +281,7 @@ impl Keep for Knows {
 }
 
 #[test]
-fn a_record_never_goes_before_the_one_that_replaces_it_is_durable() {
+fn a_record_is_dropped_only_after_its_replacement_is_durable() {
     for seed in 0..40 {
         let disk = SimDisk::new(seed);
         let (mut log, _) = open(&disk, small());
@@ -291,8 +297,8 @@ fn a_record_never_goes_before_the_one_that_replaces_it_is_durable() {
         write(&mut log, 90);
         log.close_segment().unwrap();
         let written = write(&mut log, 9);
-        // Of each key the newest record is in the part that was not synced.
-        let mut keep = Knows(written.left(log.end().0));
+        // Each key's newest record is in the unsynced part.
+        let mut keep = KeepOffsets(written.left(log.end().0));
         log.compact(upto(log.durable_end()), &mut keep).unwrap();
         drop(log);
         disk.power_cut(seed);
@@ -304,7 +310,7 @@ fn a_record_never_goes_before_the_one_that_replaces_it_is_durable() {
 }
 
 #[test]
-fn a_disk_without_room_is_not_compacted_onto() {
+fn compaction_fails_safely_on_a_full_disk() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, small());
     let mut written = Written::default();

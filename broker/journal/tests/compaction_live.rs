@@ -1,4 +1,4 @@
-//! Compaction of logs that a journal writes meanwhile.
+//! Tests compaction while a journal writes to the log.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -17,7 +17,7 @@ use felix_journal::{
 };
 use felix_model::{BatchHeader, Offset, Record};
 
-/// Hears of failures.
+/// Collects write failures.
 #[derive(Default)]
 struct Failures(Mutex<Vec<(u64, WriteFailure)>>);
 
@@ -70,7 +70,7 @@ fn compact(log: &LogHandle) -> Compacted {
 }
 
 #[test]
-fn what_is_closed_is_compacted_while_writes_go_on() {
+fn closed_segments_are_compacted_while_writes_continue() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (log, _) = open(&journal, "/a", 4096);
@@ -106,7 +106,7 @@ fn a_log_is_due_when_its_dirty_part_is_over_a_mebibyte_and_over_half_of_it() {
         let before = log.reader().bytes();
         while !is_due(&log.reader()) {
             end += 500;
-            // No two records have one key, so that all of them stay.
+            // All keys are distinct, so every record stays.
             write(log, written, end, u64::MAX);
         }
         log.reader().bytes() - before
@@ -120,7 +120,7 @@ fn a_log_is_due_when_its_dirty_part_is_over_a_mebibyte_and_over_half_of_it() {
     assert!(second > first * 9 / 10, "{second} after {first}");
 }
 
-/// Says that it was asked, and keeps everything.
+/// Signals its first call, and keeps every record.
 struct Asked(Option<Sender<()>>);
 
 impl Keep for Asked {
@@ -138,11 +138,11 @@ fn slowly(below: Offset) -> CompactOptions {
     }
 }
 
-/// More than is read between two looks around.
+/// Enough records for compaction to call `pause` at least once.
 const LARGE: u64 = 12_000;
 
 #[test]
-fn a_log_that_is_closed_does_not_wait_for_the_end_of_its_compaction() {
+fn closing_a_log_stops_its_compaction() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (log, failures) = open(&journal, "/a", 1 << 20);
@@ -193,7 +193,7 @@ fn one_log_is_compacted_at_a_time() {
     let first = run(&logs[0], slowly(Offset(LARGE)), Asked(Some(asked)), "first");
     begun.recv().unwrap();
     let second = run(&logs[1], upto(Offset(LARGE)), Asked(None), "second");
-    // The first goes on for ever, unless its log is closed.
+    // The first compaction is too slow to finish, so end it by closing its log.
     logs[0].close().unwrap();
     first.join().unwrap();
     second.join().unwrap();
@@ -202,13 +202,13 @@ fn one_log_is_compacted_at_a_time() {
 }
 
 #[test]
-fn a_compaction_that_cannot_be_committed_poisons_its_log_and_says_so_once() {
+fn a_failed_compaction_commit_poisons_the_log_and_is_reported_once() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (log, _) = open(&journal, "/a", 1024);
     let mut written = Written::default();
     write(&log, &mut written, 200, 5);
-    // Opened again, it has no work under way in the background, so that the call that fails is the one that is meant.
+    // Reopen the log so that no background job is running, and the fault hits the intended call.
     log.close().unwrap();
     let (log, failures) = open(&journal, "/a", 1024);
     log.roll().unwrap();

@@ -1,4 +1,4 @@
-//! What retention, copies, inspections and repairs make of a compacted log.
+//! Tests retention, backups, inspection and repair on a compacted log.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ fn a_damaged_manifest_is_restored_from_its_spare_or_refused_by_name() {
 }
 
 #[test]
-fn what_compaction_wrote_is_never_taken_for_a_torn_end() {
+fn damage_in_a_compacted_segment_is_never_treated_as_a_torn_tail() {
     let disk = SimDisk::new(1);
     let (mut log, _) = filled(&disk, 9);
     log.close_segment().unwrap();
@@ -62,7 +62,10 @@ fn what_compaction_wrote_is_never_taken_for_a_torn_end() {
         let disk = disk.fork();
         disk.open(&first).unwrap().set_len(cut).unwrap();
         let refused = Log::open(Arc::new(disk.clone()), &dir(), small()).unwrap_err();
-        assert!(refused.to_string().contains("were compacted"), "{refused}");
+        assert!(
+            refused.to_string().contains("compaction wrote"),
+            "{refused}"
+        );
     }
     for byte in [0, 30, length - 1] {
         let disk = disk.fork();
@@ -102,7 +105,7 @@ fn indexes_of_compacted_segments_can_be_lost_or_wrong_without_harm() {
 }
 
 #[test]
-fn retention_forgets_compacted_segments_and_the_log_opens_without_them() {
+fn retention_removes_compacted_segments_and_the_log_opens_without_them() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 60);
     compact(&mut log);
@@ -123,7 +126,7 @@ fn retention_forgets_compacted_segments_and_the_log_opens_without_them() {
 }
 
 #[test]
-fn what_was_compacted_is_not_cut() {
+fn the_compacted_part_cannot_be_truncated() {
     let disk = SimDisk::new(1);
     let (mut log, mut written) = filled(&disk, 9);
     compact(&mut log);
@@ -143,7 +146,7 @@ fn what_was_compacted_is_not_cut() {
 }
 
 #[test]
-fn a_copy_up_to_any_offset_holds_what_is_left_below_it_and_restores() {
+fn a_compacted_log_can_be_copied_up_to_any_offset_and_restored() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 9);
     compact(&mut log);
@@ -172,7 +175,7 @@ fn a_copy_up_to_any_offset_holds_what_is_left_below_it_and_restores() {
 }
 
 #[test]
-fn a_damaged_compacted_segment_is_cut_where_it_was_named_and_goes_on_there() {
+fn a_damaged_compacted_segment_can_be_repaired_and_appended_to() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 40);
     compact(&mut log);
@@ -188,7 +191,7 @@ fn a_damaged_compacted_segment_is_cut_where_it_was_named_and_goes_on_there() {
     let wanted: BTreeSet<u64> = left.range(..repaired.end.0).copied().collect();
     assert!(!wanted.is_empty());
     assert_eq!(written.check(&log.reader(), "cut"), wanted);
-    // The same segment takes appends, and is compacted again in its turn.
+    // The repaired segment accepts appends and can be compacted again.
     let mut again = written;
     again.0.split_off(&repaired.end.0);
     for _ in 0..40 {

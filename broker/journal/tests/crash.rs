@@ -9,21 +9,21 @@ use felix_journal::disk::Fault;
 use felix_journal::{AppendFailed, Disk, Log, LogOptions, RetentionPolicy, SimDisk};
 use felix_model::{Offset, TimeMs};
 
-/// What a caller had been told when the machine stopped.
+/// The results that the log had reported before the crash.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct Confirmed {
     /// Everything below was appended.
     written: u64,
     /// Everything below was synced.
     durable: u64,
-    /// Nothing above was ever asked to be forgotten.
+    /// Retention was never allowed past this offset.
     start_max: u64,
-    /// The log may end anywhere from here on: a cut was under way.
+    /// A truncation to this offset was running, so the log may end anywhere from here on.
     cut_to: Option<u64>,
 }
 
-/// A life of a log: appends, rolls, syncs, retention, a cut, a rest. Stops at the first error.
-fn live(disk: &SimDisk, sync_every: u64, told: &mut Told) -> Option<()> {
+/// Appends, rolls, syncs, applies retention, truncates and idles a log. Stops at the first error.
+fn run_workload(disk: &SimDisk, sync_every: u64, confirmed: &mut Confirmed) -> Option<()> {
     let (mut log, _) = Log::open(Arc::new(disk.clone()), &dir(), small()).ok()?;
     for round in 0..40 {
         let base = log.end().0;
@@ -32,30 +32,31 @@ fn live(disk: &SimDisk, sync_every: u64, told: &mut Told) -> Option<()> {
             batch_at(base + 2, 1, 2_000 + base as i64, 100),
         ])
         .ok()?;
-        told.written = log.end().0;
+        confirmed.written = log.end().0;
         if round % sync_every == sync_every - 1 {
-            told.durable = log.sync().ok()?.0;
+            confirmed.durable = log.sync().ok()?.0;
         }
         if round == 15 {
             log.rest().ok()?;
-            told.durable = log.durable_end().0;
+            confirmed.durable = log.durable_end().0;
         }
         if round % 12 == 11 {
             let policy = RetentionPolicy {
                 max_bytes: Some(3_000),
                 max_age_ms: None,
             };
-            told.start_max = told.durable;
-            log.retain(policy, TimeMs(0), Offset(told.durable)).ok()?;
+            confirmed.start_max = confirmed.durable;
+            log.retain(policy, TimeMs(0), Offset(confirmed.durable))
+                .ok()?;
         }
         if round == 30 {
             let cut = log.end().0 - 9;
-            told.cut_to = Some(cut);
+            confirmed.cut_to = Some(cut);
             log.truncate_to(Offset(cut)).ok()?;
-            *told = Told {
+            *confirmed = Confirmed {
                 written: cut,
                 durable: cut,
-                start_max: told.start_max,
+                start_max: confirmed.start_max,
                 cut_to: None,
             };
         }
@@ -64,17 +65,17 @@ fn live(disk: &SimDisk, sync_every: u64, told: &mut Told) -> Option<()> {
 }
 
 /// Opens after a crash and checks every promise; then goes on writing and opens once more.
-fn check(disk: &SimDisk, told: Told, at_least: u64, context: &str) {
+fn check(disk: &SimDisk, confirmed: Confirmed, at_least: u64, context: &str) {
     let opened = Log::open(Arc::new(disk.clone()), &dir(), small());
     let (mut log, recovered) = opened.unwrap_or_else(|refused| panic!("{context}: {refused}"));
-    let at_least = told.cut_to.unwrap_or(at_least).min(at_least);
+    let at_least = confirmed.cut_to.unwrap_or(at_least).min(at_least);
     assert!(
         log.end().0 >= at_least,
         "{context}: ends at {}, {at_least} was promised",
         log.end()
     );
     assert!(
-        log.start().0 <= told.start_max,
+        log.start().0 <= confirmed.start_max,
         "{context}: starts at {}",
         log.start()
     );
@@ -100,21 +101,21 @@ fn check(disk: &SimDisk, told: Told, at_least: u64, context: &str) {
 
 fn crash_everywhere(sync_every: u64) {
     let whole = SimDisk::new(9);
-    live(&whole, sync_every, &mut Told::default()).unwrap();
+    run_workload(&whole, sync_every, &mut Confirmed::default()).unwrap();
     let calls = whole.calls();
     assert!(calls > 100, "{calls}");
     for step in 0..calls {
         let disk = SimDisk::new(9);
         disk.fail(step, Fault::Crash);
-        let mut told = Told::default();
-        let _ = live(&disk, sync_every, &mut told);
+        let mut confirmed = Confirmed::default();
+        let _ = run_workload(&disk, sync_every, &mut confirmed);
         assert!(disk.calls() > step, "step {step} was not reached");
         let killed = disk.fork();
         killed.kill();
         check(
             &killed,
-            told,
-            told.written,
+            confirmed,
+            confirmed.written,
             &format!("killed at step {step}"),
         );
         for seed in 0..6 {
@@ -122,8 +123,8 @@ fn crash_everywhere(sync_every: u64) {
             cut.power_cut(step * 100 + seed);
             check(
                 &cut,
-                told,
-                told.durable,
+                confirmed,
+                confirmed.durable,
                 &format!("power cut at step {step}, seed {seed}"),
             );
         }
@@ -131,12 +132,12 @@ fn crash_everywhere(sync_every: u64) {
 }
 
 #[test]
-fn nothing_that_was_synced_is_lost_whenever_the_machine_stops_and_every_append_is_synced() {
+fn no_crash_loses_synced_records_when_every_append_is_synced() {
     crash_everywhere(1);
 }
 
 #[test]
-fn nothing_that_was_synced_is_lost_whenever_the_machine_stops_and_syncs_are_rare() {
+fn no_crash_loses_synced_records_when_syncs_are_rare() {
     crash_everywhere(7);
 }
 
@@ -146,8 +147,8 @@ fn recovery_can_itself_be_interrupted_at_every_step() {
     for first in [20, 60, 110, 150] {
         let disk = SimDisk::new(3);
         disk.fail(first, Fault::Crash);
-        let mut told = Told::default();
-        let _ = live(&disk, 3, &mut told);
+        let mut confirmed = Confirmed::default();
+        let _ = run_workload(&disk, 3, &mut confirmed);
         disk.power_cut(first);
         let calls = {
             let disk = disk.fork();
@@ -163,8 +164,8 @@ fn recovery_can_itself_be_interrupted_at_every_step() {
                 disk.power_cut(seed);
                 check(
                     &disk,
-                    told,
-                    told.durable,
+                    confirmed,
+                    confirmed.durable,
                     &format!("first {first}, then step {step}, seed {seed}"),
                 );
             }
@@ -172,7 +173,7 @@ fn recovery_can_itself_be_interrupted_at_every_step() {
     }
 }
 
-/// B12: what the first sync promised is there, although the directories are as new as the log.
+/// The first sync must also cover the newly created directories.
 #[test]
 fn the_first_record_of_a_new_log_survives_a_power_cut_right_after_its_sync() {
     for seed in 0..200 {
@@ -191,7 +192,7 @@ fn the_first_record_of_a_new_log_survives_a_power_cut_right_after_its_sync() {
     }
 }
 
-/// B08: a torn end is cut at the last good batch, wherever in the batch it was torn.
+/// Recovery cuts a torn tail back to the last good batch.
 #[test]
 fn a_segment_cut_at_any_byte_of_its_last_batch_opens_without_that_batch() {
     for close in [true, false] {
@@ -245,9 +246,9 @@ fn a_tail_of_zeros_is_cut() {
     }
 }
 
-/// B14: power cut at every call of a retention sweep over five segments, and of a cut back over five segments.
+/// Crashes at every disk call of a retention sweep, and of a truncation, over several segments.
 #[test]
-fn a_sweep_that_is_interrupted_leaves_segments_that_meet() {
+fn an_interrupted_sweep_or_truncation_leaves_no_hole() {
     let build = || {
         let disk = SimDisk::new(5);
         let (mut log, _) = open(&disk, small());
@@ -299,9 +300,9 @@ fn a_sweep_that_is_interrupted_leaves_segments_that_meet() {
     }
 }
 
-/// B10: a kill loses nothing that was confirmed after its write, so no offset is given to other bytes.
+/// A kill loses no completed write, so no confirmed offset is reused.
 #[test]
-fn after_a_kill_the_next_offset_follows_what_was_confirmed() {
+fn a_kill_does_not_cause_confirmed_offsets_to_be_reused() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     log.append(&(0..10).map(|base| batch(base, 1)).collect::<Vec<_>>())
@@ -315,9 +316,9 @@ fn after_a_kill_the_next_offset_follows_what_was_confirmed() {
     assert_eq!(values(&log.reader(), Offset(0)), expected(0..20));
 }
 
-/// What an opened log holds is durable, although the process that wrote it never synced.
+/// Recovery makes the log durable, even if the process that wrote it never synced.
 #[test]
-fn what_was_recovered_after_a_kill_survives_a_power_cut() {
+fn records_recovered_after_a_kill_survive_a_power_cut() {
     for seed in 0..50 {
         let disk = SimDisk::new(1);
         let (mut log, _) = open(&disk, small());
@@ -363,7 +364,7 @@ fn a_power_cut_that_may_have_taken_confirmed_offsets_is_reported_as_unclean() {
 }
 
 #[test]
-fn a_failed_sync_stops_the_log_for_good_and_readers_stop_at_what_is_durable() {
+fn a_failed_sync_poisons_the_log_and_readers_stop_at_the_durable_end() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     log.append(&[batch(0, 2)]).unwrap();
@@ -385,7 +386,7 @@ fn a_failed_sync_stops_the_log_for_good_and_readers_stop_at_what_is_durable() {
 }
 
 #[test]
-fn a_log_that_is_opened_again_after_a_failed_sync_writes_again_what_the_kernel_only_remembers() {
+fn reopening_after_a_failed_sync_rewrites_the_unsynced_bytes() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     log.append(&[batch(0, 2)]).unwrap();
@@ -394,7 +395,7 @@ fn a_log_that_is_opened_again_after_a_failed_sync_writes_again_what_the_kernel_o
     disk.fail(disk.calls(), Fault::Io);
     assert!(log.sync().is_err());
     drop(log);
-    // The same process, the same run of the machine: only this log is opened again.
+    // Reopen only this log, in the same process and the same boot.
     let (log, recovered) = open(&disk, LogOptions::default());
     assert_eq!(recovered.end, Offset(4));
     disk.power_cut(1);
@@ -422,7 +423,7 @@ fn a_write_that_fails_leaves_nothing_behind_and_its_offsets_are_free() {
 }
 
 #[test]
-fn a_failed_write_that_cannot_be_undone_stops_the_log_for_good() {
+fn a_failed_write_that_cannot_be_undone_poisons_the_log() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     log.append(&[batch(0, 2)]).unwrap();
@@ -457,24 +458,24 @@ fn a_full_disk_refuses_writes_and_goes_on_when_there_is_room_again() {
     assert_eq!(values(&log.reader(), Offset(0)), expected(0..next + 20));
 }
 
-/// Any call at all fails once, with any error: the log never lies, and opens again.
+/// Fails each disk call once with each error. The log must reopen with every record that it reported durable.
 #[test]
 fn one_failing_call_never_costs_a_durable_record() {
     let whole = SimDisk::new(4);
-    live(&whole, 3, &mut Told::default()).unwrap();
+    run_workload(&whole, 3, &mut Confirmed::default()).unwrap();
     for step in 0..whole.calls() {
         for fault in [Fault::Io, Fault::Full] {
             let disk = SimDisk::new(4);
             disk.fail(step, fault);
-            let mut told = Told::default();
-            let _ = live(&disk, 3, &mut told);
+            let mut confirmed = Confirmed::default();
+            let _ = run_workload(&disk, 3, &mut confirmed);
             disk.heal();
             let killed = disk.fork();
             killed.kill();
             check(
                 &killed,
-                told,
-                told.durable,
+                confirmed,
+                confirmed.durable,
                 &format!("{fault:?} at {step}, killed"),
             );
             for seed in 0..3 {
@@ -482,8 +483,8 @@ fn one_failing_call_never_costs_a_durable_record() {
                 cut.power_cut(seed);
                 check(
                     &cut,
-                    told,
-                    told.durable,
+                    confirmed,
+                    confirmed.durable,
                     &format!("{fault:?} at {step}, power cut {seed}"),
                 );
             }
@@ -492,13 +493,13 @@ fn one_failing_call_never_costs_a_durable_record() {
 }
 
 #[test]
-fn a_write_that_was_refused_for_want_of_room_does_not_come_back_after_a_power_cut() {
+fn a_write_refused_by_a_full_disk_does_not_reappear_after_a_power_cut() {
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
         let (mut log, _) = Log::open(Arc::new(disk.clone()), &dir(), small()).unwrap();
         log.append(&[batch(0, 2)]).unwrap();
         log.sync().unwrap();
-        // The first of two batches fits, and is there when the write fails.
+        // The first batch fits on the disk, so it is already in the file when the write fails.
         let (first, second) = (batch(2, 3), batch(5, 3));
         let space = disk.space(&dir()).unwrap();
         disk.full(space.total - space.available + first.len() as u64 + 10);

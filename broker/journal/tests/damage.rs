@@ -1,4 +1,4 @@
-//! What is believed of a damaged log, what is refused, and what an operator can do then.
+//! Tests how damage in a log is detected, refused and repaired.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -13,7 +13,7 @@ use felix_journal::{
 };
 use felix_model::Offset;
 
-/// Forty single batches in small segments, closed in order.
+/// A cleanly closed log of forty single-record batches in small segments.
 fn sealed() -> SimDisk {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, small());
@@ -35,7 +35,7 @@ fn refused(disk: &SimDisk) -> Damage {
     }
 }
 
-/// Byte at which the batch with this base begins in its segment, and the segment.
+/// The segment file and byte position of the batch with this base.
 fn place_of(disk: &SimDisk, base: u64) -> (PathBuf, u64) {
     let mut file = segments(disk, &dir()).remove(0);
     let mut first = 0;
@@ -50,7 +50,7 @@ fn place_of(disk: &SimDisk, base: u64) -> (PathBuf, u64) {
 }
 
 #[test]
-fn a_durable_end_that_is_gone_between_two_batches_is_told() {
+fn lost_durable_bytes_are_reported_when_the_file_ends_at_a_batch_boundary() {
     let disk = sealed();
     let (file, position) = place_of(&disk, 39);
     let whole = disk.contents(&file).unwrap().len() as u64;
@@ -64,11 +64,13 @@ fn a_durable_end_that_is_gone_between_two_batches_is_told() {
     log.close().unwrap();
 
     let (_, again) = try_open(&disk, small()).unwrap();
-    assert_eq!(again.lost_durable_bytes, 0, "it is told once");
+    assert_eq!(
+        again.lost_durable_bytes, 0,
+        "the loss must be reported only once"
+    );
 }
 
-/// The table of bit rot: a flipped bit anywhere in a log is refused, cut as a torn end, or of no consequence; it is
-/// never read as data.
+/// Flips every bit of every file. The log is refused, loses a torn tail, or is unaffected. It never returns bad data.
 #[test]
 fn a_flipped_bit_is_never_delivered() {
     let disk = sealed();
@@ -146,7 +148,7 @@ fn damage_with_a_good_batch_after_it_is_refused_by_file_and_position() {
 }
 
 #[test]
-fn damage_in_an_unclean_log_of_the_same_run_is_refused_too() {
+fn damage_in_an_unclean_log_is_refused_within_the_same_boot() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     for base in 0..20 {
@@ -166,7 +168,7 @@ fn damage_in_an_unclean_log_of_the_same_run_is_refused_too() {
 fn a_length_that_reaches_past_the_end_does_not_hide_the_batches_after_it() {
     let disk = sealed();
     let (file, position) = place_of(&disk, 36);
-    // The length field of a batch in the newest segment: 16 MiB more than there is.
+    // Add 16 MiB to the length field of a batch in the newest segment.
     disk.flip(&file, position + 8, 0).unwrap();
     let damage = refused(&disk);
     assert_eq!((damage.file, damage.position), (file, position));
@@ -200,7 +202,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn a_log_without_its_mark_opens_by_the_strict_rules() {
+fn a_log_without_its_mark_opens_as_unclean() {
     let disk = sealed();
     disk.unlink(&dir().join("durable.mark")).unwrap();
     let (log, recovered) = try_open(&disk, small()).unwrap();
@@ -212,7 +214,7 @@ fn a_log_without_its_mark_opens_by_the_strict_rules() {
 }
 
 #[test]
-fn damage_that_appears_while_a_log_is_open_is_refused_at_the_batch_and_not_before() {
+fn damage_in_an_open_log_fails_only_reads_of_the_damaged_batch() {
     let disk = sealed();
     let (log, _) = open(&disk, small());
     let (file, position) = place_of(&disk, 20);
@@ -339,9 +341,9 @@ fn an_inspection_says_what_an_open_would_do_and_changes_nothing() {
     assert_eq!(disk.calls(), before);
 }
 
-/// B18: what was refused can be looked at, cut where the inspection says, or dropped.
+/// A refused log can be inspected, and then cut at the position that the inspection reports.
 #[test]
-fn a_refused_log_is_repaired_at_the_place_the_inspection_names_and_nowhere_else() {
+fn a_refused_log_is_repaired_only_at_the_reported_position() {
     let disk = sealed();
     let (file, position) = place_of(&disk, 20);
     disk.flip(&file, position + 75, 1).unwrap();
@@ -369,7 +371,7 @@ fn a_refused_log_is_repaired_at_the_place_the_inspection_names_and_nowhere_else(
 }
 
 #[test]
-fn a_repair_that_is_interrupted_can_be_repeated_or_is_done() {
+fn an_interrupted_repair_can_be_repeated() {
     let disk = sealed();
     let (file, position) = place_of(&disk, 14);
     disk.flip(&file, position + 75, 1).unwrap();
@@ -404,9 +406,9 @@ fn a_dropped_log_leaves_nothing_however_often_it_is_interrupted() {
     }
 }
 
-/// A batch inside a record must not be mistaken for one of the log's own when a torn end is judged after power loss.
+/// After a power cut, a good batch may follow a torn one beyond the mark. Recovery must not treat that as damage.
 #[test]
-fn after_power_loss_nothing_past_the_mark_is_a_reason_to_refuse() {
+fn a_log_opens_after_a_power_cut_whatever_lies_past_the_mark() {
     for seed in 0..100 {
         let disk = SimDisk::new(seed);
         let (mut log, _) = open(&disk, small());

@@ -1,5 +1,4 @@
-//! Data that earlier builds wrote. Each format version has a directory that is never written again; see the example
-//! `data_fixture`.
+//! Reads data that earlier builds wrote. Each format version has a frozen directory; see the example `data_fixture`.
 
 #![expect(
     clippy::unwrap_used,
@@ -101,7 +100,7 @@ fn check_records(log: &Log, end: u64) {
 }
 
 #[test]
-fn a_log_that_format_1_closed_in_order_opens_with_every_record() {
+fn a_cleanly_closed_log_of_format_1_opens_with_every_record() {
     let root = copy_of_v1();
     let (_data, dirs) = open(root.path());
     assert_eq!(
@@ -126,7 +125,7 @@ fn a_log_that_format_1_closed_in_order_opens_with_every_record() {
 }
 
 #[test]
-fn a_log_that_format_1_left_torn_opens_without_the_torn_batch() {
+fn a_torn_log_of_format_1_opens_without_the_torn_batch() {
     let root = copy_of_v1();
     let (_data, dirs) = open(root.path());
     let report = inspect(&RealDisk, &dirs[1]).unwrap();

@@ -1,4 +1,4 @@
-//! Many logs with a few threads.
+//! Tests the journal, which writes many logs with a few threads.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -14,7 +14,7 @@ use felix_journal::{
 };
 use felix_model::{Offset, TimeMs};
 
-/// One thing a log was told.
+/// One completion that the journal reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     Written(u64),
@@ -22,20 +22,20 @@ enum Event {
     Failed(u64, WriteFailure),
 }
 
-/// Everything a log was told, in order.
+/// A log's completions, in order.
 #[derive(Default)]
-struct Told {
+struct Events {
     events: Mutex<Vec<Event>>,
     changed: Condvar,
 }
 
-impl Told {
+impl Events {
     fn tell(&self, event: Event) {
         self.events.lock().unwrap().push(event);
         self.changed.notify_all();
     }
 
-    /// Waits until something like this was told; answers everything so far.
+    /// Waits for a matching event, and returns all events so far.
     fn wait(&self, wanted: impl Fn(&Event) -> bool) -> Vec<Event> {
         let mut events = self.events.lock().unwrap();
         while !events.iter().any(&wanted) {
@@ -49,7 +49,7 @@ impl Told {
     }
 }
 
-struct Listener(Arc<Told>);
+struct Listener(Arc<Events>);
 
 impl Completions for Listener {
     fn written(&self, end: Offset) {
@@ -79,8 +79,8 @@ fn open(
     dir: &str,
     sync: SyncMode,
     segment_bytes: u64,
-) -> (LogHandle, Arc<Told>) {
-    let told = Arc::new(Told::default());
+) -> (LogHandle, Arc<Events>) {
+    let told = Arc::new(Events::default());
     let options = LogOptions {
         segment_bytes,
         ..LogOptions::default()
@@ -101,7 +101,7 @@ fn write(handle: &LogHandle, offsets: std::ops::Range<u64>) {
     }
 }
 
-/// A gate that a hook waits at: a disk that is slow for as long as a test wants.
+/// Blocks disk calls until the test opens it, to simulate a slow disk.
 #[derive(Default)]
 struct Gate {
     closed: Mutex<bool>,
@@ -139,7 +139,7 @@ impl Gate {
 }
 
 #[test]
-fn on_commit_reports_written_and_then_flushed_and_what_is_flushed_survives_a_power_cut() {
+fn on_commit_reports_flushed_after_written_and_survives_a_power_cut() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (handle, told) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
@@ -234,7 +234,7 @@ fn a_slow_disk_holds_up_only_the_logs_on_it() {
 }
 
 #[test]
-fn after_a_failed_write_what_was_queued_behind_it_is_dropped_and_the_caller_goes_on_from_there() {
+fn a_failed_write_drops_the_queue_and_the_caller_resumes_at_its_offset() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (handle, told) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
@@ -455,7 +455,7 @@ fn retention_and_copies_run_beside_the_writes() {
 }
 
 #[test]
-fn a_batch_that_does_not_follow_is_refused_and_not_lost_silently() {
+fn a_batch_that_leaves_a_gap_is_reported_as_failed() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let (handle, told) = open(&journal, "/a", SyncMode::None, 1 << 20);
@@ -466,9 +466,9 @@ fn a_batch_that_does_not_follow_is_refused_and_not_lost_silently() {
     told.wait(|event| *event == Event::Written(2));
 }
 
-/// Keeps the compiler honest about what is shared between threads.
+/// A compile-time check that handles and readers can be shared between threads.
 #[test]
-fn handles_and_readers_go_to_any_thread() {
+fn handles_and_readers_are_send_and_sync() {
     fn any_thread<T: Clone + Send + Sync + 'static>() {}
     any_thread::<LogHandle>();
     any_thread::<felix_journal::LogReader>();
@@ -480,7 +480,7 @@ fn a_directory_has_one_open_log_at_a_time() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let again = |dir: &str| {
-        let (options, told) = (LogOptions::default(), Arc::<Told>::default());
+        let (options, told) = (LogOptions::default(), Arc::<Events>::default());
         let opened = journal.open_log(
             Path::new(dir),
             options,
@@ -499,18 +499,18 @@ fn a_directory_has_one_open_log_at_a_time() {
     first.close().unwrap();
     let (second, end) = again("/log").unwrap();
     assert_eq!(end, Offset(3));
-    // The closed log's last handle takes nothing from the one that is open now.
+    // Dropping the old log's last handle must not release the new log's claim.
     drop(first);
     again("/log").unwrap_err();
 
-    // One that is dropped is closed first, with what was queued.
+    // A new open waits until a dropped log has written its queue and closed.
     write(&second, 3..5);
     drop(second);
     assert_eq!(again("/log").unwrap().1, Offset(5));
 }
 
 #[test]
-fn a_directory_whose_log_was_refused_is_free() {
+fn a_failed_open_releases_its_directory() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);
     let told = || Arc::new(Listener(Arc::default()));

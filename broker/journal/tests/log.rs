@@ -1,4 +1,4 @@
-//! A log that nothing bad happens to.
+//! Tests a log without crashes or disk failures.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -77,7 +77,7 @@ fn a_page_holds_whole_batches_and_never_one_that_ends_past_until() {
 }
 
 #[test]
-fn a_group_is_one_write() {
+fn a_group_of_batches_takes_one_write() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     log.append(&[batch(0, 1)]).unwrap();
@@ -106,7 +106,7 @@ fn batches_that_do_not_continue_the_log_are_refused_and_change_nothing() {
     assert_eq!(log.end(), Offset(2));
 }
 
-/// B19: a reader that starts at 0 reads through every roll.
+/// A reader that starts at 0 reads across every segment boundary.
 #[test]
 fn rollover_is_invisible_to_readers() {
     let disk = SimDisk::new(1);
@@ -147,7 +147,7 @@ fn a_batch_larger_than_a_page_is_still_delivered() {
     assert_eq!(page.batches, [batch_at(0, 2, 0, 300_000)]);
 }
 
-/// B11: offsets come from the log, not from counting what is left in it.
+/// The end offset must not be derived from the number of remaining records.
 #[test]
 fn retention_moves_the_start_and_never_the_end() {
     let disk = SimDisk::new(1);
@@ -173,7 +173,7 @@ fn retention_moves_the_start_and_never_the_end() {
 }
 
 #[test]
-fn retention_never_passes_the_offset_it_is_told() {
+fn retention_never_passes_the_given_offset() {
     let (mut log, _) = open(&SimDisk::new(1), small());
     fill(&mut log, 0..60);
     log.sync().unwrap();
@@ -186,7 +186,7 @@ fn retention_never_passes_the_offset_it_is_told() {
 }
 
 #[test]
-fn a_quiet_log_forgets_its_last_records_too_and_keeps_its_end() {
+fn retention_can_empty_an_idle_log_and_keeps_its_end() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     fill(&mut log, 0..5);
@@ -209,7 +209,7 @@ fn a_quiet_log_forgets_its_last_records_too_and_keeps_its_end() {
     assert_eq!(log.bytes(), 0);
 }
 
-/// B79: sizes are known right after a start.
+/// The size is known right after a restart.
 #[test]
 fn size_and_times_are_rebuilt_when_a_log_is_opened() {
     let disk = SimDisk::new(1);
@@ -258,7 +258,7 @@ fn lookup_by_time_finds_the_first_record_however_times_go_back_and_forth() {
 }
 
 #[test]
-fn a_log_that_rests_lets_go_of_everything_and_goes_on_afterwards() {
+fn a_log_can_be_read_and_written_after_it_released_its_files() {
     let disk = SimDisk::new(1);
     let options = LogOptions {
         segment_bytes: 100_000,
@@ -305,9 +305,9 @@ fn hundreds_of_resting_logs_keep_no_more_files_open_than_they_are_allowed() {
     for log in &mut logs {
         fill(log, 30..31);
     }
-    // What a log costs while it rests, its segments aside.
+    // The memory of an idle log, not counting its segments.
     assert!(size_of::<Log>() < 512);
-    // Otherwise a deleted log would keep its space.
+    // Dropping a log must close its files, or a deleted log would keep its space.
     drop(logs);
     assert_eq!(files.open_now(), 0);
 }
@@ -326,7 +326,7 @@ fn a_clean_open_writes_and_syncs_nothing() {
 }
 
 #[test]
-fn a_wrong_index_costs_a_scan_and_never_an_answer() {
+fn a_wrong_index_never_causes_a_wrong_read() {
     let options = LogOptions {
         segment_bytes: 300_000,
         ..LogOptions::default()
@@ -374,7 +374,7 @@ fn a_wrong_index_costs_a_scan_and_never_an_answer() {
             };
             let (mut log, _) = open(&disk, options);
             let reader = log.reader();
-            // The newest segment has no seal to give a wrong index away, so each of its offsets is asked for.
+            // The newest segment has no seal that would expose a wrong index, so read each of its offsets.
             for from in (0..newest).step_by(61).chain(newest..700) {
                 let page = reader.read(Offset(from), 1, Offset(700)).unwrap();
                 assert_eq!(
@@ -518,7 +518,7 @@ fn every_new_name_is_followed_by_a_directory_sync_before_anything_is_durable() {
 }
 
 #[test]
-fn a_sync_under_way_keeps_its_file_after_the_log_let_go_of_it() {
+fn a_pending_sync_completes_after_its_log_is_dropped() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk, LogOptions::default());
     fill(&mut log, 0..20);

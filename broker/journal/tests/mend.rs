@@ -68,7 +68,7 @@ fn a_flip_in_any_byte_is_mended_whether_the_log_is_open_or_closed() {
             let log = is_open.then(|| open_mending(&disk, &peer).unwrap());
             disk.flip(file, byte, (byte % 8) as u8).unwrap();
             let log = log.unwrap_or_else(|| open_mending(&disk, &peer).expect(&case));
-            // Backwards, so that each read skips the damaged batch before any needs it.
+            // Read backwards, so that reads skip over the damaged batch before any read needs it.
             for offset in records.keys().rev() {
                 let record = log.reader().record(Offset(*offset)).expect(&case);
                 assert_eq!(record.expect(&case).offset.0, *offset, "{case}");
@@ -121,7 +121,7 @@ fn a_batch_that_is_damaged_on_the_peer_too_changes_nothing() {
 }
 
 #[test]
-fn a_flushed_end_that_the_file_has_lost_is_written_again() {
+fn a_lost_flushed_tail_is_restored_from_the_peer() {
     let peer = dense();
     let disk = peer.fork();
     let newest = disk.open(&segments(&disk, &dir())[1]).unwrap();

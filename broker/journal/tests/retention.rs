@@ -51,7 +51,7 @@ fn an_age_bound_that_is_set_after_a_restart_frees_the_old_part_of_a_segment() {
 }
 
 #[test]
-fn a_lowered_size_bound_frees_the_disk_and_keeps_the_rest_whenever_the_machine_stops() {
+fn a_lowered_size_bound_is_applied_safely_despite_a_crash_at_any_step() {
     for step in 0.. {
         let disk = SimDisk::new(1);
         let mut log = reopen(&disk);

@@ -51,7 +51,7 @@ fn differing<'a, T: PartialEq>(
 }
 
 /// Reads the `folders` of `root` and checks every batch. With `restore_to`, it also copies them there durably. The
-/// folder `""` is the root itself. `progress` is told the size of each log or file that is done. Blocking.
+/// folder `""` is the root itself. Calls `progress` with the size of each finished log or file. Blocking.
 ///
 /// # Errors
 /// See [`CopyRefused`]. Links and special files are refused as `Io`.
@@ -98,7 +98,7 @@ impl Walk<'_> {
                 return Err(unreadable(&entry.path(), "it is not a regular file"));
             }
         }
-        // The mark counts too, so that a log that lost all its segments is refused.
+        // A durable mark alone also identifies a log, so that a log that lost all its segments is refused.
         let mark = mark_file(folder);
         let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "log");
         if files.iter().any(|(it, _)| *it == mark || is_segment(it)) {

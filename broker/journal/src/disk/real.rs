@@ -39,7 +39,7 @@ impl Disk for RealDisk {
 
     #[expect(
         clippy::disallowed_methods,
-        reason = "this is what the durable helpers stand on"
+        reason = "the durable helpers are built on this call"
     )]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
@@ -47,7 +47,7 @@ impl Disk for RealDisk {
 
     #[expect(
         clippy::disallowed_methods,
-        reason = "this is what the durable helpers stand on"
+        reason = "the durable helpers are built on this call"
     )]
     fn unlink(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
@@ -57,7 +57,7 @@ impl Disk for RealDisk {
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            // A file unlinked between the listing and the look at it is simply not there.
+            // Skip a file that was deleted after the listing.
             let metadata = match entry.metadata() {
                 Ok(metadata) => metadata,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -74,7 +74,7 @@ impl Disk for RealDisk {
 
     #[expect(
         clippy::disallowed_methods,
-        reason = "this is what the durable helpers stand on"
+        reason = "the durable helpers are built on this call"
     )]
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         fs::create_dir(path)
@@ -128,7 +128,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Some shared mounts have no sync for directories. Like PostgreSQL, we go on without it; any other failure counts.
+/// Some shared mounts cannot sync directories. Like PostgreSQL, we ignore that error and report all others.
 fn sync_if_supported(dir: &File) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
     match dir.sync_all() {
@@ -143,7 +143,7 @@ struct RealFile(File);
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        // Closing alone keeps a lock alive while a child process that is starting holds a copy of the descriptor.
+        // Unlock explicitly. A starting child process may hold a copy of the descriptor, which would keep the lock.
         let _ = self.0.unlock();
     }
 }
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_cannot_be_synced_is_not_an_error() {
-        // A pipe answers EINVAL, as those mounts do.
+        // Syncing a pipe fails with `EINVAL`, as it does on those mounts.
         let file = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
         assert!(file.sync_all().is_err());
         assert!(sync_if_supported(&file).is_ok());

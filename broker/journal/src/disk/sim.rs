@@ -1,12 +1,12 @@
-//! A disk in memory that forgets, tears and reorders what was not synced, fails when told to, and fills up.
+//! An in-memory disk for tests. It loses, tears and reorders unsynced writes, injects faults, and can fill up.
 //!
-//! One seed, one history: the same calls and the same seeds give the same bytes. What a power cut may do:
-//! * a file's unsynced writes are lost, kept, or torn at 512-byte sectors, each write on its own, so that a later
-//!   one can survive an earlier one; lost sectors inside the file read as zeros;
-//! * a directory's unsynced entries are lost or kept, each on its own;
-//! * nothing that was synced is touched.
+//! It is deterministic: the same calls and seeds give the same bytes. In a power cut:
+//! * each unsynced write is lost, kept, or torn at 512-byte sectors, so a later write can survive an earlier one; lost
+//!   sectors inside the file read as zeros;
+//! * each unsynced directory entry is lost or kept;
+//! * synced data is never changed.
 //!
-//! After a power cut or a kill every open handle is dead.
+//! A power cut or a kill invalidates every open handle.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +27,7 @@ use node::{Link, Node, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 
-/// What kind of call is made to the disk.
+/// The kind of a disk call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallKind {
     /// Opening an existing file.
@@ -59,7 +59,7 @@ pub enum CallKind {
 }
 
 impl CallKind {
-    /// Whether the call changes what a crash can find. Only these are counted and can be made to fail.
+    /// Whether the call changes the disk. Only such calls are numbered and can be made to fail.
     #[must_use]
     pub fn changes(self) -> bool {
         !matches!(self, Self::Open | Self::Read | Self::List)
@@ -69,11 +69,11 @@ impl CallKind {
 /// One call, as a hook sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What is asked.
+    /// The kind of call.
     pub kind: CallKind,
-    /// Of which file or directory (for a rename, the new name).
+    /// The file or directory. For a rename, the new name.
     pub path: PathBuf,
-    /// Number of the call among those that change something, from 0; reads carry the number of the next change.
+    /// The call's number, counting only calls that change the disk, from 0. A read has the number of the next change.
     pub number: u64,
 }
 
@@ -85,14 +85,14 @@ pub enum Fault {
     Io,
     /// No space left.
     Full,
-    /// The answer of an overlay file system to renaming a directory of a lower layer.
+    /// The error of an overlay file system when a directory of a lower layer is renamed.
     CrossesDevices,
     /// The machine stops in the middle of this call; every later one fails until [`SimDisk::power_cut`] or
     /// [`SimDisk::kill`].
     Crash,
 }
 
-/// Sees every call before it is made, outside of any lock: it may wait (a slow disk) or record.
+/// Runs before every call, with no lock held. It may record the call, or sleep to simulate a slow disk.
 pub type Hook = Arc<dyn Fn(&Call) + Send + Sync>;
 
 /// The simulated disk. Clones share it.
@@ -120,10 +120,10 @@ struct Inner {
     faults: BTreeMap<u64, Fault>,
     read_faults: Vec<PathBuf>,
     capacity: u64,
-    /// Handles of an older epoch are dead.
+    /// Handles from an older epoch are invalid.
     epoch: u64,
     stopped: bool,
-    /// Power cuts so far: what [`Disk::boot`] is made of.
+    /// The number of power cuts so far, which [`Disk::boot`] returns as the boot id.
     boots: u64,
     locks: BTreeMap<PathBuf, Weak<dyn DiskFile>>,
     hook: Option<Hook>,
@@ -133,7 +133,7 @@ struct Inner {
 const ROOT: NodeId = 0;
 
 impl SimDisk {
-    /// An empty disk of 1 TiB whose choices follow from `seed`.
+    /// An empty disk of 1 TiB whose random choices come from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::directory())]);
@@ -155,7 +155,7 @@ impl SimDisk {
         }
     }
 
-    /// How many calls changed something so far. The next one has this number.
+    /// How many calls have changed the disk, which is also the number of the next one.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.guard().calls
@@ -166,7 +166,7 @@ impl SimDisk {
         self.guard().faults.insert(number, fault);
     }
 
-    /// Forgets the faults that were asked for and did not happen yet.
+    /// Cancels all pending faults.
     pub fn heal(&self) {
         let mut inner = self.guard();
         inner.faults.clear();
@@ -178,12 +178,12 @@ impl SimDisk {
         self.guard().read_faults.push(path.to_path_buf());
     }
 
-    /// Sets how many bytes the disk holds; writes past that find it full.
+    /// Sets the disk's capacity in bytes. Writes beyond it fail as on a full disk.
     pub fn full(&self, capacity: u64) {
         self.guard().capacity = capacity;
     }
 
-    /// Calls `hook` before every call from now on, or no longer.
+    /// Sets or clears the hook that runs before every call.
     pub fn set_hook(&self, hook: Option<Hook>) {
         self.guard().hook = hook;
     }
@@ -198,7 +198,7 @@ impl SimDisk {
         inner.node_mut(id)?.flip(byte, bit)
     }
 
-    /// The process ends; what it wrote stays, synced or not. Open handles are dead.
+    /// Simulates killing the process. All writes stay, synced or not, and open handles become invalid.
     pub fn kill(&self) {
         let mut inner = self.guard();
         inner.epoch += 1;
@@ -206,8 +206,8 @@ impl SimDisk {
         inner.locks.clear();
     }
 
-    /// The power fails: unsynced bytes and directory entries are lost, kept or torn as `seed` has it. Open handles
-    /// are dead.
+    /// Simulates a power cut. `seed` decides which unsynced bytes and directory entries are lost, kept or torn. Open
+    /// handles become invalid.
     pub fn power_cut(&self, seed: u64) {
         let mut inner = self.guard();
         let mut random = Random::new(seed);
@@ -219,7 +219,7 @@ impl SimDisk {
         inner.faults.clear();
     }
 
-    /// A copy of the disk as it is, with its own future.
+    /// An independent copy of the disk in its current state.
     #[must_use]
     pub fn fork(&self) -> Self {
         let inner = self.guard();
@@ -255,7 +255,7 @@ impl SimDisk {
         self.inner.lock()
     }
 
-    /// Runs the hook, counts the call, and answers the fault it shall have.
+    /// Runs the hook, counts the call, and returns the fault to inject, if any.
     fn enter(
         &self,
         kind: CallKind,
@@ -290,12 +290,12 @@ impl SimDisk {
         Ok((inner, fault))
     }
 
-    /// As [`SimDisk::enter`], for calls that either happen or do not.
+    /// Like [`SimDisk::enter`], for atomic calls.
     fn enter_whole(&self, kind: CallKind, path: &Path) -> io::Result<MutexGuard<'_, Inner>> {
         let (mut inner, fault) = self.enter(kind, path, None)?;
         match fault {
             None => Ok(inner),
-            // Whether a call that the crash interrupts has happened is for the seed to say.
+            // The seed decides whether a call that the crash interrupted takes effect.
             Some(Fault::Crash) if inner.random.coin() => Ok(inner),
             Some(fault) => Err(fault.error()),
         }

@@ -8,10 +8,10 @@ use crate::durable;
 /// The directory of the ballast, inside the data directory.
 const DIRECTORY: &str = "reserve";
 
-/// The ballast is released piece by piece, because a program that is still writing takes whatever is left over.
+/// The ballast is released piece by piece, because a program that is still writing would take all the freed space.
 const PIECES: u64 = 16;
 
-/// Empty files with space allocated behind their end. They cost nothing to copy, and may be deleted at any time.
+/// Empty files with space preallocated past their end. They cost nothing to copy, and may be deleted at any time.
 #[derive(Debug, Default)]
 pub(super) struct Ballast {
     piece_bytes: u64,
@@ -25,7 +25,8 @@ impl Ballast {
         let piece_bytes = (bytes / PIECES).max(1);
         let paths = (0..PIECES).map(|piece| root.join(DIRECTORY).join(piece.to_string()));
         let (held, released) = paths.partition(|path| {
-            // A copied piece has no space yet. A failure proves nothing: a full XFS refuses even what is allocated.
+            // A piece that was copied from another disk has no space allocated yet. Ignore a failure: a full XFS also
+            // refuses to reserve space that is already allocated.
             let opened = disk.open(path);
             opened.map(|file| drop(file.reserve(piece_bytes))).is_ok()
         });

@@ -8,7 +8,7 @@ use crate::log::{CompactFailed, CompactOptions, Compacted};
 use crate::replica::Survivors;
 
 impl LogHandle {
-    /// Like [`LogHandle::compact`], but also calls `pause` when its turn has come and nothing has changed yet.
+    /// Like [`LogHandle::compact`], but also calls `pause` once after waiting for its turn, before it changes anything.
     pub fn compact_to(
         &self,
         mut survivors: Survivors,

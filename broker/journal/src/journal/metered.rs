@@ -10,7 +10,7 @@ use super::room::Room;
 use crate::disk::{Boot, Disk, DiskError, DiskFile, Entry, Space, is_full};
 use crate::durable;
 
-/// Passes every call on to another disk. Paths outside the data directory may lie on any disk, and are left alone.
+/// Wraps another disk. Calls on paths outside the data directory pass through unchanged, as they may be on any disk.
 #[derive(Debug)]
 pub(super) struct MeteredDisk {
     pub(super) inner: Arc<dyn Disk>,
@@ -28,7 +28,7 @@ struct MeteredFile {
 /// The disk for a data directory without a journal. It keeps a small ballast there, which writes may use. Blocking.
 ///
 /// # Errors
-/// The disk's, if it cannot be measured.
+/// If the free space cannot be read.
 pub fn disk_with_ballast(inner: Arc<dyn Disk>, root: &Path) -> Result<Arc<dyn Disk>, DiskError> {
     let room = Arc::new(Room::new(Arc::clone(&inner), root, false)?);
     room.keep_ballast();
@@ -148,7 +148,8 @@ impl DiskFile for MeteredFile {
 
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.write_if_room(buffers, position).inspect_err(|error| {
-            // It will never be finished, and would hold the last of the space until the next attempt.
+            // The temporary file will never be finished. Empty it, or it would hold the last free space until the next
+            // attempt.
             if self.is_temporary && is_full(error.kind()) && self.inner.set_len(0).is_ok() {
                 self.room.measure();
             }
@@ -157,7 +158,7 @@ impl DiskFile for MeteredFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.inner.sync_data().inspect_err(|error| {
-            // Some file systems allocate only now. The caller starts over, and then needs the space.
+            // Some file systems allocate space only at the sync. Free some for the caller's next attempt.
             if is_full(error.kind()) {
                 self.room.release_ballast();
             }

@@ -1,4 +1,4 @@
-//! Which directories have an open log, so that none is ever written by two.
+//! Tracks the directories that have an open log, so that no log has two writers.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ pub(super) struct OpenDirs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// Its handles are gone, and it is closed in the background.
+    /// The last handle was dropped, and the log is closing in the background.
     Closing,
 }
 
-/// A directory that nobody else may open a log in. Dropped, others may.
+/// The exclusive right to open a log in a directory. It is released on drop.
 #[derive(Debug)]
 pub(super) struct Claim {
     dir: PathBuf,
@@ -30,7 +30,7 @@ pub(super) struct Claim {
 }
 
 impl OpenDirs {
-    /// Claims a directory. One whose log is only being closed is waited for.
+    /// Claims a directory. If its log is closing, waits until it is closed.
     pub(super) fn claim(self: &Arc<Self>, dir: &Path) -> Result<Claim, OpenRefused> {
         let mut dirs = self.dirs();
         loop {
@@ -57,7 +57,7 @@ impl OpenDirs {
 }
 
 impl Claim {
-    /// The log's last handle is gone: it is closed soon, and opening it again is only a matter of waiting.
+    /// Marks the log as closing, so that a new claim waits instead of failing.
     pub(super) fn closing(&self) {
         if let Some(state) = self.open.dirs().get_mut(&self.dir) {
             *state = State::Closing;

@@ -1,4 +1,4 @@
-//! Removes the oldest records of an open log. Every method blocks, while writes go on.
+//! Removes the oldest records of an open log. Every method blocks its caller, but writes continue.
 
 use felix_model::{Offset, TimeMs};
 
@@ -30,8 +30,8 @@ impl LogHandle {
         self.sweep(plan, |sweep| sweep.first_kept(self.reader.shared()))
     }
 
-    /// Removes the records below an offset, wherever the segments end. They may stay while they are less than an
-    /// eighth of the log.
+    /// Removes the records below an offset, even in the middle of a segment. They may stay on disk while they are less
+    /// than an eighth of the log.
     pub fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
         self.sweep(|log| log.plan_removal(offset), |sweep| self.remove(sweep))
             .map(drop)
@@ -43,7 +43,7 @@ impl LogHandle {
         finish: impl FnOnce(&Sweep) -> Result<Offset, DiskError>,
     ) -> Result<Offset, DiskError> {
         let queued_log = &self.owner.queued_log;
-        // A closed log forgets nothing: its directory may have been opened again.
+        // Remove nothing from a closed log, because its directory may have been opened again.
         let Some(_open) = queued_log.stay_open() else {
             return Ok(self.reader.start());
         };

@@ -34,7 +34,7 @@ pub struct Room {
     ballast: Mutex<Ballast>,
     total: AtomicU64,
     available: AtomicU64,
-    /// `available` and the ballast.
+    /// `available` plus the ballast.
     measured: AtomicU64,
     /// Bytes written since the measurement.
     unmeasured: AtomicU64,
@@ -54,7 +54,7 @@ impl fmt::Debug for Room {
     }
 }
 
-/// Space for batches that are about to be written. Drop it when they are.
+/// Space claimed for batches that are about to be written. Drop it after the write.
 pub(super) struct Claim<'a> {
     room: &'a Room,
     bytes: u64,
@@ -98,7 +98,7 @@ impl Room {
         self.look();
     }
 
-    /// Has `wake` called whenever [`Room::is_full`] changes. It must not block. Only the first call counts.
+    /// Registers `wake` to run whenever [`Room::is_full`] changes. It must not block. Later registrations are ignored.
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.on_change.get_or_init(|| Box::new(wake));
     }
@@ -109,27 +109,28 @@ impl Room {
         self.full.load(Relaxed)
     }
 
-    /// Whether this many more bytes of records would leave a safe margin to the point where their writes fail. That
-    /// is still so shortly after the disk became full.
+    /// Whether `bytes` more of records fit well below the point where record writes fail. This stays true for a short
+    /// while after the disk becomes full.
     #[must_use]
     pub fn has_margin(&self, bytes: u64) -> bool {
         self.fits_records(bytes, 4)
     }
 
-    /// Whether the reserve is so nearly used up that the rest should be left to positions and to freeing space.
+    /// Whether the reserve is nearly used up. The rest should then be kept for positions and for writes that free
+    /// space.
     #[must_use]
     pub fn is_nearly_exhausted(&self) -> bool {
         self.free() < self.ballast_bytes() / 4 * 3
     }
 
-    /// The free bytes, with the ballast.
+    /// The free bytes, including the ballast.
     #[must_use]
     pub fn free(&self) -> u64 {
         let measured = self.measured.load(Relaxed);
         measured.saturating_sub(self.unmeasured.load(Relaxed))
     }
 
-    /// Lowers the size of a segment, or a bound of the bytes in flight, to what the reserve of a small disk can absorb.
+    /// Caps a segment size, or a limit on bytes in flight, so that it fits the reserve of a small disk.
     #[must_use]
     pub fn limit(&self, bytes: u64) -> u64 {
         match self.reserve() {
@@ -150,13 +151,13 @@ impl Room {
         path.starts_with(&self.root)
     }
 
-    /// Whether a file lies as deep in the data directory as those of shards. The broker's own files do not.
+    /// Whether a file belongs to a shard, judged by its depth in the data directory.
     pub(super) fn is_in_shard(&self, path: &Path) -> bool {
         let below = path.strip_prefix(&self.root);
         self.holds_records && below.is_ok_and(|below| below.components().count() > 3)
     }
 
-    /// Claims space for the first batches of a group, as many as may be written to the log in `dir`.
+    /// Claims space for as many leading batches of `group` as may be written to the log in `dir`.
     pub(super) fn claim(&self, dir: &Path, group: &[Bytes]) -> Claim<'_> {
         let mut claim = Claim {
             room: self,
@@ -183,7 +184,7 @@ impl Room {
             return true;
         }
         let is_group_log = dir == data_dir::group_log_beside(dir);
-        // Retention cannot free the disk before its record is written. Only such records have no key.
+        // Retention cannot free space until its own record is written. In a group log, only those records have no key.
         let has_no_key = |record: Result<Record, _>| record.is_ok_and(|it| it.key.is_none());
         if is_group_log && Records::new(batch).is_ok_and(|mut records| records.all(has_no_key)) {
             return true;
@@ -201,7 +202,7 @@ impl Room {
         fits
     }
 
-    /// Whether records stay within `1 / share` of the reserve, or else of the ballast.
+    /// Whether `bytes` more of records would use at most `1 / share` of the reserve, or else of the ballast.
     fn fits_records(&self, bytes: u64, share: u64) -> bool {
         let (left, reserve, ballast) =
             (self.left_after(bytes), self.reserve(), self.ballast_bytes());
@@ -219,7 +220,7 @@ impl Room {
         self.free().saturating_sub(bytes) >= (8 * bytes).min(self.ballast_bytes() / 4)
     }
 
-    /// Whether there is so much space that some may be allocated before it is needed.
+    /// Whether there is enough free space to preallocate `bytes`.
     pub(super) fn can_preallocate(&self, bytes: u64) -> bool {
         self.left_after(bytes) >= 4 * self.reserve()
     }
@@ -264,13 +265,13 @@ impl Room {
         self.measure_with(&self.ballast());
     }
 
-    /// A disk that cannot be measured is taken to be as it was.
+    /// Keeps the previous measurement if the disk cannot be measured.
     fn measure_with(&self, ballast: &Ballast) {
         self.unmeasured.store(0, Relaxed);
         let Space { total, available } = match self.disk.space(&self.root) {
             Ok(space) => space,
             Err(error) => {
-                return tracing::warn!(%error, root = %self.root.display(), "room on the disk unknown");
+                return tracing::warn!(%error, root = %self.root.display(), "cannot measure the free disk space");
             }
         };
         let free = available.saturating_add(ballast.bytes());
@@ -280,9 +281,9 @@ impl Room {
         if !self.holds_records {
             return;
         }
-        // The margin keeps a disk at the threshold from changing its state with every small file.
+        // Hysteresis keeps a disk at the threshold from flipping between full and not full.
         let margin = u64::from(self.is_full()) * reserve(total) / 16;
-        // A quota does not show in the measurement, but it keeps the ballast from being restored.
+        // The measurement misses an exhausted quota, but the ballast then cannot be restored.
         let full = free < reserve(total) + margin || !ballast.is_whole();
         if self.full.swap(full, Relaxed) != full {
             self.overdraft.store(0, Relaxed);
@@ -317,7 +318,7 @@ impl Room {
     }
 }
 
-/// The bytes of a disk that take no new records.
+/// The size of a disk's reserve, which new records may not use.
 fn reserve(total: u64) -> u64 {
     let share = total / 100 * limits::LOW_DISK_REFUSE_PERCENT;
     let floor = limits::LOW_DISK_REFUSE_BYTES_MIN.min(total / 4);

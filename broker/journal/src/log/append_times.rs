@@ -38,8 +38,8 @@ impl LogReader {
         times.before(time).map(Offset)
     }
 
-    /// When the log reached offsets above `above`, oldest first. Each time is exact to an eighth of its age, so
-    /// about a hundred describe a year.
+    /// Samples of when the log reached offsets above `above`, oldest first. Each time is accurate to an eighth of its
+    /// age, so about a hundred samples cover a year.
     pub fn append_times(
         &self,
         above: Offset,

@@ -1,6 +1,6 @@
-//! Work beside the appends: preparing the next segment, sealing finished ones, letting an idle log rest.
+//! Background work on a log: preparing the next segment, sealing rolled ones, and closing an idle log's files.
 //!
-//! Each is split like a sync: captured while the log is held, run without it, finished while it is held again.
+//! Like a sync, each job has three steps: it begins with the log locked, runs without the lock, and finishes with it.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::limits;
 #[derive(Debug)]
 pub(crate) struct Unsealed {
     pub(crate) segment: Arc<Segment>,
-    /// See `seal`; none when the segment has to be read for it.
+    /// See `seal`. `None` if it must be computed by reading the segment.
     pub(crate) headers_crc: Option<u32>,
     /// Generation of its last batch.
     pub(crate) last_generation: u32,
@@ -31,7 +31,7 @@ pub struct PrepareJob {
 }
 
 impl PrepareJob {
-    /// Creates the file and reserves its space, while nobody has to wait for it. Its name is temporary, so nothing is synced.
+    /// Creates the file and reserves its space, off the write path. Its name is temporary, so nothing is synced.
     pub fn run(&self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::NEXT);
@@ -43,13 +43,13 @@ impl PrepareJob {
             other => other,
         };
         let file = file.doing("create", &path)?;
-        // Where the disk cannot, the file grows as it is written.
+        // If preallocation fails, the file grows as it is written.
         let _ = file.reserve(self.reserve);
         Ok(file)
     }
 }
 
-/// Makes a rolled segment durable and writes what is derived from it.
+/// Syncs a rolled segment and writes its indexes and seal.
 #[derive(Debug)]
 pub struct SealJob {
     shared: Arc<Shared>,
@@ -59,7 +59,7 @@ pub struct SealJob {
 }
 
 impl SealJob {
-    /// For a segment that was read at recovery.
+    /// Creates a job for a segment that recovery has read.
     pub(crate) fn of_recovered(
         shared: Arc<Shared>,
         segment: Arc<Segment>,
@@ -74,15 +74,15 @@ impl SealJob {
         }
     }
 
-    /// Waits for the disk. Only a failed sync matters: a missing seal is made again at the next open.
+    /// Syncs and seals the segment. Blocking. A failure to write the seal is only logged, as the next open rebuilds it.
     ///
     /// # Errors
-    /// The disk's, of the sync.
+    /// If the sync fails.
     pub fn run(&self) -> Result<(), DiskError> {
         let path = self.segment.path(&self.shared);
         let file = self.segment.live().file.clone();
         if let Some(file) = file {
-            // Gives back what was reserved past the end; the length does not change.
+            // Frees the space reserved past the end. The length does not change.
             let _ = file.set_len(self.segment.bytes());
             self.shared.sync(|| file.sync_data().doing("sync", &path))?;
         }
@@ -145,7 +145,7 @@ impl SealJob {
         }
     }
 
-    /// The checksum, from the segment itself when it is not known. None when the segment does not pass.
+    /// The checksum of the headers, computed from the segment if it is not known. `None` if the segment is damaged.
     fn headers_crc(&self) -> Result<Option<u32>, DiskError> {
         if let Some(crc) = self.headers_crc {
             return Ok(Some(crc));
@@ -170,7 +170,7 @@ impl SealJob {
 }
 
 impl Log {
-    /// The next segment's file, when it is time to prepare it.
+    /// Returns a job that prepares the next segment's file, once the active segment is half full.
     pub fn begin_prepare(&mut self) -> Option<PrepareJob> {
         let due = self.active.bytes() >= self.options.segment_bytes / 2;
         if !due || self.preparing || self.prepared.is_some() || self.shared.is_poisoned() {
@@ -184,7 +184,7 @@ impl Log {
         })
     }
 
-    /// Takes a prepared file. Failing to prepare one costs only speed.
+    /// Stores the prepared file. A failure only makes the next roll slower.
     pub fn finish_prepare(&mut self, result: Result<Arc<dyn DiskFile>, DiskError>) {
         self.preparing = false;
         match result {
@@ -193,7 +193,7 @@ impl Log {
         }
     }
 
-    /// The oldest rolled segment that nobody seals yet.
+    /// Returns a job that seals the oldest rolled segment that is not being sealed yet.
     pub fn begin_seal(&mut self) -> Option<SealJob> {
         if self.shared.is_poisoned() {
             return None;
@@ -211,7 +211,7 @@ impl Log {
         })
     }
 
-    /// Takes note of a seal. A failed sync poisons the log, as any other.
+    /// Records the result of a seal job. A failed sync poisons the log.
     pub fn finish_seal(
         &mut self,
         job: &SealJob,
@@ -222,8 +222,8 @@ impl Log {
         }
         let id = job.segment.id;
         self.unsealed.retain(|unsealed| unsealed.segment.id != id);
-        // A seal comes after a sync of the segment and of the directory that names it, so the oldest sealed segments
-        // are durable although nobody synced the log.
+        // Sealing syncs the segment and its directory, so the oldest sealed segments are durable even without a sync of
+        // the whole log.
         while let Some(oldest) = self
             .unsynced
             .first()
@@ -242,7 +242,7 @@ impl Log {
         Ok(())
     }
 
-    /// Lets go of a rolled segment's file and index once it is both durable and sealed.
+    /// Closes a rolled segment's file and drops its index once it is both durable and sealed.
     pub(crate) fn release(&self, segment: &Segment) {
         let unsynced = self.unsynced.iter().any(|other| other.id == segment.id);
         let unsealed = self
@@ -254,7 +254,7 @@ impl Log {
         }
     }
 
-    /// Takes back what was begun and will not be finished by anybody else.
+    /// Resets the background jobs that were begun but will not be finished.
     pub(crate) fn take_back_chores(&mut self) {
         self.preparing = false;
         for unsealed in &mut self.unsealed {
@@ -262,7 +262,7 @@ impl Log {
         }
     }
 
-    /// Seals all rolled segments here and now.
+    /// Seals all rolled segments on the calling thread.
     pub(crate) fn seal_all(&mut self) -> Result<(), SyncFailed> {
         while let Some(job) = self.begin_seal() {
             let result = job.run();
@@ -271,7 +271,7 @@ impl Log {
         Ok(())
     }
 
-    /// Syncs, seals, writes the indexes, and lets files and memory go. The next append takes them up again.
+    /// Syncs, seals, writes the indexes, and releases files and memory. The next append reopens them.
     pub fn rest(&mut self) -> Result<(), SyncFailed> {
         self.sync()?;
         if self.prepared.take().is_some() {
@@ -294,7 +294,7 @@ impl Log {
                     )
                 });
             if let Err(error) = written {
-                tracing::warn!(%error, "index not written; it will be made again");
+                tracing::warn!(%error, "cannot write the index; it will be rebuilt");
             }
         }
         if let Some(file) = file

@@ -1,15 +1,16 @@
-//! Compaction: closed segments are written again without what nobody needs, and take the place of what was read.
+//! Compaction: rewrites closed segments without their obsolete records, and replaces the old files.
 //!
 //! ```text
 //!   read one or several neighbours -> <base>.<serial>.cleaned, synced
-//!   all that was written to the log until now synced: what replaces a record must not be lost after it
-//!   manifest replaced                             the commit: from here on the new file is the log
-//!   its seal removed, renamed to <base>.log       readers that are inside an old file go on reading it
-//!   index, time index and seal written, the other files that were read removed
+//!   sync the log, so that a record's replacement is durable before the record is dropped
+//!   replace the manifest                          the commit: from here on the new file is the log
+//!   remove the old seal, rename to <base>.log     readers that have an old file open keep reading it
+//!   write the indexes and the seal, remove the other old files
 //! ```
 //!
-//! A crash before the commit leaves a file that belongs to nothing; one after it leaves a change that the next open
-//! finishes. Offsets never change: a batch keeps its first and last offset, and where batches are gone the manifest says so.
+//! After a crash before the commit, the next open removes the new file. After a crash later, it finishes the change.
+//! Offsets never change: a batch keeps its first and last offset, and the manifest records where batches may be
+//! missing.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -33,15 +34,15 @@ use output::Output;
 pub(crate) use pace::Pace;
 use sift::{Sifted, Sifter};
 
-/// Says what stays of a log that is compacted. Called batch by batch in order of offsets, off the runtime; it may lock
-/// for a moment.
+/// Decides which records survive compaction. It is called for each batch in offset order, outside the async runtime,
+/// and may take a lock briefly.
 pub trait Keep {
-    /// Answers, in `stay`, for each record of a batch whether it stays. `stay` comes in empty; a record without an
-    /// answer stays.
+    /// Pushes one flag per record onto `stay`, which starts empty: `true` keeps the record. Records without a flag are
+    /// kept.
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>);
 
-    /// All the deletions that it let go while they were the newest of their key lie below this offset (exclusive). What
-    /// remains of the log does not tell that those keys were deleted.
+    /// An offset above every dropped tombstone that was its key's newest record. Below it, the log may no longer show
+    /// that a key was deleted.
     fn deletions_below(&self) -> Offset {
         Offset::ZERO
     }
@@ -50,47 +51,47 @@ pub trait Keep {
 /// How far to compact, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactOptions {
-    /// What lies at or above stays as it is, so it is never past what is committed (exclusive).
+    /// Only records below this offset are compacted. It must not exceed the committed mark.
     pub below: Offset,
-    /// Bytes read a second; none for as fast as the disk is.
+    /// The limit on bytes read per second. `None` means no limit.
     pub bytes_per_second: Option<u64>,
 }
 
-/// What a compaction did.
+/// Statistics of one compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compacted {
     /// Bytes of the segments that were replaced.
     pub bytes_before: u64,
-    /// Bytes of those that took their place.
+    /// Bytes of the new segments.
     pub bytes_after: u64,
-    /// Bytes read, also of segments that were left as they are.
+    /// Bytes read, including those of unchanged segments.
     pub bytes_read: u64,
     /// Segments that were replaced.
     pub segments: usize,
-    /// Records that are gone.
+    /// Records that were dropped.
     pub records_dropped: u64,
-    /// Below it (exclusive) history is collapsed.
+    /// The log is now compacted below this offset (exclusive).
     pub cleaned_to: Offset,
 }
 
-/// Why a log was not compacted, or not to the end. What was done before stays done.
+/// Why a compaction failed. Segments that it committed earlier stay compacted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactFailed {
     /// There is no room for the new file beside the old ones.
     #[error("{needed} bytes are needed and {available} are available")]
     Full {
-        /// What it may take.
+        /// The bytes needed.
         needed: u64,
-        /// What there is.
+        /// The bytes available.
         available: u64,
     },
-    /// The log is damaged; what is damaged is not written again.
+    /// The log is damaged. Compaction never rewrites a damaged segment.
     #[error(transparent)]
     Damaged(#[from] Damage),
-    /// The disk failed. Unless the log is poisoned by it, nothing was changed.
+    /// The disk failed. Nothing was changed, unless the failure poisoned the log.
     #[error(transparent)]
     Io(#[from] DiskError),
-    /// A disk failure left the log in doubt.
+    /// The log could not be synced, and is poisoned.
     #[error(transparent)]
     NotDurable(#[from] SyncFailed),
 }
@@ -105,8 +106,8 @@ pub struct CompactJob {
 }
 
 impl Log {
-    /// What could be compacted now: the closed segments that are durable and sealed, from the oldest on, as far as they
-    /// begin below `options.below`. Retention leaves them alone until the job is dropped.
+    /// Returns a job for the oldest segments that are closed, durable and sealed, and begin below `options.below`.
+    /// Retention skips them until the job is dropped.
     ///
     /// # Errors
     /// After an earlier disk failure; see [`SyncFailed::Poisoned`].
@@ -141,7 +142,7 @@ impl Log {
         })
     }
 
-    /// Compacts what is closed; see [`Log::begin_compact`] and [`CompactJob::run`].
+    /// Compacts the closed segments; see [`Log::begin_compact`] and [`CompactJob::run`].
     pub fn compact(
         &mut self,
         options: CompactOptions,
@@ -152,15 +153,15 @@ impl Log {
         job.run(keep, settle, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Closes the active segment, makes it durable and seals it, so that it can be compacted. Answers where the new one
-    /// begins. An empty one is left as it is.
+    /// Closes, syncs and seals the active segment, so that it can be compacted. Returns the new segment's first offset.
+    /// An empty segment is not closed.
     pub fn close_segment(&mut self) -> Result<Offset, RollFailed> {
         self.begin_close_segment()?;
         self.sync()?;
         Ok(Offset(self.active.base))
     }
 
-    /// The same without waiting for the disk.
+    /// Like [`Log::close_segment`], but does not sync or seal.
     pub(crate) fn begin_close_segment(&mut self) -> Result<(), super::AppendFailed> {
         if self.shared.is_poisoned() {
             return Err(super::AppendFailed::Poisoned);
@@ -176,10 +177,10 @@ impl Log {
 /// Why the active segment was not closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RollFailed {
-    /// There is no new one.
+    /// The new segment could not be created.
     #[error(transparent)]
     Append(#[from] super::AppendFailed),
-    /// The old one could not be made durable.
+    /// The old segment could not be synced.
     #[error(transparent)]
     Sync(#[from] SyncFailed),
 }
@@ -199,10 +200,11 @@ impl CompactJob {
         self.segments.iter().map(|segment| segment.bytes()).sum()
     }
 
-    /// Reads the segments and replaces those of which something goes, or which are small and lie side by side. Blocking;
-    /// appends and reads go on. `settle` is called before each commit and makes durable all that was written until then:
-    /// what replaces a record must not be lost after the record has gone. `pause` is called with the bytes read since its last call, four times a mebibyte; it may
-    /// wait, and may end the compaction, which keeps what was committed.
+    /// Rewrites the segments that lose records, and merges small neighbours. Blocking; appends and reads continue.
+    ///
+    /// `settle` runs before each commit and must sync the log, so that a record's replacement is durable before the
+    /// record is dropped. `pause` runs about every 256 KiB, with the bytes read since its last call. It may wait, or
+    /// break to stop the compaction. Committed segments then stay compacted.
     pub fn run(
         &self,
         keep: &mut dyn Keep,
@@ -213,7 +215,7 @@ impl CompactJob {
         if self.shared.is_poisoned() {
             return Err(SyncFailed::Poisoned.into());
         }
-        // The names of the segments that follow: without one, the newest compacted segment would be the end of the log.
+        // Make the names of the later segments durable. If they were lost, the log would end with a compacted segment.
         let disk = self.shared.files.disk().as_ref();
         self.shared
             .sync(|| durable::sync_later(disk, &self.shared.dir))?;
@@ -233,7 +235,7 @@ impl CompactJob {
 
 /// Why a run ended early.
 enum Ended {
-    /// Whoever was asked said so.
+    /// The `pause` callback returned a break.
     Stopped,
     Failed(CompactFailed),
 }
@@ -251,7 +253,7 @@ struct Run<'a> {
     pace: Pace<'a>,
     settle: &'a mut dyn FnMut() -> Result<(), SyncFailed>,
     manifest: &'a mut Manifest,
-    /// Of the last batch that was seen.
+    /// The generation of the last batch read.
     generation: u32,
     done: Compacted,
 }
@@ -266,14 +268,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Compacts the first segments of a row; answers how many. They become one segment.
+    /// Compacts the first segments of `row` into one, and returns how many it took.
     fn group(&mut self, row: &[Arc<Segment>]) -> Result<usize, Ended> {
         let base = row.first().map_or(0, |segment| segment.base);
         let mut output: Option<Output> = None;
         let mut taken: Vec<Arc<Segment>> = Vec::new();
         for segment in row {
             if !taken.is_empty() {
-                if !self.goes_on(&taken, output.as_ref(), segment) {
+                if !self.should_merge(&taken, output.as_ref(), segment) {
                     break;
                 }
                 if output.is_none() {
@@ -288,7 +290,7 @@ impl Run<'_> {
                 return Err(ended);
             }
         }
-        self.manifest_reaches(&taken);
+        self.advance_cleaned_to(&taken);
         let count = taken.len();
         if let Some(output) = output {
             self.commit(output, &taken)?;
@@ -296,8 +298,13 @@ impl Run<'_> {
         Ok(count)
     }
 
-    /// Whether the next segment joins those that were taken.
-    fn goes_on(&self, taken: &[Arc<Segment>], output: Option<&Output>, next: &Segment) -> bool {
+    /// Whether to merge `next` with the segments in `taken`.
+    fn should_merge(
+        &self,
+        taken: &[Arc<Segment>],
+        output: Option<&Output>,
+        next: &Segment,
+    ) -> bool {
         let Some(first) = taken.first() else {
             return true;
         };
@@ -308,7 +315,7 @@ impl Run<'_> {
             return false;
         }
         match output {
-            // Nothing has gone so far: only worth while for crumbs.
+            // No record was dropped so far, so a rewrite only pays for small segments.
             None => read <= target / 2,
             Some(output) => {
                 let bytes = output.bytes() + next.bytes();
@@ -319,10 +326,11 @@ impl Run<'_> {
         }
     }
 
-    /// A new file with all that is in the segments taken so far, of which nothing goes.
+    /// Creates the output file and copies the segments in `taken` into it unchanged.
     fn begin_output(&mut self, base: u64, taken: &[Arc<Segment>]) -> Result<Output, Ended> {
         let shared = &self.job.shared;
-        // Only this much is known to stay. A full disk must not keep a log from shrinking to almost nothing.
+        // Require space only for the bytes that are known to stay. A log that shrinks to almost nothing must be able to
+        // do so on a full disk.
         let needed = taken.iter().map(|segment| segment.bytes()).sum::<u64>() + ROOM_LEFT_BYTES;
         let space = shared
             .files
@@ -343,7 +351,7 @@ impl Run<'_> {
         Ok(output)
     }
 
-    /// Reads the segment that was taken last into the output, which begins where something goes for the first time.
+    /// Filters the last segment of `taken` into the output. Creates the output when the first record is dropped.
     fn sift(&mut self, taken: &[Arc<Segment>], output: &mut Option<Output>) -> Result<(), Ended> {
         let (shared, Some((segment, before))) = (&self.job.shared, taken.split_last()) else {
             return Ok(());
@@ -374,7 +382,7 @@ impl Run<'_> {
                 let base = before.first().unwrap_or(segment).base;
                 let mut begun = self.begin_output(base, before)?;
                 let copied = begun.copy(shared, segment, found.position);
-                // What was created has to be abandoned by whoever hears of the failure.
+                // Store the output before returning an error, so that the caller removes its file.
                 *output = Some(begun);
                 copied?;
             }
@@ -391,21 +399,21 @@ impl Run<'_> {
         }
     }
 
-    /// Takes note of how far history is collapsed once the segments taken are done.
-    fn manifest_reaches(&mut self, taken: &[Arc<Segment>]) {
+    /// Advances `cleaned_to` in the manifest past the segments in `taken`.
+    fn advance_cleaned_to(&mut self, taken: &[Arc<Segment>]) {
         let next = taken.last().map_or(0, |segment| segment.next());
         let next = next.min(self.job.options.below.0);
         self.manifest.cleaned_to = self.manifest.cleaned_to.max(next);
     }
 
-    /// Writes down what no commit has, and says what was done.
+    /// Saves any progress that no commit has saved, and returns the statistics.
     fn finish(mut self, ended: Result<(), Ended>) -> Result<Compacted, CompactFailed> {
         let shared = &self.job.shared;
         self.done.records_dropped = self.sifter.dropped();
         match ended {
             Ok(()) | Err(Ended::Stopped) => {}
             Err(Ended::Failed(failed)) => {
-                // What was not written down is not so.
+                // Discard the progress that was not saved.
                 self.manifest.cleaned_to = shared.cleaned_to();
                 self.manifest.tombstone_floor = shared.tombstone_floor();
                 return Err(failed);
@@ -421,8 +429,8 @@ impl Run<'_> {
     }
 }
 
-/// How many segments' worth is read for one new segment: what an interruption makes to be read again.
+/// The most input for one new segment, in segment sizes. It bounds the work that an interruption wastes.
 const GROUP_SEGMENTS_MAX: u64 = 8;
 
-/// What compaction leaves free on the disk.
+/// The space that compaction leaves free on the disk.
 const ROOM_LEFT_BYTES: u64 = 1024 * 1024;

@@ -1,10 +1,10 @@
-//! How far a walk over a segment has come, and the durable mark for that place.
+//! Tracks how far a segment has been scanned, and builds the durable mark for that position.
 
 use super::mark::{MARK_BYTES, Mark};
 use super::scan::{Found, Scan};
 use crate::disk::Disk;
 
-/// A batch boundary in a segment and what lies before it.
+/// A batch boundary in a segment, with a summary of the batches before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct End {
     /// The segment, by its first offset.
@@ -39,7 +39,7 @@ impl End {
         self.generation = u32::try_from(found.header.leader_epoch).unwrap_or(0);
     }
 
-    /// The mark that says a log is durable up to here.
+    /// Encodes a durable mark at this boundary.
     pub(crate) fn mark(&self, disk: &dyn Disk) -> [u8; MARK_BYTES] {
         let mark = Mark {
             boot: disk.boot(),

@@ -1,4 +1,4 @@
-//! The open files of a data directory: as many as are allowed, least recently used closed first.
+//! A cache of a data directory's open files. It closes the least recently used file first.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,15 +12,15 @@ use parking_lot::{Mutex, MutexGuard};
 use super::index::Index;
 use crate::disk::{Disk, DiskFile};
 
-/// The files of one data directory that are open for reading, with their indexes. A file that a reader still
-/// holds stays open until it lets go; the bound is on what is kept besides.
+/// The files of one data directory that are open for reading, with their indexes. An evicted file stays open while a
+/// reader holds it, and does not count against the limit.
 #[derive(Debug)]
 pub struct OpenFiles {
     disk: Arc<dyn Disk>,
     capacity: usize,
     next_id: AtomicU64,
     cache: Mutex<Cache>,
-    /// When a read of a single batch may next check a whole segment.
+    /// The earliest time at which a single-batch read may check a whole segment again.
     next_check: Mutex<Instant>,
 }
 
@@ -38,7 +38,7 @@ struct Slot {
 }
 
 impl OpenFiles {
-    /// Over a disk, keeping at most `files` open.
+    /// Creates a cache that keeps at most `files` files open.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, files: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -71,17 +71,17 @@ impl OpenFiles {
         is_due
     }
 
-    /// An identity for a segment, never given twice.
+    /// Returns a unique id for a segment.
     pub(crate) fn new_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The file of a segment, opened when it is not.
+    /// Returns a segment's file, and opens it if necessary.
     pub(crate) fn open(&self, id: u64, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(slot) = self.cache().touch(id) {
             return Ok(Arc::clone(&slot.file));
         }
-        // The lock is not held while the disk works: two readers may open the same file, and one is kept.
+        // Open without the lock. If two readers open the same file, the cache keeps one of the handles.
         let file = self.disk.open(path)?;
         self.cache().keep(id, Arc::clone(&file), self.capacity);
         Ok(file)
@@ -99,7 +99,7 @@ impl OpenFiles {
         }
     }
 
-    /// Lets a segment's file go.
+    /// Removes a segment's file from the cache.
     pub(crate) fn forget(&self, id: u64) {
         self.cache().slots.remove(&id);
     }

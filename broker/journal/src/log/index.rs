@@ -6,8 +6,8 @@
 //!                                                           of the batch that reached it
 //! ```
 //!
-//! Both are derived: an index that is missing, short, stale or wrong costs a scan, never an answer. Each answer is
-//! proved against the batch it points at; see `Segment::locate`.
+//! Both are derived from the segment. A missing, short, stale or wrong index costs a scan but never gives a wrong
+//! result, because each entry is checked against its batch when it is used.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -16,9 +16,9 @@ use crate::limits;
 /// An entry of the offset index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Point {
-    /// Last offset of a batch, less the segment's base.
+    /// The last offset of a batch, relative to the segment's base.
     pub(crate) last: u32,
-    /// Where that batch begins.
+    /// The batch's byte position.
     pub(crate) position: u32,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Point {
 pub(crate) struct Moment {
     /// The largest time so far.
     pub(crate) timestamp: i64,
-    /// Last offset of the batch that reached it, less the segment's base.
+    /// The last offset of the batch with that time, relative to the segment's base.
     pub(crate) last: u32,
 }
 
@@ -41,25 +41,25 @@ pub(crate) struct Index {
     pub(crate) points: Vec<Point>,
     /// Sparse running maxima, increasing.
     pub(crate) moments: Vec<Moment>,
-    /// Where the newest point's batch begins; zero while there is none.
+    /// The position of the newest point's batch, or zero if there is no point yet.
     indexed: u64,
     /// The running maximum and where it was reached.
     highest: Option<Moment>,
 }
 
-/// What an index needs to know of a batch.
+/// The facts about a batch that the indexes need.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexedBatch {
-    /// Where it begins in the segment.
+    /// Its byte position in the segment.
     pub(crate) position: u64,
-    /// Its last offset, less the segment's base.
+    /// Its last offset, relative to the segment's base.
     pub(crate) last: u32,
     /// Its largest record time; negative when it has none.
     pub(crate) max_timestamp: i64,
 }
 
 impl Index {
-    /// Takes note of the next batch.
+    /// Adds the next batch to the indexes.
     pub(crate) fn note(&mut self, batch: IndexedBatch) {
         if self
             .highest
@@ -86,7 +86,7 @@ impl Index {
         self.note_time();
     }
 
-    /// Writes down the running maximum if it has grown.
+    /// Adds the running maximum to the time index if it has grown.
     fn note_time(&mut self) {
         let Some(highest) = self.highest else { return };
         let newer = self
@@ -103,13 +103,13 @@ impl Index {
         self.note_time();
     }
 
-    /// The newest point whose batch does not begin after `offset`: where a search for it starts.
+    /// The point at which a search for `offset` starts: the newest one whose batch ends at or before it.
     pub(crate) fn before(&self, offset: u32) -> Option<Point> {
         let after = self.points.partition_point(|point| point.last <= offset);
         self.points.get(after.checked_sub(1)?).copied()
     }
 
-    /// The newest moment earlier than `timestamp`: no record up to it is of that time or later.
+    /// The newest moment before `timestamp`. All records up to it are earlier than `timestamp`.
     pub(crate) fn earlier(&self, timestamp: i64) -> Option<Moment> {
         let after = self
             .moments
@@ -117,7 +117,7 @@ impl Index {
         self.moments.get(after.checked_sub(1)?).copied()
     }
 
-    /// Where the batches that the indexes know nothing of begin to be searched.
+    /// The last point. A scan for batches that are not indexed yet starts there.
     pub(crate) fn tail(&self) -> Option<Point> {
         self.points.last().copied()
     }
@@ -137,8 +137,8 @@ impl Index {
         (points, moments)
     }
 
-    /// The indexes in two files, if they can be those of a segment of `bytes`: whole entries, both columns
-    /// increasing, inside the segment. Whether they are is proved at each use.
+    /// Decodes the two index files of a segment of `bytes`. `None` unless the entries are whole, increasing and inside
+    /// the segment. Each entry is also checked against its batch when it is used.
     pub(crate) fn decode(mut points: &[u8], mut moments: &[u8], bytes: u64) -> Option<Self> {
         if !points.len().is_multiple_of(POINT_BYTES) || !moments.len().is_multiple_of(MOMENT_BYTES)
         {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_has_a_point_per_spacing_and_survives_its_files() {
+    fn an_index_has_one_point_per_spacing_and_round_trips() {
         let index = filled();
         assert_eq!(index.points.len(), 49);
         assert_eq!(index.before(0), None);

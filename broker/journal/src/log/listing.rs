@@ -1,4 +1,4 @@
-//! The files of a log's directory, and which of them are the log.
+//! Lists a log's directory, and sorts its files into segments and leftovers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ pub(crate) struct ListedSegment {
     pub(crate) bytes: u64,
     /// The part that compaction wrote.
     pub(crate) sparse: Option<Sparse>,
-    /// Compaction committed it, but it still has the name that it was written with, with this serial.
+    /// The serial in the file's temporary name, if compaction committed it but has not renamed it yet.
     pub(crate) swap: Option<u64>,
 }
 
 impl ListedSegment {
-    /// Where the file is.
+    /// The file's current path.
     pub(crate) fn path(&self, dir: &Path) -> PathBuf {
         match self.swap {
             Some(serial) => names::cleaned(dir, self.base, serial),
@@ -36,17 +36,17 @@ impl ListedSegment {
 pub(crate) struct Listing {
     /// Segments, oldest first.
     pub(crate) logs: Vec<ListedSegment>,
-    /// What an interrupted change left behind.
+    /// Files that an interrupted change left behind.
     pub(crate) leftovers: Vec<String>,
     pub(crate) exists: bool,
-    /// What compaction did; blank when that cannot be read.
+    /// The compaction manifest. Blank if it cannot be read.
     pub(crate) manifest: Manifest,
-    /// Why that cannot be read.
+    /// The error, if the manifest cannot be read.
     pub(crate) bad_manifest: Option<Damage>,
 }
 
 impl Listing {
-    /// Looks into a directory, which may be missing.
+    /// Lists a directory, which may be missing.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, DiskError> {
         let entries = match disk.list(dir) {
             Ok(entries) => entries,
@@ -69,7 +69,7 @@ impl Listing {
             }
         }
         let leftovers = entries.iter().filter(|entry| found.is_leftover(entry));
-        // A marker is removed last: without it, the segments that it replaces would count again.
+        // Remove markers last. Without its marker, the segments that a trim replaced would be part of the log again.
         let leftovers = leftovers.chain(markers);
         Ok(Self {
             leftovers: leftovers.map(|entry| entry.name.clone()).collect(),
@@ -84,7 +84,7 @@ impl Listing {
 /// The files that can be segments.
 struct Found {
     logs: BTreeMap<u64, ListedSegment>,
-    /// Base and serial of what compaction wrote, and its length.
+    /// The length of each file that compaction wrote, by base and serial.
     cleaned: BTreeMap<(u64, u64), u64>,
     /// Segments that compaction or a trim replaced by one of another name.
     replaced: BTreeSet<u64>,
@@ -113,7 +113,7 @@ impl Found {
         found
     }
 
-    /// Believes the manifest. A segment of it that is not there at all was removed by retention later.
+    /// Applies the manifest. If a segment in it has no file, retention has removed that segment since.
     fn follow(&mut self, manifest: &Manifest) {
         for entry in &manifest.entries {
             let written = self.cleaned.remove(&(entry.base, entry.serial));
@@ -140,7 +140,7 @@ impl Found {
         }
     }
 
-    /// Believes a start marker, if its segment got its name.
+    /// Applies a start marker, if the trimmed segment was already renamed into place.
     fn start_at(&mut self, base: u64) {
         if self.logs.contains_key(&base) {
             let kept = self.logs.split_off(&base);
@@ -149,7 +149,7 @@ impl Found {
         }
     }
 
-    /// Whether a file is what an interrupted change left behind.
+    /// Whether an interrupted change left this file behind.
     fn is_leftover(&self, entry: &Entry) -> bool {
         match names::parse(&entry.name) {
             Some((base, Kind::Log)) => self.replaced.contains(&base),

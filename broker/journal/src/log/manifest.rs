@@ -1,7 +1,7 @@
-//! Which segments compaction wrote, and what that took from the log.
+//! The compaction manifest, which lists the compacted segments and how far the log is compacted.
 //!
-//! It is replaced as a whole, and replacing it is what commits a compaction: from then on the segments that were read are
-//! no longer part of the log, whatever files are still there.
+//! Replacing this file commits a compaction. From then on the old segments are not part of the log, even if their files
+//! still exist.
 //!
 //! ```text
 //! magic "FXCM" u32 | version u16 | flags u16 | serial u64 | cleaned to u64 | tombstone floor u64 | segments u32 |
@@ -23,11 +23,11 @@ const HEAD_BYTES: usize = 36;
 const ENTRY_BYTES: usize = 32;
 const SUM_BYTES: usize = 4;
 
-/// The front of a segment from which records may be missing. After its `bytes` the next offset is `next`, whatever its
-/// last batch says, and from there on the segment is dense.
+/// The compacted front of a segment, in which offsets may be missing. The batch after the first `bytes` starts at
+/// `next`, wherever the previous batch ended. The rest of the segment has no gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sparse {
-    /// How long it is.
+    /// Its length in bytes.
     pub(crate) bytes: u64,
     /// First offset after it.
     pub(crate) next: u64,
@@ -39,20 +39,20 @@ pub(crate) struct Entry {
     /// Its first offset, and the name of its file.
     pub(crate) base: u64,
     pub(crate) sparse: Sparse,
-    /// Tells its file from every other that was made for this base; see [`names::cleaned`].
+    /// Distinguishes its file from others written for the same base; see [`names::cleaned`].
     pub(crate) serial: u64,
 }
 
 /// The manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// Serial of the newest segment that was committed. None is given twice.
+    /// The serial of the newest committed segment. Serials are never reused.
     pub(crate) serial: u64,
-    /// Below it (exclusive) history is collapsed.
+    /// The log is compacted below this offset (exclusive).
     pub(crate) cleaned_to: u64,
-    /// Below it (exclusive) deletions may be gone.
+    /// Compaction may have dropped tombstones below this offset (exclusive).
     pub(crate) tombstone_floor: u64,
-    /// In order of their bases.
+    /// The compacted segments, sorted by base.
     pub(crate) entries: Vec<Entry>,
 }
 
@@ -60,7 +60,7 @@ impl Manifest {
     /// Reads the manifest of a log. A log that was never compacted has none.
     ///
     /// # Errors
-    /// The disk's. One that cannot be read is damage, for it was never half written.
+    /// The outer error is an I/O error. A manifest that does not decode is damage, because it is replaced atomically.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Result<Self, Damage>, DiskError> {
         let path = dir.join(names::MANIFEST);
         let Some(bytes) = spare::read(disk, &path, |file, _| Self::decode(file).is_none())? else {
@@ -74,7 +74,7 @@ impl Manifest {
         }))
     }
 
-    /// Puts it into its place; durable when it returns.
+    /// Replaces the manifest file durably.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
         spare::replace(disk, &dir.join(names::MANIFEST), &self.encode())
     }
@@ -86,12 +86,12 @@ impl Manifest {
         }
     }
 
-    /// Whether there is anything to be written down.
+    /// Whether the manifest has nothing to record.
     pub(crate) fn is_blank(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Takes a segment in that replaces all between its ends.
+    /// Adds a segment, and removes the entries that it replaces.
     pub(crate) fn put(&mut self, entry: Entry) {
         let replaced = entry.base..entry.sparse.next.max(entry.base + 1);
         self.entries.retain(|held| !replaced.contains(&held.base));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_survives_its_file_and_no_flipped_bit_does() {
+    fn a_manifest_round_trips_and_any_flipped_bit_is_detected() {
         let manifest = Manifest {
             serial: 7,
             cleaned_to: 90,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_takes_the_place_of_all_that_lie_in_it() {
+    fn a_new_entry_replaces_the_entries_that_it_covers() {
         let mut manifest = Manifest::default();
         for held in [
             entry(0, 10, 1),

@@ -1,7 +1,7 @@
-//! The durable mark: how far a log is known to have been synced, and in which run of the machine.
+//! The durable mark, which records how far a log has been synced and during which boot.
 //!
-//! It is rewritten in place after each sync and not synced itself: an older mark only makes recovery assume less.
-//! One sector is written whole or not at all, and the mark fits in one.
+//! It is overwritten after each sync but is not synced itself, because a stale mark only makes recovery more cautious.
+//! It fits in one sector, so the write is atomic.
 //!
 //! ```text
 //! magic "FXDM" u32 | version u16 | flags u16 | boot 16 bytes | segment base u64 | bytes u64 |
@@ -21,12 +21,12 @@ const BOOT_GIVEN: u16 = 1;
 /// Length of the file.
 pub(crate) const MARK_BYTES: usize = 64;
 
-/// Everything before this place has been synced.
+/// A position in the log up to which everything has been synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// The run of the machine in which it was written.
+    /// The boot during which the mark was written.
     pub(crate) boot: Option<Boot>,
-    /// The segment, by its first offset. All older segments are durable whole.
+    /// The segment's first offset. All older segments are fully durable.
     pub(crate) segment: u64,
     /// Durable bytes of that segment.
     pub(crate) bytes: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Mark {
     pub(crate) next: u64,
     /// Largest record time among those bytes, or -1.
     pub(crate) max_timestamp: i64,
-    /// The newest generation under which batches may have been appended, whether or not any of them is left.
+    /// The newest generation that may have appended batches, even if none of them remains.
     pub(crate) last_generation: u32,
 }
 
@@ -58,7 +58,7 @@ impl Mark {
         file
     }
 
-    /// The mark, if the bytes are one and pass its checksum.
+    /// Decodes a mark. `None` if it is malformed or fails its checksum.
     pub(crate) fn decode(file: &[u8]) -> Option<Self> {
         let (body, mut sum) = file.get(..MARK_BYTES)?.split_at_checked(MARK_BYTES - 4)?;
         if crc32c::crc32c(body) != sum.get_u32() {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_survives_its_file_and_no_flipped_bit_does() {
+    fn a_mark_round_trips_and_any_flipped_bit_is_detected() {
         let mark = Mark {
             boot: Some([7; 16]),
             segment: 40,

@@ -12,7 +12,7 @@
 //! first.900                        a replica's oldest segment has this base
 //! compacted.manifest               which segments compaction wrote
 //! compacted.manifest.spare         its second copy
-//! 00000000000000000000.7.cleaned   a segment that compaction writes, or has written and not yet put into its place
+//! 00000000000000000000.7.cleaned   a compacted segment that is not yet renamed into place
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -39,29 +39,29 @@ pub(crate) const NEXT: &str = "next.log";
 /// Name of the append times.
 pub(crate) const APPEND_TIMES: &str = "append.times";
 
-/// Name of the rest of a trimmed segment while it is copied.
+/// The temporary name of a trimmed segment's copy.
 pub(crate) const TRIM_COPY: &str = "trim.tmp";
 
-/// Path of the marker that says that the segment of this base replaces all older ones.
+/// The path of the marker that makes the segment at `base` the start of the log.
 pub(crate) fn start_marker(dir: &Path, base: u64) -> PathBuf {
     dir.join(format!("{base:020}.start"))
 }
 
-/// The base in the name of such a marker.
+/// Parses the base from a start marker's name.
 pub(crate) fn parse_start_marker(name: &str) -> Option<u64> {
     let (base, _) = parse(&format!("{}.log", name.strip_suffix(".start")?))?;
     Some(base)
 }
 
-/// Name of the manifest of compaction.
+/// Name of the compaction manifest.
 pub(crate) const MANIFEST: &str = "compacted.manifest";
 
-/// Path of a segment that compaction writes, before it takes its place. No two have the same serial.
+/// The temporary path of a segment that compaction writes. Each has a unique serial.
 pub(crate) fn cleaned(dir: &Path, base: u64, serial: u64) -> PathBuf {
     dir.join(format!("{base:020}.{serial}.cleaned"))
 }
 
-/// What the name of such a file says: base and serial.
+/// Parses the base and serial from a compacted segment's temporary name.
 pub(crate) fn parse_cleaned(name: &str) -> Option<(u64, u64)> {
     let (digits, rest) = name.split_once('.')?;
     let (base, _) = parse(&format!("{digits}.log"))?;
@@ -69,7 +69,7 @@ pub(crate) fn parse_cleaned(name: &str) -> Option<(u64, u64)> {
     Some((base, serial))
 }
 
-/// All that is derived from a segment and goes with it.
+/// The files that are derived from a segment and removed with it.
 pub(crate) const DERIVED: [Kind; 3] = [Kind::Seal, Kind::TimeIndex, Kind::Index];
 
 /// Path of one of a segment's files.
@@ -83,7 +83,7 @@ pub(crate) fn path(dir: &Path, base: u64, kind: Kind) -> PathBuf {
     dir.join(format!("{base:020}.{ending}"))
 }
 
-/// What a file name says, if it names a segment's file.
+/// Parses the base and kind from the name of a segment's file.
 pub(crate) fn parse(name: &str) -> Option<(u64, Kind)> {
     let (digits, ending) = name.split_once('.')?;
     if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -1,4 +1,4 @@
-//! What is asked of a log, and what it answers.
+//! A log's options, results and errors.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use felix_model::{Generation, Offset};
 use crate::disk::DiskError;
 use crate::limits;
 
-/// How a log is laid out. What belongs to a stream's meaning (retention, sync mode) is given where it is used.
+/// Storage options of a log. Retention and the sync mode are passed to the calls that use them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// Size in bytes at which a segment is rolled; a larger batch gets a segment to itself.
@@ -25,31 +25,30 @@ impl Default for LogOptions {
     }
 }
 
-/// What opening a log found.
+/// The state of a log after recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// Oldest offset still held.
     pub start: Offset,
     /// One past the newest offset held (exclusive). Everything below it is durable.
     pub end: Offset,
-    /// The newest generation that batches may have been appended under; zero for a new log. After an unclean open the
-    /// next higher one is remembered as well, durably, before this is answered.
+    /// The newest generation that may have appended batches, or zero for a new log. After an unclean open, the next
+    /// generation is already stored in the durable mark.
     pub last_generation: Generation,
     /// Largest record time in unix ms, or -1 for an empty log.
     pub max_timestamp: i64,
-    /// Bytes of log held.
+    /// The log's size in bytes.
     pub bytes: u64,
     /// Bytes cut off the end as a torn tail.
     pub truncated_bytes: u64,
-    /// Bytes that had been durable and are gone, cut off or missing: the medium lost what it had promised to keep.
+    /// Bytes that had been synced but were missing or had to be cut off. Above zero, the disk has lost data.
     pub lost_durable_bytes: u64,
-    /// Whether the log had been closed in order in this run of the machine, with all of it known to be durable. When
-    /// false, offsets at or above `end` may have been handed out before the crash, so the caller appends under
-    /// `last_generation + 1`.
+    /// Whether the log was closed cleanly during this boot, with everything durable. If not, offsets at or above `end`
+    /// may have been given out before the crash, so the caller must append under `last_generation + 1`.
     pub clean: bool,
 }
 
-/// Where a log is broken and how.
+/// The location and kind of damage in a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} is damaged at byte {position} (offset {offset}): {kind}", file.display())]
 pub struct Damage {
@@ -59,28 +58,28 @@ pub struct Damage {
     pub position: u64,
     /// The offset expected there.
     pub offset: Offset,
-    /// What is wrong.
+    /// The kind of damage.
     pub kind: DamageKind,
 }
 
-/// What is wrong at a damaged place.
+/// The kinds of damage in a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DamageKind {
-    /// The batch does not pass its own checks.
+    /// The batch is malformed or fails its checksum.
     #[error("{0}")]
     Batch(String),
-    /// A good batch with an offset that does not follow.
+    /// An intact batch starts at the wrong offset.
     #[error("expected offset {expected}, found {found}")]
     Gap {
-        /// What the batch before it, or the file name, asks for.
+        /// The offset that the previous batch, or the file name, implies.
         expected: Offset,
-        /// What is written there.
+        /// The offset in the batch.
         found: Offset,
     },
-    /// What says which segments were compacted cannot be read.
-    #[error("the manifest of compaction is unreadable")]
+    /// The compaction manifest cannot be read.
+    #[error("the compaction manifest is unreadable")]
     Manifest,
-    /// A segment that must be there is not.
+    /// A segment is missing from the log.
     #[error("no segment holds the offsets from {expected} to {found}")]
     MissingSegment {
         /// First offset missing.
@@ -93,13 +92,13 @@ pub enum DamageKind {
 /// Why a log was not opened. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenRefused {
-    /// The log is damaged where a crash cannot explain it.
+    /// The log has damage that a crash cannot explain.
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// The disk failed.
     #[error(transparent)]
     Io(#[from] DiskError),
-    /// The journal has a log open in this directory that is not closed yet.
+    /// The journal already has this directory's log open.
     #[error("the log in {} is open already", dir.display())]
     InUse {
         /// The directory.
@@ -107,17 +106,17 @@ pub enum OpenRefused {
     },
 }
 
-/// Why an append was not done, or not to its end: batches below [`crate::Log::end`] are in the log, the others are not and
-/// their offsets are free.
+/// Why an append failed, perhaps part-way. Batches below [`crate::Log::end`] are in the log. The others are not, and
+/// their offsets can be used again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendFailed {
-    /// No room; trying again later can help.
+    /// The disk is full. A later retry may succeed.
     #[error("the disk is full")]
     Full,
     /// The disk failed the write.
     #[error(transparent)]
     Io(DiskError),
-    /// An earlier failure left the log in doubt; only opening it again can help.
+    /// An earlier failure poisoned the log. It refuses writes until it is opened again.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
     /// The caller's batches do not continue the log.
@@ -139,7 +138,7 @@ pub enum SyncFailed {
     /// The disk failed this sync.
     #[error(transparent)]
     Io(DiskError),
-    /// An earlier failure left the log in doubt.
+    /// An earlier failure poisoned the log.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
 }

@@ -1,14 +1,15 @@
-//! What recovery would do, without doing it.
+//! Plans a log's recovery without changing any file.
 //!
-//! What the manifest of compaction says comes first: the segments that it replaced are leftovers, and one that it
-//! committed is there under the name it was written with until it has taken its place.
+//! The compaction manifest applies first. The segments that it replaced are leftovers, and a segment that it committed
+//! may still have its temporary name.
 //!
-//! The rules, in the order in which they are tried for the first place that is not a good batch:
+//! At the first bad batch, the first matching rule applies:
 //!
-//! 1. The machine lost power since the mark was written, and the place is past the mark: what follows was never
-//!    known to be durable and may have been written in any order. Cut there.
-//! 2. It is in the newest segment and no good batch follows: a torn end. Cut there.
-//! 3. Anything else: refuse, and name the place. So is all that compaction wrote: it was durable before it counted.
+//! 1. The machine rebooted after the mark was written, and the batch is past the mark. Those bytes were not known to be
+//!    durable and may have reached the disk in any order. Cut the log there.
+//! 2. The batch is in the newest segment and no good batch follows. It is a torn tail. Cut the log there.
+//! 3. Otherwise refuse to open, and report the position. Damage in compacted data is always refused, because compaction
+//!    syncs before it commits.
 
 use std::path::{Path, PathBuf};
 
@@ -25,24 +26,24 @@ use super::{Damage, DamageKind, Kind, OpenRefused, names};
 use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::durable;
 
-/// What recovery found and would do.
+/// The state of a log's files, and the changes that recovery would make.
 #[derive(Debug)]
 pub(crate) struct Plan {
     /// The segments that stay, oldest first; empty when there is no log yet.
     pub(crate) segments: Vec<Planned>,
-    /// The mark, if there is one that can be believed.
+    /// The durable mark, if there is a valid one.
     pub(crate) mark: Option<Mark>,
-    /// What is cut off the end.
+    /// The torn tail to cut off.
     pub(crate) cut: Option<Cut>,
-    /// Files that belong to nothing.
+    /// Leftover files to remove.
     pub(crate) leftovers: Vec<String>,
-    /// What compaction did.
+    /// The compaction manifest.
     pub(crate) manifest: Manifest,
 }
 
 impl Plan {
-    /// How many durable bytes are gone: below a cut, or because the file ends between two batches and before its mark. Nothing
-    /// of ours leaves it so, since the mark is lowered before anything is cut.
+    /// How many synced bytes are lost, either to the cut or because the file ends before its mark. The journal never
+    /// causes this itself, because it lowers the mark before it truncates.
     pub(crate) fn lost_durable_bytes(&self) -> u64 {
         match (&self.cut, self.mark, self.segments.last()) {
             (Some(cut), _, _) => cut.durable_bytes,
@@ -60,31 +61,31 @@ pub(crate) struct Planned {
     pub(crate) base: u64,
     /// The part that compaction wrote.
     pub(crate) sparse: Option<Sparse>,
-    /// The serial in the name that its file still has.
+    /// The serial in the file's temporary name, if it has not been renamed yet.
     pub(crate) swap: Option<u64>,
-    /// How far it reaches after the cut.
+    /// Its extent after the cut.
     pub(crate) reach: Reach,
     pub(crate) last_generation: u32,
-    /// Its seal, when that can be believed.
+    /// Its seal, if that is valid.
     pub(crate) seal: Option<Seal>,
-    /// Its indexes and the checksum over its headers, when all of it was read.
+    /// Its indexes and the checksum of its headers, if the whole segment was read.
     pub(crate) read: Option<(Index, u32)>,
 }
 
-/// A torn end.
+/// A torn tail that recovery cuts off.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cut {
     /// The segment, by its first offset.
     pub(crate) segment: u64,
-    /// Where its good batches end.
+    /// The byte at which its good batches end.
     pub(crate) position: u64,
     /// Bytes cut, later segments included.
     pub(crate) bytes: u64,
-    /// Bytes of them that had been durable.
+    /// How many of those bytes had been durable.
     pub(crate) durable_bytes: u64,
-    /// Later segments that go.
+    /// The later segments to remove.
     pub(crate) dropped: Vec<u64>,
-    /// What is wrong there.
+    /// The defect at that position.
     pub(crate) why: DamageKind,
 }
 
@@ -96,12 +97,12 @@ pub(crate) fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, Dis
     };
     let mark = Mark::decode(&bytes);
     if mark.is_none() {
-        tracing::warn!(file = %path.display(), "durable mark is unreadable; the strict rules apply");
+        tracing::warn!(file = %path.display(), "durable mark is unreadable; recovery assumes that no write was lost");
     }
     Ok(mark)
 }
 
-/// Reads the seal of a segment, if it fits the file.
+/// Reads a segment's seal. `None` unless it matches the file's base and length.
 pub(crate) fn read_seal(
     disk: &dyn Disk,
     dir: &Path,
@@ -113,7 +114,7 @@ pub(crate) fn read_seal(
     Ok(seal.filter(|seal| seal.base == base && seal.bytes == bytes && seal.next >= base))
 }
 
-/// Says what opening the log in `dir` would do. Changes nothing.
+/// Plans the recovery of the log in `dir`. Changes nothing.
 pub(crate) fn plan(disk: &dyn Disk, dir: &Path, verify_bytes: u64) -> Result<Plan, OpenRefused> {
     let listing = Listing::read(disk, dir)?;
     if let Some(damage) = listing.bad_manifest {
@@ -131,7 +132,7 @@ pub(crate) fn plan(disk: &dyn Disk, dir: &Path, verify_bytes: u64) -> Result<Pla
         mark,
         verify: verified(&listing.logs, verify_bytes),
     };
-    planner.all_segments_are_there()?;
+    planner.check_no_segment_is_lost()?;
     let (segments, cut) = planner.walk()?;
     Ok(Plan {
         segments,
@@ -142,7 +143,7 @@ pub(crate) fn plan(disk: &dyn Disk, dir: &Path, verify_bytes: u64) -> Result<Pla
     })
 }
 
-/// How many of the newest segments fit into the bytes that are to be checked.
+/// How many of the newest segments fit into the verification budget of `bytes`.
 fn verified(logs: &[ListedSegment], bytes: u64) -> usize {
     let mut left = bytes;
     logs.iter()
@@ -164,16 +165,16 @@ struct Planner<'a> {
     verify: usize,
 }
 
-/// What reading a segment came to.
+/// The result of reading a segment.
 enum Walked {
     Whole(Planned),
-    /// Good up to here, and what is wrong next.
+    /// The good part of the segment, and the defect that follows it.
     Broken(Planned, DamageKind),
 }
 
 impl Planner<'_> {
-    /// A mark in a segment that is not there says that segments were lost.
-    fn all_segments_are_there(&self) -> Result<(), OpenRefused> {
+    /// Fails if the mark lies beyond the newest segment, which means that segments were lost.
+    fn check_no_segment_is_lost(&self) -> Result<(), OpenRefused> {
         let Some(mark) = self.mark else { return Ok(()) };
         let newest = self.logs.last().map(|held| held.base);
         let missing = match newest {
@@ -211,7 +212,7 @@ impl Planner<'_> {
         Ok((segments, None))
     }
 
-    /// Reads as much of a segment as has to be read.
+    /// Reads the part of a segment that its seal or the mark does not cover, or all of it if it is to be verified.
     fn segment(&self, at: usize, before: Option<&Planned>) -> Result<Walked, OpenRefused> {
         let Some(held) = self.logs.get(at).copied() else {
             return Err(self.io("read", self.dir, std::io::ErrorKind::NotFound));
@@ -219,14 +220,14 @@ impl Planner<'_> {
         let (base, length, sparse) = (held.base, held.bytes, held.sparse);
         if let Some(sparse) = sparse.filter(|sparse| sparse.bytes > length) {
             let why = format!(
-                "{} bytes were compacted, of which {length} are left",
+                "compaction wrote {} bytes, but the file has only {length}",
                 sparse.bytes
             );
             return Err(self.damaged(base, length, base, DamageKind::Batch(why)));
         }
         let next_base = self.logs.get(at + 1).map(|held| held.base);
         let seal = read_seal(self.disk, self.dir, base, length)?;
-        // A seal that is there while the file has not taken its place is that of the file before it.
+        // If the compacted file is not renamed yet, the seal belongs to the old file.
         let seal = seal
             .filter(|seal| held.swap.is_none() && next_base.is_none_or(|next| next == seal.next));
         let path = held.path(self.dir);
@@ -300,7 +301,7 @@ impl Planner<'_> {
         self.judge(walked, next_base)
     }
 
-    /// A segment whose batches are good must also meet the next one, and be what was sealed.
+    /// Checks that a segment with good batches matches its seal and ends where the next segment begins.
     fn judge(&self, walked: Walked, next_base: Option<u64>) -> Result<Walked, OpenRefused> {
         let Walked::Whole(mut planned) = walked else {
             return Ok(walked);
@@ -308,7 +309,7 @@ impl Planner<'_> {
         if let (Some(seal), Some((_, crc))) = (planned.seal, planned.read.as_ref())
             && seal.headers_crc != *crc
         {
-            let why = "the batch headers are not those that were sealed".to_owned();
+            let why = "the batch headers do not match the segment's seal".to_owned();
             return Err(self.damaged(planned.base, 0, planned.base, DamageKind::Batch(why)));
         }
         if planned
@@ -337,12 +338,12 @@ impl Planner<'_> {
         }
     }
 
-    /// Decides what to do about the first place that is not good.
+    /// Decides whether to cut the log at the first bad batch or to refuse it.
     fn cut(&self, at: usize, planned: &Planned, why: DamageKind) -> Result<Cut, OpenRefused> {
         let (position, offset) = (planned.reach.bytes, planned.reach.next);
         let length = self.logs.get(at).map_or(0, |held| held.bytes);
         let later = self.logs.get(at + 1..).unwrap_or_default();
-        // Compaction syncs all that lies before what it writes, and that as well.
+        // Compaction syncs its output and everything before it, so a crash cannot have torn these bytes.
         let compacted = planned.sparse.is_some_and(|sparse| position < sparse.bytes)
             || later.iter().any(|held| held.sparse.is_some());
         if compacted {
@@ -376,8 +377,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether a place may hold anything, because the machine stopped before it was made durable. Without a mark,
-    /// or in the same run of the machine, everything that was written is still there, in order.
+    /// Whether a power cut may have corrupted this position: it is past the mark, and the machine has rebooted since.
+    /// Without a mark, or within the same boot, recovery assumes that no write was lost.
     fn power_was_lost_before(&self, segment: u64, position: u64) -> bool {
         let Some(mark) = self.mark else { return false };
         let same_run = mark.boot.is_some() && mark.boot == self.disk.boot();

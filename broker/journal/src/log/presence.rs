@@ -15,8 +15,8 @@ use crate::durable;
 const PREFIX: &str = "first.";
 
 impl Log {
-    /// Stops the log if a write to `file` would be lost, or would leave a hole. The path is looked up only after a flush,
-    /// or to confirm a suspicion.
+    /// Poisons the log if another program removed, replaced or truncated `file`. The slower check by path runs only
+    /// after a flush, or to confirm the result of the quick check.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
         let (shared, bytes) = (&self.shared, self.active.bytes());
         let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
@@ -51,7 +51,7 @@ impl Shared {
     }
 
     pub(crate) fn mark_first(&self) -> Result<(), DiskError> {
-        // These keep the log open, and keep retention from removing that segment.
+        // These guards keep the log open, and keep retention from removing the first segment.
         let (attached, _forgotten) = (self.source(), self.forgotten());
         let (disk, path) = (self.files.disk().as_ref(), marker(&self.dir, self.start()));
         if attached.is_some() && is_missing(disk, &path) {
@@ -74,7 +74,7 @@ impl Shared {
     }
 }
 
-/// Where the closed log in `dir` began, if its oldest segment has been removed and retention did not do it.
+/// The former start of the closed log in `dir`, if something other than retention removed its oldest segment.
 pub fn missing_start(disk: &dyn Disk, dir: &Path) -> Result<Option<Offset>, DiskError> {
     let is_gone = |base: &u64| is_missing(disk, &names::path(dir, *base, Kind::Log));
     Ok(marked(disk, dir)?.into_iter().find(is_gone).map(Offset))

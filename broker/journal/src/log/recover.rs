@@ -1,4 +1,4 @@
-//! Opening a log: the plan is made first and then carried out, so that a refusal has changed nothing.
+//! Opens a log. Recovery makes its whole plan before it acts, so a refused log is left unchanged.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) fn open(
         .last()
         .is_some_and(|newest| newest.reach.next == 0)
     {
-        // Whoever created it may have been interrupted before its names were durable.
+        // The process that created the log may have crashed before it synced the directories.
         durable::create_dirs(disk, dir)?;
         durable::sync_later(disk, dir)?;
     }
@@ -55,7 +55,7 @@ pub(super) fn open(
         .iter()
         .any(|name| names::parse_start_marker(name).is_some())
     {
-        // The name of a trimmed segment must be durable before the segment that it replaces goes.
+        // The trimmed segment's name must be durable before the segment that it replaces is removed.
         durable::sync_later(disk, dir)?;
     }
     for name in &plan.leftovers {
@@ -65,12 +65,12 @@ pub(super) fn open(
         Some(cut) => apply(disk, dir, cut, &plan)?,
         None if plan.lost_durable_bytes() > 0 => tracing::error!(
             dir = %dir.display(), durable_bytes = plan.lost_durable_bytes(),
-            "the end of the log is gone that had been durable: the disk lost what it promised to keep"
+            "synced records are missing from the end of the log; check this disk"
         ),
         None => {}
     }
     if let Some(newest) = plan.segments.last() {
-        // It grows again, and a stale seal could one day fit other batches of the same length.
+        // This segment will grow, and a stale seal could later match different batches of the same length.
         durable::unlink(disk, &names::path(dir, newest.base, Kind::Seal))?;
     }
     plan.manifest.refresh(disk, dir);
@@ -80,19 +80,19 @@ pub(super) fn open(
     Ok((log, recovered))
 }
 
-/// Puts a segment that compaction committed into its place.
+/// Renames a committed compacted segment to its final name.
 fn finish_swap(disk: &dyn Disk, dir: &Path, planned: &mut Planned) -> Result<(), DiskError> {
     let Some(serial) = planned.swap.take() else {
         return Ok(());
     };
     tracing::info!(dir = %dir.display(), segment = planned.base, "finishing an interrupted compaction");
-    // The seal first: it could fit the new file as well.
+    // Remove the old seal first, because it could match the new file by chance.
     durable::unlink(disk, &names::path(dir, planned.base, Kind::Seal))?;
     let written = names::cleaned(dir, planned.base, serial);
     durable::rename(disk, &written, &names::path(dir, planned.base, Kind::Log))
 }
 
-/// A reader of a log that nobody writes, without changing anything; none when there is no log. A torn end is left out.
+/// Opens a closed log for reading without changing it. The reader stops before a torn tail. `None` if there is no log.
 pub(crate) fn open_existing(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -105,7 +105,7 @@ pub(crate) fn open_existing(
     Ok(Some(assemble(files, dir, options, &plan)?.reader()))
 }
 
-/// The mark of a log that holds nothing.
+/// The mark of an empty log.
 fn blank(disk: &dyn Disk) -> Mark {
     Mark {
         boot: disk.boot(),
@@ -117,8 +117,8 @@ fn blank(disk: &dyn Disk) -> Mark {
     }
 }
 
-/// Creates an empty log. Its directory entries are durable before anything is written into it. One directory sync
-/// serves both files: whichever of them a crash leaves behind, the next open takes the log for a new one.
+/// Creates an empty log, and makes its directory entries durable. One directory sync covers both files: if a crash
+/// leaves only one of them, the next open still sees a new log.
 fn create(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     durable::create_dirs(disk, dir)?;
     let path = dir.join(names::MARK);
@@ -138,7 +138,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Cuts a torn end off, newest part first, so that a crash half way leaves a shorter torn end.
+/// Cuts off a torn tail, newest segment first, so that a crash part-way only leaves a shorter torn tail.
 fn apply(disk: &dyn Disk, dir: &Path, cut: &Cut, plan: &Plan) -> Result<(), DiskError> {
     let Some(last) = plan.segments.last() else {
         return Ok(());
@@ -147,7 +147,7 @@ fn apply(disk: &dyn Disk, dir: &Path, cut: &Cut, plan: &Plan) -> Result<(), Disk
         tracing::error!(
             dir = %dir.display(), segment = cut.segment, position = cut.position, bytes = cut.bytes,
             durable_bytes = cut.durable_bytes, why = %cut.why,
-            "cutting off a torn end that had been durable: the disk lost what it promised to keep"
+            "cutting off a torn end that had been synced; the disk lost data, so check it"
         );
         durable::replace(disk, &dir.join(names::MARK), &mark_of(disk, last).encode())?;
     } else {
@@ -168,7 +168,7 @@ fn apply(disk: &dyn Disk, dir: &Path, cut: &Cut, plan: &Plan) -> Result<(), Disk
     file.sync_data().doing("sync", &path)
 }
 
-/// The mark that says a log is durable to the end of its newest segment.
+/// A durable mark at the end of the newest segment.
 fn mark_of(disk: &dyn Disk, newest: &Planned) -> Mark {
     Mark {
         boot: disk.boot(),
@@ -180,7 +180,7 @@ fn mark_of(disk: &dyn Disk, newest: &Planned) -> Mark {
     }
 }
 
-/// Puts the log together from what the plan found.
+/// Builds the log from the plan.
 fn assemble(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -204,7 +204,7 @@ fn assemble(
         let missing = std::io::ErrorKind::NotFound.into();
         return Err(OpenRefused::Io(DiskError::new("open", dir, &missing)));
     };
-    // The newest segment grows again, so a seal it may have had no longer holds.
+    // The newest segment will grow, so ignore any seal that it had.
     let active = match newest.seal {
         Some(_) => Arc::new(
             Segment::new(files.new_id(), active.base, active.reach()).with_sparse(active.sparse),
@@ -243,8 +243,8 @@ fn assemble(
     })
 }
 
-/// Writes part of a file again, as it reads. After a failed sync the kernel may hold bytes that it takes for written
-/// and that never reached the medium; no sync would write them, and whatever follows them would be lost with them.
+/// Reads part of a file and writes it back, so that the next sync covers it. After a failed sync, the kernel may treat
+/// pages as clean that never reached the disk. Losing them would also lose everything after them.
 fn rewrite(file: &dyn DiskFile, from: u64, end: u64) -> std::io::Result<()> {
     let mut position = from;
     while position < end {
@@ -265,15 +265,15 @@ fn rewrite(file: &dyn DiskFile, from: u64, end: u64) -> std::io::Result<()> {
 const REWRITE_BYTES: usize = 1024 * 1024;
 
 impl Log {
-    /// Makes durable what was only written before the crash, and writes what is derived. Nothing is to be done after
-    /// an orderly close.
+    /// Syncs the writes that were unsynced at the crash, and writes missing indexes and seals. After a clean close
+    /// there is nothing to do.
     fn settle(&mut self, plan: &mut Plan) -> Result<Recovered, OpenRefused> {
         let disk = Arc::clone(self.shared.files.disk());
         let lost_durable_bytes = plan.lost_durable_bytes();
         let newest = plan.segments.pop();
         let here = newest.as_ref().map(|newest| mark_of(disk.as_ref(), newest));
-        // In another run of the machine nothing need be missing for something to have been lost: all that followed the
-        // mark may be gone without a trace, with its offsets and its generation.
+        // An open after a reboot is never clean. Everything after the mark may have vanished without a trace, including
+        // its offsets and its generation.
         let clean = plan.cut.is_none()
             && plan.mark.zip(here).is_some_and(|(mark, here)| {
                 here.boot.is_some()
@@ -282,7 +282,7 @@ impl Log {
                         ..mark
                     } == here
             });
-        // The mark remembers a generation of which no batch is left.
+        // The mark may hold a newer generation than any remaining batch.
         let last_generation = plan.mark.map_or(0, |mark| mark.last_generation);
         let last_generation = last_generation.max(self.last_generation);
         self.last_generation = last_generation;
@@ -324,7 +324,7 @@ impl Log {
         })
     }
 
-    /// Makes what was written and not sealed durable, and the names of the segments.
+    /// Syncs the unsealed segments and the directory.
     fn make_durable(
         &self,
         segments: &[Planned],
@@ -357,8 +357,8 @@ impl Log {
         durable::sync_later(disk, &self.shared.dir)
     }
 
-    /// Writes the mark. It is made durable when it raises the generation, because what is appended under that one may
-    /// be read before it is durable itself.
+    /// Writes the mark, and syncs it if it raises the generation. Readers may see records of the new generation before
+    /// those records are durable.
     fn write_mark(&self, mark: &Mark, is_raised: bool) -> Result<(), DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::MARK);
@@ -374,7 +374,7 @@ impl Log {
                 .doing("write", &path)
         };
         if is_raised {
-            // Of no run of the machine, so that the log stays unclean if this cannot be made durable.
+            // Leave out the boot id until the sync succeeds, so that the log stays unclean if it fails.
             write(Mark {
                 boot: None,
                 ..*mark
@@ -384,7 +384,7 @@ impl Log {
         write(*mark)
     }
 
-    /// Keeps the indexes that recovery made. They can be made again, so failing is no reason not to open.
+    /// Saves the indexes that recovery built. A failure is only logged, because they can be rebuilt.
     fn write_indexes(&self, newest: &Planned) {
         let Some((index, _)) = newest
             .read
@@ -397,7 +397,7 @@ impl Log {
         for (kind, bytes) in [(Kind::Index, points), (Kind::TimeIndex, moments)] {
             let path = self.shared.path(newest.base, kind);
             if let Err(error) = segment::write_derived(&self.shared, &path, &bytes) {
-                tracing::warn!(%error, "index not written; it will be made again");
+                tracing::warn!(%error, "cannot write the index; it will be rebuilt");
             }
         }
     }
@@ -426,7 +426,7 @@ impl Log {
 }
 
 impl Recovered {
-    /// What opening an empty log answers.
+    /// Whether the log is empty and starts at offset zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.start == self.end && self.end == Offset(0)

@@ -1,7 +1,6 @@
 //! Cuts batches off the end of a log.
 //!
-//! The newest segment goes first, with a directory sync after each, so that a power cut anywhere leaves segments that
-//! meet.
+//! Segments are removed newest first, with a directory sync after each, so that a power cut never leaves a hole.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use super::segment::{self, Reach, Segment};
 use super::{Damage, Kind, Log, SyncFailed, durable, names};
 use crate::disk::{DiskError, Doing};
 
-/// Why a log was not cut back. Unless the disk failed, nothing was changed.
+/// Why a log was not truncated. Unless the disk failed, nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TruncateRefused {
     /// The log begins after that offset.
@@ -23,16 +22,16 @@ pub enum TruncateRefused {
         /// Its start.
         start: Offset,
     },
-    /// A batch holds offsets on both sides.
+    /// The offset is in the middle of a batch.
     #[error("offset is inside the batch that begins at {base}")]
     InsideBatch {
         /// First offset of that batch.
         base: Offset,
     },
-    /// What lies there was compacted: it was committed, and what is committed is not cut.
+    /// The offset is in the compacted part. Those records were committed, so they must not be removed.
     #[error("the log was compacted up to {next}")]
     Compacted {
-        /// The first offset (exclusive) at which it can be cut.
+        /// The lowest offset at which the log can be truncated.
         next: Offset,
     },
     /// The log is damaged before that offset.
@@ -41,7 +40,7 @@ pub enum TruncateRefused {
     /// The disk failed; the log takes no more writes until it is opened again.
     #[error(transparent)]
     Io(#[from] DiskError),
-    /// An earlier disk failure left the log in doubt.
+    /// An earlier disk failure poisoned the log.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
 }
@@ -56,8 +55,8 @@ impl From<SyncFailed> for TruncateRefused {
 }
 
 impl Log {
-    /// Cuts the log back so that it ends at `end`, which must be where a batch begins. Only what nobody relies on may
-    /// be cut: a restore's business, or a follower's.
+    /// Truncates the log to `end`, which must be a batch boundary. Only a restore or a follower may do this, and only
+    /// to records that nothing depends on.
     pub fn truncate_to(&mut self, end: Offset) -> Result<(), TruncateRefused> {
         if end >= self.end() {
             return Ok(());
@@ -68,7 +67,7 @@ impl Log {
             });
         }
         self.sync()?;
-        // No compaction begins or ends meanwhile.
+        // Holding the manifest lock keeps compaction out.
         let shared = Arc::clone(&self.shared);
         let _unchanged = shared.manifest();
         let Some(target) = self.shared.segment_of(end.0) else {
@@ -142,7 +141,7 @@ impl Log {
         let disk = Arc::clone(self.shared.files.disk());
         AppendTimes::open(disk.as_ref(), &self.shared.dir)?.truncate(place.reach.next)?;
         self.dated_to = 0;
-        // The mark first: it must never claim what is no longer there.
+        // Lower the mark first, so that it never covers bytes that are gone.
         self.last_generation = place.generation.unwrap_or(self.last_generation);
         let mark = self.mark_at(target.base, place.reach);
         self.lower_mark(&mark)?;
@@ -164,7 +163,7 @@ impl Log {
         let file = disk.open(&path).doing("open", &path)?;
         file.set_len(place.reach.bytes).doing("cut", &path)?;
         file.sync_data().doing("sync", &path)?;
-        // A seal that came back could one day fit other batches of the same length.
+        // Remove these durably: a stale seal could later match different batches of the same length.
         for kind in names::DERIVED {
             durable::unlink(disk.as_ref(), &self.shared.path(target.base, kind))?;
         }
@@ -189,11 +188,11 @@ impl Log {
     }
 }
 
-/// Where a log is cut, and what is known of what stays in that segment.
+/// The position of a truncation, with the state of the segment up to it.
 #[derive(Debug)]
 struct CutPoint {
     reach: Reach,
-    /// Of the last batch that stays; none when the segment is left empty.
+    /// The generation of the last remaining batch. `None` if the segment is left empty.
     generation: Option<u32>,
     index: Index,
     headers_crc: u32,

@@ -1,8 +1,8 @@
 //! Removes the oldest records of a log to keep it within its bounds of size and age.
 //!
 //! Segments are rolled at an eighth of each bound, so removing whole segments usually suffices. When it does not, as
-//! after a bound was lowered, `trim` cuts the front off the oldest one. The oldest segment goes first, with a
-//! directory sync after each, so that a power cut anywhere leaves segments that meet.
+//! after a bound was lowered, `trim` cuts the front off the oldest one. Segments are removed oldest first, with a
+//! directory sync after each, so that a power cut never leaves a hole.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{Log, SearchFailed, Segment, Shared, Stop, durable, names, trim};
 use crate::disk::DiskError;
 use crate::limits::{RETAINED_SEGMENT_BYTES_MIN, RETAINED_SEGMENTS};
 
-/// What a log may forget.
+/// The bounds on a log's size and age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionPolicy {
     /// Keep at least this many bytes, and at most an eighth or one batch more.
@@ -22,7 +22,7 @@ pub struct RetentionPolicy {
     pub max_age_ms: Option<u64>,
 }
 
-/// What one pass of retention may remove.
+/// The plan for one pass of retention.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sweep {
     /// Records below this offset are too old.
@@ -44,12 +44,13 @@ impl Sweep {
         }
     }
 
-    /// By how much a log of this size is over its bound.
+    /// How far a log of `bytes` exceeds its size bound.
     pub(super) fn excess(&self, bytes: u64) -> u64 {
         self.max_bytes.map_or(0, |max| bytes.saturating_sub(max))
     }
 
-    /// Whether enough of the oldest segment of a log of `bytes` may go to pay for copying the rest of it.
+    /// Whether trimming the oldest segment of a log of `bytes` frees enough to justify copying the rest of that
+    /// segment.
     pub(super) fn is_worth_trimming(&self, shared: &Shared, oldest: &Segment, bytes: u64) -> bool {
         let bytes_below = |offset: u64| oldest.bytes_below(shared, offset);
         is_worth_freeing(self.excess(bytes).max(bytes_below(self.expired)), bytes)
@@ -76,7 +77,7 @@ impl Sweep {
         Ok(Offset(start.max(self.expired)))
     }
 
-    /// The end of the last batch that may go and lies within the first `excess` bytes of a segment.
+    /// The end of the last removable batch within the first `excess` bytes of a segment.
     fn last_boundary(
         &self,
         shared: &Shared,
@@ -107,7 +108,8 @@ impl Sweep {
         }
     }
 
-    /// Does the slow part, which needs no hold on the log. Returns the first offset that readers should see.
+    /// Removes and trims the files, which does not need the log's lock. Returns the first offset that readers should
+    /// see.
     pub(crate) fn finish(&self, shared: &Arc<Shared>) -> Result<Offset, DiskError> {
         RetainJob::of(shared).run()?;
         trim::oldest_segment(shared, self)?;
@@ -115,7 +117,7 @@ impl Sweep {
     }
 }
 
-/// Whether freeing so many bytes of a log of `bytes` pays for copying the rest.
+/// Whether freeing `freed` bytes of a log of `bytes` justifies copying the rest.
 #[must_use]
 pub fn is_worth_freeing(freed: u64, bytes: u64) -> bool {
     freed > bytes.saturating_sub(freed) / RETAINED_SEGMENTS
@@ -134,8 +136,8 @@ impl RetainJob {
         }
     }
 
-    /// Removes them, the oldest first. Readers that hold one open go on reading it. What cannot be removed is left to
-    /// the next job, and with it all that is newer.
+    /// Removes the files, oldest first. Readers that have one open keep reading it. After a failure, that file and the
+    /// newer ones are left for the next job.
     pub fn run(&self) -> Result<(), DiskError> {
         let disk = self.shared.files.disk().as_ref();
         let mut forgotten = self.shared.forgotten();
@@ -153,13 +155,13 @@ impl RetainJob {
 }
 
 impl Log {
-    /// Applies retention, never past `never_past`, and returns the first offset that readers should see. A few expired
-    /// records below it may stay on disk until their segment goes.
+    /// Applies retention below `never_past`, and returns the first offset that readers should see. A few expired
+    /// records below that offset may stay on disk until their segment is removed.
     ///
-    /// Call it every few seconds, also without bounds: the calls are how the log learns when records were appended.
+    /// Call it every few seconds, even without bounds, because each call also records append times.
     ///
     /// # Errors
-    /// The disk's. The start may have moved nevertheless; files that were not removed are removed by the next call.
+    /// Any I/O error. The start may have moved anyway, and the next call removes the remaining files.
     pub fn retain(
         &mut self,
         policy: RetentionPolicy,
@@ -171,7 +173,7 @@ impl Log {
         sweep.finish(&self.shared)
     }
 
-    /// Takes the whole segments that retention removes from readers; the files are for the job to remove.
+    /// Hides the expired segments from readers, and returns a job that removes their files.
     pub fn begin_retain(
         &mut self,
         policy: RetentionPolicy,
@@ -198,14 +200,14 @@ impl Log {
         sweep
     }
 
-    /// Records append times, sizes future segments for the policy, and decides what may go.
+    /// Records append times, sizes future segments for the policy, and decides which records to remove.
     pub(crate) fn plan_sweep(
         &mut self,
         policy: RetentionPolicy,
         now: TimeMs,
         never_past: Offset,
     ) -> Sweep {
-        // A bound of zero deletes records once; it says nothing about those to come.
+        // A bound of zero is a one-time purge, so it must not shrink future segments.
         let share = policy.max_bytes.filter(|max| *max > 0).unwrap_or(u64::MAX) / RETAINED_SEGMENTS;
         self.options.segment_bytes = share
             .max(RETAINED_SEGMENT_BYTES_MIN)
@@ -246,7 +248,7 @@ impl Log {
         }
     }
 
-    /// Dates the records below `end` that have no append time yet, by the last write to their segment.
+    /// Records append times for new records below `end`, using the modification time of their segment.
     fn record_append_times(&mut self, now: TimeMs, end: u64) -> Result<(), DiskError> {
         if self.dated_to == end {
             return Ok(());
@@ -279,7 +281,7 @@ impl Log {
             })
     }
 
-    /// Takes whole segments from readers; the files are for the job to remove.
+    /// Hides the segments that the sweep removes from readers, and returns a job that removes their files.
     pub(crate) fn drop_segments(&mut self, sweep: &Sweep) -> Option<RetainJob> {
         let mut segments = self.shared.segments_mut();
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();

@@ -1,4 +1,4 @@
-//! Walking the batches of a segment file, checking each.
+//! Reads and checks the batches of a segment file in order.
 
 use std::io;
 
@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) struct Found {
     /// Its header.
     pub(crate) header: BatchHeader,
-    /// Where it begins.
+    /// Its byte position in the file.
     pub(crate) position: u64,
 }
 
@@ -40,28 +40,28 @@ impl Found {
     }
 }
 
-/// Why a walk stopped before the end.
+/// Why a scan stopped before the end.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// What is at the scan's position is not the batch that belongs there.
+    /// The bytes at the scan's position are not the expected batch.
     Bad(DamageKind),
     /// The disk failed.
     Io(io::Error),
 }
 
-/// A walk over a segment file, batch by batch.
+/// A scan of a segment file, batch by batch.
 #[derive(Debug)]
 pub(crate) struct Scan<'file> {
     file: &'file dyn DiskFile,
-    /// Where the next batch begins.
+    /// The byte position of the next batch.
     pub(crate) position: u64,
-    /// Where the walk ends.
+    /// The byte position at which the scan ends.
     end: u64,
-    /// The offset that belongs there.
+    /// The offset at which the next batch should start.
     pub(crate) expected: u64,
-    /// Checksum over the bytes that the batches' own leave out; see `seal`.
+    /// The checksum of the header bytes that the batches' own checksums omit; see `seal`.
     pub(crate) headers_crc: u32,
-    /// Where offsets may be missing.
+    /// The compacted front of the segment, in which offsets may be missing.
     sparse: Option<Sparse>,
     buffer: Vec<u8>,
     /// File position of the buffer's first byte.
@@ -69,7 +69,7 @@ pub(crate) struct Scan<'file> {
 }
 
 impl<'file> Scan<'file> {
-    /// From a position, where `expected` is the offset that belongs there, up to `end`.
+    /// Scans from byte `position` to byte `end`. The first batch should start at offset `expected`.
     pub(crate) fn new(file: &'file dyn DiskFile, position: u64, expected: u64, end: u64) -> Self {
         Self {
             file,
@@ -83,21 +83,21 @@ impl<'file> Scan<'file> {
         }
     }
 
-    /// The same where offsets may be missing from the front of the segment.
+    /// Allows gaps between offsets in the segment's compacted front.
     pub(crate) fn sparse(mut self, sparse: Option<Sparse>) -> Self {
         self.sparse = sparse;
         self.leave_sparse();
         self
     }
 
-    /// Past the front that compaction wrote, the offset that belongs there does not depend on the last batch in it.
+    /// After the compacted front, expects the offset that the manifest gives, wherever the previous batch ended.
     fn leave_sparse(&mut self) {
         if let Some(sparse) = self.sparse.filter(|sparse| self.position >= sparse.bytes) {
             self.expected = self.expected.max(sparse.next);
         }
     }
 
-    /// Whether a batch belongs at the position.
+    /// Whether a batch's offsets are valid at the current position.
     fn follows(&self, found: &Found) -> bool {
         match self.sparse.filter(|sparse| self.position < sparse.bytes) {
             Some(sparse) => found.base() >= self.expected && found.next() <= sparse.next,
@@ -114,7 +114,7 @@ impl<'file> Scan<'file> {
         Bytes::copy_from_slice(bytes.unwrap_or_default())
     }
 
-    /// The next batch, checked; none at the end.
+    /// Reads and checks the next batch. `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Found>, Stop> {
         if self.position >= self.end {
             return Ok(None);
@@ -187,8 +187,8 @@ fn bad(why: String) -> Stop {
     Stop::Bad(DamageKind::Batch(why))
 }
 
-/// Position of the first good batch that begins after `position` and before `end`, with an offset of at least
-/// `expected`. This is what tells damage in the middle from a torn end.
+/// Finds the first good batch between `position` and `end` whose offset is at least `expected`. If there is one, the
+/// bad batch before it is damage and not a torn tail.
 pub(crate) fn valid_after(
     file: &dyn DiskFile,
     position: u64,
@@ -214,7 +214,7 @@ pub(crate) fn valid_after(
     Ok(None)
 }
 
-/// Whether a header could be that of a later batch: cheap, and false for nearly all byte strings.
+/// A cheap test of whether these bytes could be a later batch's header. It rejects nearly all other bytes.
 fn plausible(header: &[u8], expected: u64) -> bool {
     // The magic byte first: it alone rules out runs of zeros and most payload bytes.
     if header.get(16) != Some(&2) {

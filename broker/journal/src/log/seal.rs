@@ -1,6 +1,6 @@
-//! The seal of a finished segment: what it holds, so that opening a log need not read it again.
+//! The seal, which summarises a finished segment so that opening the log need not read the segment again.
 //!
-//! It is written only after the segment was synced. Missing, torn or stale, it is made again from the segment.
+//! It is written only after the segment is synced. A missing, torn or stale seal is rebuilt from the segment.
 //!
 //! ```text
 //! magic "FXSL" u32 | version u16 | flags u16 | base offset u64 | next offset u64 | bytes u64 |
@@ -8,8 +8,8 @@
 //! index bytes u32 | index crc32c u32 | time index bytes u32 | time index crc32c u32 | crc32c u32
 //! ```
 //!
-//! Big-endian, 68 bytes. The headers checksum runs over the first 21 bytes of every batch: each batch's own
-//! checksum covers what follows them, so that together they cover every byte of the file.
+//! Big-endian, 68 bytes. The headers checksum covers the first 21 bytes of every batch. Each batch's own checksum
+//! covers the rest, so together they cover every byte of the file.
 
 use bytes::{Buf, BufMut};
 
@@ -22,7 +22,7 @@ pub(crate) const SEAL_BYTES: usize = 68;
 /// Bytes at the start of a batch that its own checksum does not cover, the checksum included.
 pub(crate) const UNCOVERED_BYTES: usize = 21;
 
-/// What a finished segment holds.
+/// The summary of a finished segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seal {
     /// First offset.
@@ -35,7 +35,7 @@ pub(crate) struct Seal {
     pub(crate) max_timestamp: i64,
     /// Generation of its last batch.
     pub(crate) last_generation: u32,
-    /// Checksum over what the batches' own checksums leave out.
+    /// The checksum of the header bytes that the batches' own checksums omit.
     pub(crate) headers_crc: u32,
     /// Length and checksum of the `.index` file.
     pub(crate) index: FileSum,
@@ -53,7 +53,7 @@ pub(crate) struct FileSum {
 }
 
 impl FileSum {
-    /// Of these bytes.
+    /// Computes the length and checksum of `file`.
     pub(crate) fn of(file: &[u8]) -> Self {
         Self {
             bytes: u32::try_from(file.len()).unwrap_or(u32::MAX),
@@ -86,7 +86,7 @@ impl Seal {
         file
     }
 
-    /// The seal, if the bytes are one and pass its checksum.
+    /// Decodes a seal. `None` if it is malformed or fails its checksum.
     pub(crate) fn decode(file: &[u8]) -> Option<Self> {
         if file.len() != SEAL_BYTES {
             return None;
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seal_survives_its_file_and_no_flipped_bit_does() {
+    fn a_seal_round_trips_and_any_flipped_bit_is_detected() {
         let seal = Seal {
             base: 40,
             next: 99,

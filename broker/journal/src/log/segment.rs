@@ -1,4 +1,4 @@
-//! One segment as readers and the writer share it.
+//! The state of one segment, shared by the writer and the readers.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -21,39 +21,39 @@ use crate::durable;
 /// One segment file.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    /// Its name in the cache of open files.
+    /// Its key in the cache of open files.
     pub(crate) id: u64,
     /// First offset.
     pub(crate) base: u64,
     /// The part of it that compaction wrote.
     pub(crate) sparse: Option<Sparse>,
-    /// Its file still has the name that compaction gave it, with this serial. Only in a log that is looked at and not
-    /// opened.
+    /// The serial in the file's temporary name, if it has not been renamed yet. Only set in a log that was opened
+    /// without recovery.
     pub(crate) swap: Option<u64>,
-    /// Compaction put another file into its place: what is opened by its name is not its file any more.
+    /// Compaction replaced this segment, so its path now leads to another file.
     replaced: AtomicBool,
-    /// Compaction reads it and will replace it: retention leaves it alone.
+    /// Compaction is rewriting this segment, so retention must skip it.
     busy: AtomicBool,
     bytes: AtomicU64,
     next: AtomicU64,
     max_timestamp: AtomicI64,
-    /// Sums of its index files, once it is sealed.
+    /// The checksums of its index files, once it is sealed.
     pub(crate) sums: OnceLock<(FileSum, FileSum)>,
     live: Mutex<Live>,
     /// When a read last checked all of its offsets.
     checked_at: Mutex<Option<Instant>>,
 }
 
-/// What the writer keeps open.
+/// The file and index that the writer keeps open.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    /// Held from the first write to the sync after the last: a file closed while dirty could lose its error.
+    /// Kept open from the first write until the last sync. Closing a dirty file could lose a write error.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// The indexes while they grow.
     pub(crate) index: Option<Index>,
 }
 
-/// How far a segment reaches.
+/// The extent of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reach {
     /// Length of the file.
@@ -67,7 +67,7 @@ pub(crate) struct Reach {
 /// Why a segment could not be searched.
 #[derive(Debug)]
 pub(crate) enum SearchFailed {
-    /// The file is no longer there: retention was quicker, or compaction put another into its place.
+    /// Retention removed the file, or compaction replaced it.
     Gone,
     /// The disk failed.
     Io(DiskError),
@@ -91,13 +91,13 @@ impl Segment {
         }
     }
 
-    /// The same, the front of which compaction wrote.
+    /// Sets the segment's compacted front.
     pub(crate) fn with_sparse(mut self, sparse: Option<Sparse>) -> Self {
         self.sparse = sparse;
         self
     }
 
-    /// A walk over its batches from a position, where `expected` is the offset that belongs there.
+    /// Starts a scan at byte `position`, where the batch should start at offset `expected`.
     pub(crate) fn scan<'file>(
         &self,
         file: &'file dyn DiskFile,
@@ -107,7 +107,7 @@ impl Segment {
         Scan::new(file, position, expected, self.bytes()).sparse(self.sparse)
     }
 
-    /// Says that its name will lead to another file.
+    /// Marks the segment as replaced. Call it before renaming another file to its path.
     pub(crate) fn set_replaced(&self) {
         self.replaced.store(true, Ordering::SeqCst);
     }
@@ -140,7 +140,7 @@ impl Segment {
         }
     }
 
-    /// Shows readers what was written. The length goes last: it is what they go by.
+    /// Makes written batches visible to readers. The length is stored last, because readers rely on it.
     pub(crate) fn publish(&self, reach: Reach) {
         self.max_timestamp
             .store(reach.max_timestamp, Ordering::Release);
@@ -163,7 +163,7 @@ impl Segment {
         }
     }
 
-    /// The file, opened when it is not.
+    /// Returns the file, and opens it if necessary.
     pub(crate) fn file(&self, shared: &Shared) -> Result<Arc<dyn DiskFile>, SearchFailed> {
         if let Some(file) = &self.live().file {
             return Ok(Arc::clone(file));
@@ -175,7 +175,8 @@ impl Segment {
                 error => SearchFailed::Io(error),
             }
         })?;
-        // Asked after opening, and said before the name changes: a file that passes is the right one.
+        // Compaction sets the flag before it renames, and we check it after opening. If it is clear, we have the right
+        // file.
         if self.replaced.load(Ordering::SeqCst) {
             shared.files.forget(self.id);
             return Err(SearchFailed::Gone);
@@ -183,12 +184,12 @@ impl Segment {
         Ok(file)
     }
 
-    /// Offset less the base, as the indexes have it.
+    /// An offset relative to the base, as the indexes store it.
     pub(crate) fn relative(&self, offset: u64) -> u32 {
         u32::try_from(offset.saturating_sub(self.base)).unwrap_or(u32::MAX)
     }
 
-    /// Asks the indexes, wherever they are.
+    /// Calls `ask` with the indexes, and loads them if necessary.
     pub(crate) fn with_index<T>(
         &self,
         shared: &Shared,
@@ -205,7 +206,7 @@ impl Segment {
         Ok(ask(&index))
     }
 
-    /// Where to start looking for `offset`: the point is not proved yet.
+    /// The index entry at which a search for `offset` starts. The caller must check it against its batch.
     pub(crate) fn point_before(
         &self,
         shared: &Shared,
@@ -227,14 +228,14 @@ impl Segment {
         }
     }
 
-    /// Reads the indexes from their files, or makes them again from the segment.
+    /// Reads the indexes from their files, or rebuilds them from the segment.
     pub(crate) fn load_index(&self, shared: &Shared) -> Result<Index, SearchFailed> {
         let file = self.file(shared)?;
         if let Some(index) = self.read_index(shared).map_err(SearchFailed::Io)? {
             if self.sums.get().is_some() {
                 return Ok(index);
             }
-            // An index without a seal may be short; what is missing is added from its last point on.
+            // An index without a seal may be incomplete. Extend it from its last point.
             if let Some(index) = self.extend(index, file.as_ref()) {
                 return Ok(index);
             }
@@ -256,7 +257,7 @@ impl Segment {
         Ok(Index::decode(&points, &moments, self.bytes()))
     }
 
-    /// Adds to an index what lies after its last point; none when that point is not true.
+    /// Indexes the batches after the index's last point. `None` if that point is wrong.
     fn extend(&self, mut index: Index, file: &dyn DiskFile) -> Option<Index> {
         let (position, expected) = match index.tail() {
             None => (0, self.base),
@@ -281,7 +282,7 @@ impl Segment {
         Some(index)
     }
 
-    /// Makes the indexes from the segment. Damage ends them early: what lies before it can still be found.
+    /// Builds the indexes from the segment. They end at any damage, so earlier batches can still be found.
     pub(crate) fn build_index(&self, shared: &Shared) -> Result<Index, SearchFailed> {
         let file = self.file(shared)?;
         let mut index = Index::default();
@@ -303,13 +304,13 @@ impl Segment {
         Ok(index)
     }
 
-    /// Replaces an index that gave a false answer.
+    /// Logs a warning and rebuilds an index that had a wrong entry.
     pub(crate) fn rebuild_index(&self, shared: &Shared) -> Result<(), SearchFailed> {
         tracing::warn!(segment = %self.path(shared).display(), "index is wrong and is rebuilt");
         self.reindex(shared)
     }
 
-    /// Replaces the index in memory by one that is made from the segment.
+    /// Rebuilds the in-memory index from the segment.
     pub(crate) fn reindex(&self, shared: &Shared) -> Result<(), SearchFailed> {
         let index = self.build_index(shared)?;
         let mut live = self.live();
@@ -322,7 +323,7 @@ impl Segment {
         Ok(())
     }
 
-    /// What the indexes note of a batch.
+    /// Describes a batch for the indexes.
     pub(crate) fn placed(&self, found: &Found) -> IndexedBatch {
         IndexedBatch {
             position: found.position,
@@ -331,8 +332,8 @@ impl Segment {
         }
     }
 
-    /// Checks the headers of a compacted segment against its seal, after a scan of all of it. Nothing else shows a wrong
-    /// offset inside a gap.
+    /// Checks a compacted segment's headers against its seal, after a full scan. No other check detects a damaged
+    /// offset that falls into a gap.
     pub(crate) fn check_headers(&self, shared: &Shared, scan: &Scan<'_>) -> Result<(), Damage> {
         let disk = shared.files.disk().as_ref();
         if self.sparse.is_some()
@@ -340,13 +341,13 @@ impl Segment {
             && seal.headers_crc != scan.headers_crc
             && !self.replaced.load(Ordering::SeqCst)
         {
-            let why = "the batch headers are not those that were sealed".to_owned();
+            let why = "the batch headers do not match the segment's seal".to_owned();
             return Err(self.damage(shared, 0, self.base, DamageKind::Batch(why)));
         }
         Ok(())
     }
 
-    /// Notes damage, so that it is reported and mended, and returns it.
+    /// Records damage, so that it is reported and mended, and returns it.
     pub(crate) fn damage(
         &self,
         shared: &Shared,
@@ -367,7 +368,7 @@ impl Segment {
     }
 }
 
-/// The batch header at a position; none when there is none.
+/// The batch header at a position, or `None` if it does not parse.
 fn read_header(
     file: &dyn DiskFile,
     position: u64,
@@ -378,7 +379,7 @@ fn read_header(
     Ok(felix_model::BatchHeader::parse(header).ok())
 }
 
-/// Writes a derived file: in place and unsynced, for nothing is lost with it.
+/// Writes a derived file in place and without a sync, because it can be rebuilt.
 pub(crate) fn write_derived(shared: &Shared, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
     let disk = shared.files.disk();
     let file = match disk.open(path) {

@@ -1,4 +1,4 @@
-//! What the writer, the readers and the background work of a log share.
+//! The state that a log's writer, readers and background jobs share.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,12 +16,12 @@ use crate::disk::DiskError;
 use crate::reader::LogReader;
 use crate::replica::{NotMended, Source};
 
-/// What the writer and the readers of a log share.
+/// The shared state of one log.
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// Where its files are opened.
+    /// The cache through which its files are opened.
     pub(crate) files: Arc<OpenFiles>,
     /// Oldest first; never empty.
     segments: RwLock<Vec<Arc<Segment>>>,
@@ -29,23 +29,23 @@ pub(crate) struct Shared {
     end: AtomicU64,
     /// First offset not known to be durable. Invariant: durable <= end.
     durable: AtomicU64,
-    /// Set by a disk failure that leaves the log in doubt: readers then stop at `durable`.
+    /// Set when a disk failure leaves the log in an unknown state. Readers then stop at `durable`.
     poisoned: AtomicBool,
-    /// Forgotten segments whose files are still there, oldest first. They go in this order, whoever removes them, so
-    /// that a crash never leaves an older one behind a hole.
+    /// Removed segments whose files still exist, oldest first. The files are always deleted in this order, so that a
+    /// crash never leaves a hole in the log.
     forgotten: Mutex<Vec<Arc<Segment>>>,
     /// Held while files are synced; see [`Shared::sync`].
     syncing: Mutex<()>,
-    /// What compaction did. Held by whoever changes which closed segments there are, but for retention.
+    /// The compaction manifest. Everything that changes the closed segments holds this lock, except retention.
     manifest: Mutex<Manifest>,
-    /// The manifest's offsets, to look without waiting.
+    /// Copies of the manifest's offsets, which can be read without its lock.
     cleaned_to: AtomicU64,
     tombstone_floor: AtomicU64,
     /// The latest damage that a read ran into.
     damage: Mutex<Option<Damage>>,
     /// Supplies intact batches while the log is an open replica.
     source: RwLock<Option<Arc<dyn Source>>>,
-    /// Held while damage is mended. It keeps when and why that last failed.
+    /// Held while damage is mended. Stores the time and reason of the last failed attempt.
     mending: Mutex<Option<(Instant, NotMended)>>,
     itself: Weak<Self>,
 }
@@ -104,7 +104,7 @@ impl Shared {
         }
     }
 
-    /// Forgets damage whose segment was mended, unless damage in another was found meanwhile.
+    /// Clears the damage after its segment was mended, unless damage in another segment was found meanwhile.
     pub(crate) fn clear_damage(&self, mended: &Damage) {
         let mut damage = self.damage.lock();
         damage.take_if(|damage| damage.file == mended.file);
@@ -138,7 +138,7 @@ impl Shared {
         self.tombstone_floor.load(Ordering::Acquire)
     }
 
-    /// Shows what a manifest says that was written.
+    /// Publishes a saved manifest's offsets to readers.
     pub(crate) fn show(&self, manifest: &Manifest) {
         self.cleaned_to
             .store(manifest.cleaned_to, Ordering::Release);
@@ -146,7 +146,7 @@ impl Shared {
             .store(manifest.tombstone_floor, Ordering::Release);
     }
 
-    /// Says that deletions below `floor` (exclusive) may be gone.
+    /// Tells readers that tombstones below `floor` (exclusive) may be gone.
     pub(crate) fn raise_floor(&self, floor: u64) {
         self.tombstone_floor.fetch_max(floor, Ordering::AcqRel);
     }
@@ -193,8 +193,8 @@ impl Shared {
         self.poisoned.load(Ordering::Acquire)
     }
 
-    /// Syncs something of this log, one caller at a time. The kernel tells of a lost write once: whoever syncs the same
-    /// file after the one who was told would take it for durable, so the log is poisoned before anybody else can ask.
+    /// Runs one sync of this log at a time, and poisons the log if it fails. The kernel reports a lost write only once,
+    /// so a later sync of the same file would wrongly succeed.
     pub(crate) fn sync(
         &self,
         sync: impl FnOnce() -> Result<(), DiskError>,

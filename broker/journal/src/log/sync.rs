@@ -1,5 +1,5 @@
-//! Making a log durable, in two halves: what is captured while the log is held, and the waiting for the disk,
-//! which needs no lock and may run on another thread while appends go on.
+//! Makes a log durable. A sync is prepared with the log locked, and then waits for the disk without the lock, so it can
+//! run on another thread while appends continue.
 
 use std::io::IoSlice;
 use std::path::PathBuf;
@@ -17,17 +17,17 @@ pub struct SyncJob {
     shared: Arc<Shared>,
     /// Oldest first, so that a durable segment never follows one that is not.
     files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
-    /// How many directory changes this covers; none when there are none to sync.
+    /// The count of directory changes that this sync covers. `None` if the directory needs no sync.
     entries: Option<u64>,
     mark: Mark,
     mark_file: Option<Arc<dyn DiskFile>>,
 }
 
 impl SyncJob {
-    /// Waits for the disk.
+    /// Syncs the files and updates the durable mark. Blocking.
     ///
     /// # Errors
-    /// The disk's, of this sync or an earlier one; the log takes no more writes from then on.
+    /// If this sync or an earlier one failed. The log then refuses writes.
     pub fn run(&self) -> Result<(), DiskError> {
         self.shared.sync(|| {
             for (path, file) in &self.files {
@@ -36,7 +36,7 @@ impl SyncJob {
             if self.entries.is_some() {
                 durable::sync_later(self.shared.files.disk().as_ref(), &self.shared.dir)?;
             }
-            // A sync that began later may have been done sooner; its mark says more.
+            // A sync that began later may have finished first. Do not overwrite its higher mark.
             if self.mark.next >= self.shared.durable() {
                 self.write_mark();
             }
@@ -44,7 +44,7 @@ impl SyncJob {
         })
     }
 
-    /// The mark is a hint to recovery: without it, the one before holds.
+    /// The mark is only a hint for recovery. If the write fails, the previous mark stays valid.
     fn write_mark(&self) {
         let Some(file) = &self.mark_file else { return };
         if let Err(error) = file.write_at(&[IoSlice::new(&self.mark.encode())], 0) {
@@ -54,14 +54,14 @@ impl SyncJob {
 }
 
 impl Log {
-    /// Makes everything appended durable and seals finished segments; answers the durable end (exclusive).
+    /// Makes all appends durable, seals finished segments, and returns the durable end (exclusive).
     pub fn sync(&mut self) -> Result<Offset, SyncFailed> {
         self.sync_records()?;
         self.seal_all()?;
         Ok(self.durable_end())
     }
 
-    /// Makes everything appended durable and leaves the seals to somebody else.
+    /// Makes all appends durable, but does not seal segments.
     pub fn sync_records(&mut self) -> Result<Offset, SyncFailed> {
         if let Some(job) = self.begin_sync()? {
             let result = job.run();
@@ -70,7 +70,7 @@ impl Log {
         Ok(self.durable_end())
     }
 
-    /// What has to be synced now; none when everything is durable.
+    /// Returns a job that syncs the pending writes, or `None` if everything is durable.
     ///
     /// # Errors
     /// After an earlier failure; see [`SyncFailed::Poisoned`].
@@ -99,8 +99,8 @@ impl Log {
         }))
     }
 
-    /// Takes note of a sync that ran. A failed one poisons the log: the kernel may have dropped the bytes, and
-    /// another sync would then succeed without them.
+    /// Records the result of a sync job. A failure poisons the log: the kernel may have dropped the bytes, and another
+    /// sync would then succeed without them.
     pub fn finish_sync(
         &mut self,
         job: &SyncJob,
@@ -115,8 +115,8 @@ impl Log {
         self.shared
             .set_durable(self.shared.durable().max(job.mark.next));
         self.entries_synced = self.entries_synced.max(job.entries.unwrap_or(0));
-        // A segment that was active when the job began and has been rolled since is covered when nothing was
-        // appended to it in between, which is what comparing offsets says.
+        // Compare offsets, because a segment may have been rolled while the job ran. The job covers it only if nothing
+        // was appended to it meanwhile.
         let durable = self.shared.durable();
         let (synced, unsynced) = std::mem::take(&mut self.unsynced)
             .into_iter()
@@ -129,14 +129,14 @@ impl Log {
         Ok(self.durable_end())
     }
 
-    /// Stops the log for good after a failed sync.
+    /// Poisons the log after a failed sync.
     pub(crate) fn sync_failed(&self, error: DiskError) -> SyncFailed {
         tracing::error!(%error, durable = self.shared.durable(), "sync failed; the log takes no more writes");
         self.shared.poison();
         SyncFailed::Io(error)
     }
 
-    /// The mark that says everything up to a place is durable.
+    /// A durable mark at the given extent of a segment.
     pub(crate) fn mark_at(&self, segment: u64, reach: segment::Reach) -> Mark {
         Mark {
             boot: self.shared.files.disk().boot(),
@@ -148,7 +148,7 @@ impl Log {
         }
     }
 
-    /// Writes the mark and waits for it to be on disk: before anything it covers is cut off.
+    /// Writes and syncs a lower mark. Call it before truncating bytes that the old mark covers.
     pub(crate) fn lower_mark(&mut self, mark: &Mark) -> Result<(), DiskError> {
         let path = self.shared.dir.join(names::MARK);
         let file = self.shared.files.disk().open(&path).doing("open", &path)?;
@@ -159,7 +159,7 @@ impl Log {
         Ok(())
     }
 
-    /// Writes the mark as the hint that it is: without it, the one before holds.
+    /// Writes a higher mark without a sync. If the write fails, the previous mark stays valid.
     pub(crate) fn raise_mark(&self, mark: &Mark) {
         if let Some(file) = &self.mark_file
             && let Err(error) = file.write_at(&[IoSlice::new(&mark.encode())], 0)

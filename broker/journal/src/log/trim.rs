@@ -56,7 +56,7 @@ pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), 
     replaced.and(removed)
 }
 
-/// The position at which the batches that stay begin, and their end. `None` when all stay, or none.
+/// The position of the first batch to keep, and the end of the last. `None` if all batches stay, or none does.
 fn find_rest(
     shared: &Shared,
     sweep: &Sweep,
@@ -88,7 +88,7 @@ fn find_rest(
     }
 }
 
-/// Puts the copy into the place of the old segment, unless that was removed meanwhile.
+/// Replaces the old segment with the copy, unless the old one was removed meanwhile.
 fn replace(
     shared: &Arc<Shared>,
     old: &Arc<Segment>,
@@ -99,7 +99,7 @@ fn replace(
     let disk = shared.files.disk().as_ref();
     let marker = names::start_marker(&shared.dir, new.base);
     durable::replace(disk, &marker, b"")?;
-    // It must not be removed ahead of the old segment.
+    // Retention must not remove the new segment before the old one.
     new.set_busy(true);
     let mut segments = shared.segments_mut();
     if !is_oldest(&segments, old) {

@@ -16,8 +16,8 @@ use crate::log::{Damage, DamageKind, SearchFailed, Segment, Stop};
 const CHECK_PAUSE_NANOS_PER_BYTE: u64 = 100;
 
 impl LogReader {
-    /// Checks every batch that is readable now, reading at the pace the caller sets through `pause`, which is called
-    /// with the bytes read after each segment.
+    /// Checks every readable batch. After each segment it calls `pause` with the bytes read, so the caller can set the
+    /// pace.
     pub fn scrub(&self, mut pause: impl FnMut(u64)) -> Result<Scrubbed, ReadRefused> {
         self.scrub_until(|bytes| {
             pause(bytes);
@@ -43,8 +43,8 @@ impl LogReader {
         Ok(total)
     }
 
-    /// The file of a segment that was removed, or of the newest one if it was replaced or cut. The answer means nothing
-    /// once the directory has been opened again.
+    /// The path of a segment that another program removed, or of the newest one if it was replaced or truncated. The
+    /// result is meaningless once the directory has been opened again.
     #[must_use]
     pub fn changed_segment(&self) -> Option<PathBuf> {
         self.shared.changed_segment()
@@ -62,8 +62,8 @@ impl LogReader {
         self.shared.mark_first()
     }
 
-    /// Checks the segments of the compacted prefix that begin in `range`. A batch's own checks cannot tell that its offset
-    /// has moved into a gap that compaction left; this can.
+    /// Checks the segments of the compacted prefix that begin in `range`. This detects a damaged offset that falls into
+    /// a gap left by compaction, which a batch's own checksum misses.
     pub fn check_compacted(&self, range: Range<Offset>) -> Result<(), ReadRefused> {
         let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
         let last = segments
@@ -77,8 +77,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Checks the offsets in a replica's small compacted segment before it is read, unless that was done a moment ago.
-    /// Reads of single batches touch many segments, so they share one pause for all logs.
+    /// Checks the offsets in a replica's small compacted segment before a read, unless they were checked recently.
+    /// Single-batch reads touch many segments, so they share one rate limit across all logs.
     pub(super) fn check_offsets(
         &self,
         segment: &Segment,

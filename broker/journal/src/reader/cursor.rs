@@ -1,4 +1,4 @@
-//! Walking the batches of one segment from a place that the index knows.
+//! Reads the batches of one segment, starting at an index entry.
 
 use bytes::Bytes;
 use felix_model::limits::BATCH_BYTES_MAX;
@@ -10,16 +10,16 @@ use crate::limits;
 use crate::log::{DamageKind, Segment, Shared};
 use crate::replica::Generations;
 
-/// A place in a segment and the bytes read from there on.
+/// A position in a segment, with a read buffer.
 pub(super) struct Cursor<'a> {
     shared: &'a Shared,
     segment: &'a Segment,
     file: &'a dyn DiskFile,
-    /// Where the next batch begins.
+    /// The byte position of the next batch.
     position: u64,
-    /// The offset that belongs there; none right after the index was asked, whose answer tells it.
+    /// The offset at which the next batch should start. `None` right after an index lookup, which gives `promised`.
     expected: Option<u64>,
-    /// What the index said of the batch there: its last offset.
+    /// The last offset of the next batch, according to the index.
     promised: Option<u64>,
     /// Bytes of the file from `position` on.
     buffer: Bytes,
@@ -30,7 +30,7 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// As near before `offset` as the index knows.
+    /// Creates a cursor at the nearest index entry before `offset`.
     pub(super) fn find(
         shared: &'a Shared,
         segment: &'a Segment,
@@ -64,7 +64,7 @@ impl<'a> Cursor<'a> {
         Ok(cursor)
     }
 
-    /// Past the front that compaction wrote, the offset that belongs there does not depend on the last batch in it.
+    /// After the compacted front, expects the offset that the manifest gives, wherever the previous batch ended.
     fn leave_sparse(&mut self) {
         if let Some(sparse) = self.segment.sparse
             && self.position >= sparse.bytes
@@ -73,7 +73,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether a batch belongs at the position.
+    /// Whether a batch's offsets are valid at the current position.
     fn follows(&self, header: &BatchHeader, base: u64) -> bool {
         let sparse = self.segment.sparse;
         match sparse.filter(|sparse| self.position < sparse.bytes) {
@@ -97,7 +97,7 @@ impl<'a> Cursor<'a> {
         Ok(Some(u64::try_from(header.base_offset).unwrap_or(u64::MAX)))
     }
 
-    /// Reads `bytes` from the position on, or what there is.
+    /// Buffers up to `bytes` from the current position.
     pub(super) fn fill(&mut self, bytes: usize) -> Result<(), Refused> {
         let left = usize::try_from(self.end.saturating_sub(self.position)).unwrap_or(usize::MAX);
         let mut buffer = vec![0; bytes.min(left)];
@@ -109,7 +109,7 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// Makes sure that the next batch is in the buffer whole.
+    /// Buffers the whole next batch.
     pub(super) fn fill_for_next(&mut self) -> Result<(), Refused> {
         if self.whole().is_some_and(|total| total <= self.buffer.len()) {
             return Ok(());
@@ -128,7 +128,7 @@ impl<'a> Cursor<'a> {
             .map(|header| header.total_bytes())
     }
 
-    /// Moves to the batch that holds `offset`, by headers alone unless that ends in a gap.
+    /// Moves to the batch that holds `offset`. Reads only headers, unless the offset falls into a gap.
     pub(super) fn skip_to(&mut self, offset: u64, want: usize) -> Result<(), Refused> {
         let mut skipped = None;
         while self.position < self.end {
@@ -146,7 +146,7 @@ impl<'a> Cursor<'a> {
                 break;
             }
         }
-        // A damaged length or last offset looks like a gap that compaction left.
+        // Verify the last skipped batch, because a damaged length or last offset looks like a gap left by compaction.
         if let Some((position, header)) = skipped {
             (self.position, self.expected) = (position, Some(header.base().0));
             self.buffer = Bytes::new();
@@ -157,7 +157,7 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// The next header, checked against what is known of it.
+    /// Parses the next header, and checks it against the index and the expected offset.
     fn next_header(&self) -> Result<BatchHeader, Refused> {
         let bytes = self.buffer.get(..HEADER_BYTES);
         let parsed = bytes.ok_or_else(|| "the file ends inside a batch".to_owned());
@@ -195,9 +195,8 @@ impl<'a> Cursor<'a> {
         };
     }
 
-    /// The next batch, checked, if it ends at or below `until`. One that is not in the buffer whole is read only when
-    /// it is `needed`.
-    /// Answers where it ends as well.
+    /// Returns the next checked batch and its end offset, if it ends at or below `until`. A batch that is not fully
+    /// buffered is read only if it is `needed`.
     pub(super) fn take(
         &mut self,
         until: u64,
@@ -217,7 +216,7 @@ impl<'a> Cursor<'a> {
         if !needed && (next.0 > until || total > self.buffer.len()) {
             return Ok(None);
         }
-        // Also when it ends past `until`, because that may be the damage.
+        // Check the batch even if it ends past `until`, because its end offset may be the damaged field.
         let batch = self.checked(&header)?;
         if next.0 > until {
             return Ok(None);
@@ -244,7 +243,7 @@ impl<'a> Cursor<'a> {
             return Err(self.damaged(DamageKind::Batch(refused.to_string())));
         }
         if !self.generations.allow(header) {
-            let why = format!("generation {} did not write here", header.leader_epoch);
+            let why = format!("invalid generation {} for this offset", header.leader_epoch);
             return Err(self.damaged(DamageKind::Batch(why)));
         }
         Ok(batch)

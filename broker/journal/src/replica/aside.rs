@@ -51,7 +51,7 @@ pub fn set_aside(
     Ok(true)
 }
 
-/// Whether the log has more than control records from an offset on. What cannot be read counts as data.
+/// Whether the log has any data records from `from` on. Unreadable batches count as data.
 fn has_data(log: &LogReader, from: Offset) -> bool {
     let is_control = |batch: &Bytes| BatchHeader::parse(batch).is_ok_and(|it| it.is_control());
     from < log.end()

@@ -2,12 +2,13 @@
 
 use felix_model::{BatchHeader, Generation, Offset};
 
-/// The first offset of each generation of a log, oldest first. Generation zero stands for the time as a single copy.
+/// The first offset of each generation of a log, oldest first. Generation zero is the time before the log was
+/// replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Generations(pub Vec<(Generation, Offset)>);
 
 impl Generations {
-    /// Whether a batch has a generation that can stand at its offset.
+    /// Whether a batch's generation is valid at its offset.
     pub(crate) fn allow(&self, header: &BatchHeader) -> bool {
         match self.around(header.base().0) {
             (Some(exact), _) => header.generation() == Some(exact),

@@ -22,7 +22,7 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
-/// After a failed attempt, reads get the same answer for this long. Each attempt scans a segment.
+/// How long a failed attempt is cached, because each attempt scans a segment.
 const FAILURE_KEPT: Duration = Duration::from_millis(500);
 
 /// The other replicas of a log.
@@ -33,7 +33,7 @@ pub trait Source: Debug + Send + Sync {
     /// Batches from `from` on, from the first replica that has one which `fits`. Blocking.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended>;
 
-    /// Damage was found in the open log, which needs a call of [`LogReader::mend`]. It must not block.
+    /// Reports damage in the open log, so that the source calls [`LogReader::mend`] later. It must not block.
     fn damage_found(self: Arc<Self>, log: LogReader);
 }
 
@@ -52,7 +52,7 @@ pub enum NotMended {
 }
 
 impl LogReader {
-    /// Sets where damaged batches come from. After a call with `None`, mending writes nothing more.
+    /// Sets the source of replacements for damaged batches. After a call with `None`, mending writes nothing more.
     pub fn set_source(&self, source: Option<Arc<dyn Source>>) {
         self.shared().set_source(source);
     }
@@ -108,19 +108,19 @@ impl LogReader {
         });
         if is_changed {
             shared.sync(|| file.sync_data().doing("sync", &path))?;
-            // An index that was built meanwhile ends at the damage. If it stays, it only makes reads slower.
+            // An index built before the mend ends at the damage. If this rebuild fails, reads are only slower.
             let _ = segment.reindex(shared);
         }
         if segment.check_headers(shared, &scan?).is_err() {
-            // The seal cannot locate more than one wrong bit. The source decides whether to give this copy up.
+            // The seal can locate only a single wrong bit. Let the source decide whether to abandon this copy.
             source.fetch(Offset(segment.base), &|_| false)?;
         }
         Ok(())
     }
 }
 
-/// Mends the first segment that keeps the closed log in `dir` from opening with all that was flushed. If there is none,
-/// it mends the segment that holds `suspect`. Returns `Ok` only if something changed.
+/// Mends the first segment of the closed log in `dir` that prevents it from opening or has lost flushed data. If there
+/// is none, mends the segment that holds `suspect`. Returns `Ok` only if something changed.
 pub fn mend(
     disk: &dyn Disk,
     dir: &Path,
@@ -158,13 +158,13 @@ pub fn mend(
         Ok(target.write(batch, position)?)
     });
     if is_changed && !matches!(mended, Err(NotMended::Io(_))) {
-        // What is left may be a torn tail, which recovery cuts.
+        // Any remaining defect may be a torn tail, which recovery cuts off.
         return Ok(file.sync_data().doing("sync", &path)?);
     }
     let (scan, seal) = (mended?, target.seal);
     let is_proved = segment.sparse.is_none() && source.generations().is_exact(segment.base);
     if is_proved && seal.is_some_and(|seal| seal.headers_crc != scan.headers_crc) {
-        // It was made from a header that has been mended since.
+        // The seal was computed from a damaged header that has been mended since.
         let seal = segment_path(dir, segment.base, Kind::Seal);
         return Ok(durable::unlink(disk, &seal)?);
     }
@@ -176,7 +176,7 @@ struct Target<'a> {
     file: &'a dyn DiskFile,
     path: &'a Path,
     base: u64,
-    /// Its right length. The file may be shorter.
+    /// The segment's correct length. The file may be shorter.
     bytes: u64,
     sparse: Option<Sparse>,
     seal: Option<Seal>,
@@ -185,7 +185,7 @@ struct Target<'a> {
 type Write<'a> = &'a mut dyn FnMut(&Bytes, u64) -> Result<(), NotMended>;
 
 impl<'a> Target<'a> {
-    /// Calls `write` with the right batch and the position of each damaged one. Returns the finished scan.
+    /// Calls `write` with the replacement and the position of each damaged batch. Returns the finished scan.
     fn mend(&self, source: &dyn Source, write: Write<'_>) -> Result<Scan<'a>, NotMended> {
         let generations = source.generations();
         let mut scan = Scan::new(self.file, 0, self.base, self.bytes).sparse(self.sparse);
@@ -208,7 +208,8 @@ impl<'a> Target<'a> {
                 Ok(Some(_)) | Err(_) => {}
             }
             if written.replace(position) == Some(position) {
-                let lost = std::io::Error::other("the disk does not keep what is written");
+                let lost =
+                    std::io::Error::other("the batch is still damaged after it was rewritten");
                 return Err(DiskError::new("mend", self.path, &lost).into());
             }
             let fits = |batch: &Bytes| {
@@ -231,7 +232,7 @@ impl<'a> Target<'a> {
         self.sparse.filter(|sparse| position < sparse.bytes)
     }
 
-    /// Where compaction has left gaps, only the damaged batch itself tells its offset.
+    /// Guesses a damaged batch's offset. In a compacted part, the only clue is the batch's own header.
     fn likely_base(&self, position: u64, expected: u64) -> Offset {
         let claimed = self.compacted_at(position).and_then(|sparse| {
             let claimed = u64::from_be_bytes(*self.stored(position, 8).first_chunk()?);
@@ -254,7 +255,7 @@ impl<'a> Target<'a> {
         belongs && position + batch.len() as u64 <= self.bytes && verify_checksum(batch).is_ok()
     }
 
-    /// Bytes that cannot be read are zero.
+    /// Reads the stored bytes, with zeros for any that cannot be read.
     fn stored(&self, position: u64, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let _ = read_full(self.file, &mut bytes, position);

@@ -20,8 +20,8 @@ pub(super) struct Moved {
     pub(super) base: u64,
 }
 
-/// `None` if the headers are intact, or are damaged in another way. Such damage can be mistaken for one bit, so a peer
-/// must confirm the answer.
+/// Finds the batch whose offset has one flipped bit. `None` if the headers are intact or damaged in another way. Other
+/// damage can look like one flipped bit, so a peer must confirm the result.
 pub(super) fn find(file: &dyn DiskFile, seal: &Seal) -> Option<Moved> {
     let (mut batches, mut position, mut crc) = (Vec::new(), 0, 0);
     while position < seal.bytes {
@@ -42,8 +42,7 @@ pub(super) fn find(file: &dyn DiskFile, seal: &Seal) -> Option<Moved> {
     })
 }
 
-/// The index of the one bit, in a message of this many, that changes its CRC by `difference`. Each byte starts with its
-/// lowest bit.
+/// Finds which bit of a message of `bits` bits changes its CRC by `difference`. Each byte starts with its lowest bit.
 fn flipped_bit(difference: u32, bits: usize) -> Option<usize> {
     let one_bit_earlier = |change: &u32| Some((change >> 1) ^ (POLYNOMIAL * (change & 1)));
     let changes = std::iter::successors(Some(POLYNOMIAL), one_bit_earlier);

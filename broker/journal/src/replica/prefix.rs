@@ -50,7 +50,7 @@ impl Prefix {
     /// The present prefix of a log. Waits for a running compaction.
     ///
     /// # Errors
-    /// The disk's, also when retention removes a segment at that moment.
+    /// Any I/O error, or `NotFound` if retention removes a segment at that moment.
     pub fn of(log: &LogReader) -> Result<Self, DiskError> {
         let shared = log.shared();
         let manifest = shared.manifest();
@@ -71,7 +71,7 @@ impl Prefix {
                     DiskError::new("open", &segment.path(shared), &ErrorKind::NotFound.into())
                 }
             })?;
-            // The last one may still grow behind its compacted part.
+            // The last compacted segment may still grow after its compacted part.
             let (next, length) = match segment.sparse {
                 Some(sparse) if Some(index) == compacted => (sparse.next, sparse.bytes),
                 Some(_) | None => (segment.next(), segment.bytes()),
@@ -103,7 +103,7 @@ impl Prefix {
         })
     }
 
-    /// Where the copy ends (exclusive).
+    /// The offset at which the copy ends (exclusive).
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
@@ -135,7 +135,7 @@ impl Prefix {
 /// After the last one the copy is checked and flushed, and ready for [`super::replace`].
 ///
 /// # Errors
-/// The disk's, or `InvalidData` when the chunks do not make a log.
+/// Any I/O error, or `InvalidData` if the chunks do not form a log.
 pub fn stage(disk: &dyn Disk, dir: &Path, index: u32, mut chunk: &[u8]) -> Result<(), DiskError> {
     let staged = match index {
         0 => super::begin_replacement(disk, dir)?,

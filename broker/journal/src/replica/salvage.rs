@@ -9,7 +9,7 @@ use super::generations::Generations;
 use crate::disk::{Disk, DiskError, Doing, read_full};
 use crate::log::{Listing, Scan, Stop, valid_after};
 
-/// What a replica has at an offset.
+/// The result of reading a replica's files at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Salvaged {
     /// The batch that holds the offset, or the next one that compaction has left, and some that follow.

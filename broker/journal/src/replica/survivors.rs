@@ -50,7 +50,7 @@ impl Survivors {
         Ok([head.as_flattened(), &runs.bytes].concat().into())
     }
 
-    /// Reads a list. Where it is cut short, all further records stay.
+    /// Parses a list. If the list is truncated, all records beyond it are kept.
     #[must_use]
     pub fn parse(mut list: Bytes) -> Option<Self> {
         Some(Self {

@@ -1,4 +1,4 @@
-//! Keyed batches, what compaction must leave of them, and what it left.
+//! Writes keyed batches, and checks which records survive compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ use felix_journal::{CompactOptions, Compacted, Log, LogReader, SimDisk};
 use super::{open, small};
 use felix_model::{BatchBuilder, BatchOptions, Compression, Generation, Offset, Records, patch};
 
-/// What was written: key and value by offset.
+/// The key and value written at each offset.
 #[derive(Clone, Debug, Default)]
 pub struct Written(pub BTreeMap<u64, (Option<String>, Option<String>)>);
 
@@ -41,8 +41,8 @@ impl Written {
         bytes.freeze()
     }
 
-    /// The offsets that compaction up to `below` must leave: all from there on, those without a key, and the newest of
-    /// each key among the others.
+    /// The offsets that must survive a compaction up to `below`: all later ones, those without a key, and the newest of
+    /// each key.
     pub fn left(&self, below: u64) -> BTreeSet<u64> {
         let mut newest = BTreeMap::new();
         for (offset, (key, _)) in self.0.range(..below) {
@@ -55,7 +55,7 @@ impl Written {
         newest.into_values().chain(after).collect()
     }
 
-    /// Holds every record of a log against what was written.
+    /// Checks every record in a log against the written ones, and returns the offsets found.
     pub fn check(&self, reader: &LogReader, context: &str) -> BTreeSet<u64> {
         let found = read(reader, context);
         for (offset, record) in &found {
@@ -93,12 +93,12 @@ pub fn read(reader: &LogReader, context: &str) -> BTreeMap<u64, (Option<String>,
     found
 }
 
-/// Compacts all that is closed.
+/// Compacts the closed segments.
 pub fn compact(log: &mut Log) -> Compacted {
     try_compact(log).unwrap()
 }
 
-/// The same, where it may fail.
+/// Like [`compact`], but returns `None` on failure.
 pub fn try_compact(log: &mut Log) -> Option<Compacted> {
     let reader = log.reader();
     let below = reader.closed_end().min(log.durable_end());
@@ -107,7 +107,7 @@ pub fn try_compact(log: &mut Log) -> Option<Compacted> {
     log.compact(upto(keep.covered()), &mut keep).ok()
 }
 
-/// As fast as it goes.
+/// Options that compact up to `below` without a rate limit.
 pub fn upto(below: Offset) -> CompactOptions {
     CompactOptions {
         below,

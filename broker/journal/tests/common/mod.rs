@@ -19,7 +19,7 @@ use bytes::Bytes;
 use felix_journal::{Disk, Log, LogOptions, LogReader, Recovered, SimDisk};
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records, patch};
 
-/// Where the tests keep their log.
+/// The directory of the test log.
 pub fn dir() -> PathBuf {
     PathBuf::from("/data/log")
 }
@@ -29,7 +29,7 @@ pub fn batch(base: u64, count: u64) -> Bytes {
     batch_at(base, count, 1_000 + base as i64, 0)
 }
 
-/// The same with a time (of its first record; each next one a millisecond later) and padding of `padding` bytes.
+/// Like [`batch`], with `padding` bytes of padding. Record times start at `time` and rise by a millisecond.
 pub fn batch_at(base: u64, count: u64, time: i64, padding: usize) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for offset in base..base + count {
@@ -48,7 +48,7 @@ pub fn batch_at(base: u64, count: u64, time: i64, padding: usize) -> Bytes {
     bytes.freeze()
 }
 
-/// Opens the log that must open.
+/// Opens the test log, and panics on failure.
 pub fn open(disk: &SimDisk, options: LogOptions) -> (Log, Recovered) {
     Log::open(Arc::new(disk.clone()), &dir(), options).unwrap()
 }
@@ -83,7 +83,7 @@ pub fn values(reader: &LogReader, from: Offset) -> Vec<(u64, String)> {
     found
 }
 
-/// What [`batch`] wrote at these offsets.
+/// The values that [`batch`] writes at these offsets.
 pub fn expected(offsets: std::ops::Range<u64>) -> Vec<(u64, String)> {
     offsets
         .map(|offset| (offset, format!("record-{offset}-")))
@@ -110,7 +110,7 @@ pub fn segments(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
     names
 }
 
-/// A small generator for the tests' own choices.
+/// A small seeded random number generator.
 pub struct Dice(u64);
 
 impl Dice {

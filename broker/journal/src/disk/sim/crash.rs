@@ -1,14 +1,14 @@
-//! What is left after the power failed.
+//! Simulates the effect of a power cut on unsynced changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Random;
 use super::node::{Change, Node, NodeId};
 
-/// The unit a disk writes whole.
+/// The unit that a disk writes atomically.
 pub(super) const SECTOR: usize = 512;
 
-/// Leaves what the medium holds: all that was synced, and of the rest what the seed says.
+/// Keeps all synced data, and a random part of the unsynced changes.
 pub(super) fn power_cut(nodes: &mut BTreeMap<NodeId, Node>, root: NodeId, random: &mut Random) {
     for node in nodes.values_mut() {
         match node {
@@ -39,7 +39,7 @@ pub(super) fn power_cut(nodes: &mut BTreeMap<NodeId, Node>, root: NodeId, random
     forget_unnamed(nodes, root);
 }
 
-/// One unsynced change is kept, lost, or kept in part.
+/// Randomly keeps, loses or tears one unsynced change.
 fn settle(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     match random.below(4) {
         0 => {}
@@ -48,7 +48,7 @@ fn settle(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// Keeps a prefix, or some sectors and not others. The length may be on the medium although the bytes are not.
+/// Keeps a prefix of the write, or a random set of its sectors. The new length may survive without the bytes.
 fn tear(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     let Change::Write { position, bytes } = change else {
         return change.apply(medium);
@@ -57,7 +57,7 @@ fn tear(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     let end = from + bytes.len();
     if random.coin() {
         let mut kept = usize::try_from(random.below(bytes.len() as u64 + 1)).unwrap_or(0);
-        // A sector that was there before is replaced whole or not at all; only a growing file can end anywhere.
+        // An existing sector is overwritten atomically. Only a write that extends the file can end at any byte.
         if from + kept < medium.len() {
             kept = ((from + kept) / SECTOR * SECTOR).saturating_sub(from);
         }
@@ -89,7 +89,7 @@ fn tear(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// A file whose name was lost is gone, whatever was synced into it.
+/// Deletes the files whose directory entry was lost, even if their contents were synced.
 fn forget_unnamed(nodes: &mut BTreeMap<NodeId, Node>, root: NodeId) {
     let mut named = BTreeSet::from([root]);
     let mut directories = vec![root];

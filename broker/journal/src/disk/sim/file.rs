@@ -68,7 +68,7 @@ impl DiskFile for SimFile {
         };
         if error.is_some() {
             let mut kept = inner.random.below(bytes.len() as u64 + 1).min(room);
-            // What replaces bytes that are there already does so by whole sectors; only a growing file ends anywhere.
+            // Existing bytes are overwritten in whole sectors. Only a write that extends the file can end at any byte.
             let length = inner.node(self.id)?.bytes()?.len() as u64;
             if position + kept < length {
                 kept = ((position + kept) / SECTOR as u64 * SECTOR as u64).saturating_sub(position);

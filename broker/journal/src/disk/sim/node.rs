@@ -1,12 +1,12 @@
-//! Files and directories with what was synced and what was done since.
+//! Simulated files and directories, each with its synced state and its unsynced changes.
 
 use std::collections::BTreeMap;
 use std::io;
 
-/// Identity of a file or directory, whatever its names.
+/// Identifies a file or directory independently of its name, like an inode number.
 pub(super) type NodeId = u64;
 
-/// Something done to a file since its last sync.
+/// An unsynced change to a file.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     /// Bytes written at a position.
@@ -16,7 +16,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// Does the change to a file's bytes.
+    /// Applies the change to a file's bytes.
     pub(super) fn apply(&self, to: &mut Vec<u8>) {
         match self {
             Self::Write { position, bytes } => {
@@ -34,14 +34,14 @@ impl Change {
     }
 }
 
-/// Something done to a directory since its last sync.
+/// An unsynced change to a directory.
 #[derive(Clone, Debug)]
 pub(super) enum Link {
     /// A new name.
     Add { name: String, id: NodeId },
     /// A name removed.
     Remove { name: String },
-    /// A name changed inside the directory: both names or neither.
+    /// An atomic rename within the directory.
     Rename {
         from: String,
         to: String,
@@ -50,7 +50,7 @@ pub(super) enum Link {
 }
 
 impl Link {
-    /// Does the change to a directory's entries.
+    /// Applies the change to a directory's entries.
     pub(super) fn apply(&self, to: &mut BTreeMap<String, NodeId>) {
         match self {
             Self::Add { name, id } => {
@@ -70,13 +70,13 @@ impl Link {
 /// A file or a directory.
 #[derive(Clone, Debug)]
 pub(super) enum Node {
-    /// What a process sees, what is on the medium, and the changes between.
+    /// A file. A process reads `now`, which is `medium` plus the `unsynced` changes.
     File {
         now: Vec<u8>,
         medium: Vec<u8>,
         unsynced: Vec<Change>,
     },
-    /// The same for entries.
+    /// A directory, with the same three views of its entries.
     Directory {
         now: BTreeMap<String, NodeId>,
         medium: BTreeMap<String, NodeId>,
@@ -141,7 +141,7 @@ impl Node {
         }
     }
 
-    /// What was done so far is on the medium.
+    /// Writes the unsynced changes to the medium.
     pub(super) fn sync(&mut self) {
         match self {
             Self::File {
@@ -162,7 +162,7 @@ impl Node {
         }
     }
 
-    /// What was done so far is not on the medium and never will be, though a process still reads it.
+    /// Discards the unsynced changes. They never reach the medium, although a process can still read them.
     pub(super) fn sync_failed(&mut self) {
         match self {
             Self::File { unsynced, .. } => unsynced.clear(),
@@ -179,7 +179,7 @@ impl Node {
         else {
             return Err(io::Error::from(io::ErrorKind::IsADirectory));
         };
-        // Rot is on the medium, so what a process wrote before it has to be there first.
+        // Bit rot happens on the medium, so write the earlier changes to it first.
         for change in unsynced.drain(..) {
             change.apply(medium);
         }

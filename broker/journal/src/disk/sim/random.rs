@@ -1,6 +1,6 @@
-//! Repeatable choices.
+//! Deterministic random numbers.
 
-/// A small generator of repeatable choices (xorshift with a multiplied output).
+/// A small seeded generator (xorshift with a multiplied output).
 #[derive(Clone, Debug)]
 pub(in crate::disk::sim) struct Random(u64);
 
@@ -17,7 +17,7 @@ impl Random {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 8
     }
 
-    /// A number below `bound`, or zero when the bound is.
+    /// A number below `bound`, or zero if `bound` is zero.
     pub(in crate::disk::sim) fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }

@@ -18,10 +18,10 @@ use crate::disk::{DiskFile, Doing};
 /// Bytes gathered for one write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// Bytes written between two syncs, so that the last one is not the whole segment.
+/// Bytes written between two syncs, so that the final sync need not flush the whole segment.
 const SYNC_BYTES: u64 = 16 * 1024 * 1024;
 
-/// A file under its temporary name, and what it holds so far.
+/// A compacted segment that is being written under its temporary name.
 pub(super) struct Output {
     pub(super) base: u64,
     pub(super) serial: u64,
@@ -36,7 +36,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Creates the file. A leftover of its name is removed first.
+    /// Creates the file, replacing any leftover with the same name.
     pub(super) fn create(shared: &Shared, base: u64, serial: u64) -> Result<Self, DiskError> {
         let disk = shared.files.disk().as_ref();
         let path = names::cleaned(&shared.dir, base, serial);
@@ -125,7 +125,7 @@ impl Output {
         Ok(())
     }
 
-    /// Makes all of it durable.
+    /// Flushes and syncs the file, and completes the index.
     pub(super) fn finish(&mut self) -> Result<(), DiskError> {
         self.flush()?;
         self.sync()?;
@@ -133,19 +133,19 @@ impl Output {
         Ok(())
     }
 
-    /// Removes the file: it became nothing. Left behind, it is removed at the next open.
+    /// Removes the unfinished file. If that fails, the next open removes it.
     pub(super) fn abandon(self, shared: &Shared) {
         if let Err(error) = durable::unlink_derived(shared.files.disk().as_ref(), &self.path) {
-            tracing::warn!(%error, "unfinished compaction left behind");
+            tracing::warn!(%error, "cannot remove an unfinished compaction file; the next open removes it");
         }
     }
 
-    /// Its file under the temporary name.
+    /// The file's temporary path.
     pub(super) fn path(&self) -> &PathBuf {
         &self.path
     }
 
-    /// How far it reaches when the next segment begins at `next`.
+    /// The segment's extent, given that the next segment begins at `next`.
     pub(super) fn reach(&self, next: u64) -> Reach {
         Reach {
             bytes: self.bytes(),
@@ -154,7 +154,7 @@ impl Output {
         }
     }
 
-    /// Its seal, for indexes with these sums.
+    /// Builds the segment's seal from the checksums of its index files.
     pub(super) fn seal(&self, next: u64, generation: u32, sums: (FileSum, FileSum)) -> Seal {
         Seal {
             base: self.base,

@@ -1,20 +1,20 @@
-//! The pace of a compaction: so many bytes a second, and a look around now and then.
+//! Limits a compaction's read rate, and regularly lets its caller stop it.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-/// Bytes between two looks.
-const LOOK_BYTES: u64 = 256 * 1024;
+/// Bytes between two calls of `pause`.
+const PAUSE_EVERY_BYTES: u64 = 256 * 1024;
 
-/// The longest sleep at once, so that whoever waits for the compaction to end waits no longer.
-const NAP: Duration = Duration::from_millis(50);
+/// The longest single sleep, which bounds how long a request to stop waits.
+const SLEEP_MAX: Duration = Duration::from_millis(50);
 
-/// Spends bytes no faster than allowed.
+/// A rate limiter for bytes read.
 pub(crate) struct Pace<'a> {
     bytes_per_second: Option<u64>,
     began: Instant,
     spent: u64,
-    since_look: u64,
+    since_pause: u64,
     pause: &'a mut dyn FnMut(u64) -> ControlFlow<()>,
 }
 
@@ -27,30 +27,30 @@ impl<'a> Pace<'a> {
             bytes_per_second,
             began: Instant::now(),
             spent: 0,
-            since_look: 0,
+            since_pause: 0,
             pause,
         }
     }
 
-    /// Takes note of bytes that were read; waits when that was too fast. Break when it is to end.
+    /// Counts bytes that were read, and sleeps if they exceed the rate. Breaks when `pause` does.
     pub(crate) fn spend(&mut self, bytes: u64) -> ControlFlow<()> {
         self.spent += bytes;
-        self.since_look += bytes;
-        if self.since_look < LOOK_BYTES {
+        self.since_pause += bytes;
+        if self.since_pause < PAUSE_EVERY_BYTES {
             return ControlFlow::Continue(());
         }
-        (self.pause)(std::mem::take(&mut self.since_look))?;
+        (self.pause)(std::mem::take(&mut self.since_pause))?;
         loop {
             let wait = self.ahead();
             if wait.is_zero() {
                 return ControlFlow::Continue(());
             }
-            std::thread::sleep(wait.min(NAP));
+            std::thread::sleep(wait.min(SLEEP_MAX));
             (self.pause)(0)?;
         }
     }
 
-    /// How much earlier than allowed this is.
+    /// How far the compaction is ahead of its allowed rate.
     fn ahead(&self) -> Duration {
         let Some(rate) = self.bytes_per_second.filter(|rate| *rate > 0) else {
             return Duration::ZERO;

@@ -11,7 +11,7 @@ use super::{Ended, Output, Run};
 use crate::disk::Doing;
 
 impl Run<'_> {
-    /// Makes the output the segment that all segments taken were.
+    /// Replaces the segments in `taken` with the output.
     pub(super) fn commit(
         &mut self,
         mut output: Output,
@@ -34,11 +34,11 @@ impl Run<'_> {
             .manifest
             .write(shared.files.disk().as_ref(), &shared.dir)
             .and_then(|()| {
-                // Before anybody can read what has no deletions any more.
+                // Raise the floor before any reader can see the segment without its tombstones.
                 shared.raise_floor(self.manifest.tombstone_floor);
                 swap(shared, &output, sparse, taken)
             });
-        // Whether it is committed is for the next open to say.
+        // After a failure we cannot tell whether the commit is on disk. Poison the log and let recovery decide.
         let segment = placed.inspect_err(|_| shared.poison())?;
         shared.show(self.manifest);
         self.done.segments += taken.len();
@@ -52,10 +52,10 @@ impl Run<'_> {
         removed.map_err(Ended::from)
     }
 
-    /// What the manifest says once the output is the log.
+    /// Adds the output to the manifest in memory.
     fn note(&mut self, output: &Output, sparse: Sparse) {
         let start = self.job.shared.start();
-        // Retention has removed those.
+        // Drop the entries of segments that retention has removed.
         self.manifest.entries.retain(|entry| entry.base >= start);
         self.manifest.serial = output.serial;
         self.manifest.put(Entry {
@@ -68,7 +68,7 @@ impl Run<'_> {
     }
 }
 
-/// Gives the file its name and shows the segment to readers. Those that hold an old file open go on reading it.
+/// Renames the output and makes it visible to readers. Readers that have an old file open keep reading it.
 fn swap(
     shared: &Shared,
     output: &Output,
@@ -76,13 +76,13 @@ fn swap(
     taken: &[Arc<Segment>],
 ) -> Result<Arc<Segment>, DiskError> {
     let disk = shared.files.disk().as_ref();
-    // It could fit the new file as well.
+    // Remove the old seal, which could match the new file by chance.
     durable::unlink(disk, &shared.path(output.base, Kind::Seal))?;
     let id = shared.files.new_id();
     let segment =
         Segment::new(id, output.base, output.reach(sparse.next)).with_sparse(Some(sparse));
     let segment = Arc::new(segment);
-    // Until the files that it replaces are gone, retention must not take it away from before them.
+    // Retention must not remove the new segment while the files that it replaces still exist.
     segment.set_busy(true);
     let path = shared.path(output.base, Kind::Log);
     {
@@ -105,7 +105,7 @@ fn swap(
     Ok(segment)
 }
 
-/// Writes what is derived from the new segment.
+/// Writes the new segment's indexes and seal.
 fn write_derived(
     shared: &Shared,
     output: &Output,
@@ -127,8 +127,8 @@ fn write_derived(
     Ok(())
 }
 
-/// Removes the files that were read and have another name. What cannot be removed now goes before retention removes
-/// what replaced it, so that it never comes back.
+/// Removes the replaced segments, except the first, which the rename overwrote. After a failure, retention removes them
+/// before it removes their replacement, so that they never become part of the log again.
 fn remove(shared: &Shared, taken: &[Arc<Segment>]) -> Result<(), DiskError> {
     let mut waiting: Vec<_> = taken.iter().skip(1).cloned().collect();
     let result = waiting.iter().try_for_each(|old| {

@@ -1,4 +1,4 @@
-//! What is left of a batch.
+//! Filters the records of a batch during compaction.
 
 use bytes::Bytes;
 use felix_model::batch::thin;
@@ -6,7 +6,7 @@ use felix_model::{BatchHeader, Offset, Record, Records};
 
 use super::Keep;
 
-/// What becomes of a batch.
+/// The result of filtering a batch.
 pub(super) enum Sifted {
     /// It stays as it is.
     Whole,
@@ -16,7 +16,7 @@ pub(super) enum Sifted {
     Gone,
 }
 
-/// Asks what stays, batch by batch.
+/// Applies a [`Keep`] rule to one batch at a time.
 pub(super) struct Sifter<'a> {
     below: Offset,
     keep: &'a mut dyn Keep,
@@ -45,7 +45,7 @@ impl<'a> Sifter<'a> {
         self.keep.deletions_below()
     }
 
-    /// What is left of a batch that passed its checksum. One that cannot be read, or not be written again, stays whole.
+    /// Filters a batch that passed its checksum. A batch that cannot be decoded or re-encoded stays whole.
     pub(super) fn sift(&mut self, header: &BatchHeader, batch: &Bytes) -> Sifted {
         if header.is_control() || header.next_offset() > self.below || !self.read(header, batch) {
             return Sifted::Whole;
@@ -53,7 +53,7 @@ impl<'a> Sifter<'a> {
         self.stay.clear();
         self.keep.keep(header, &self.records, &mut self.stay);
         self.stay.resize(self.records.len(), true);
-        // The batch's memory is shared by its records.
+        // Drop the records now, because they keep the batch's memory alive.
         self.records.clear();
         let going = self.stay.iter().filter(|stays| !**stays).count();
         let sifted = match going {
