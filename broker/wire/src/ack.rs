@@ -1,4 +1,4 @@
-//! Answers to publishes, in binary or JSON as the request wants.
+//! Answers to publishes, in the same encoding as the request: binary or JSON.
 //!
 //! ```text
 //! status u8 (0 ok, 1 error), request_id u64, message_len u16, message
@@ -23,7 +23,7 @@ pub struct Owner {
     pub node_id: String,
     /// Its client address, when it is published.
     pub addr: Option<String>,
-    /// The generation in which it leads.
+    /// The leader's generation.
     pub generation: u64,
 }
 
@@ -32,13 +32,13 @@ pub struct Owner {
 pub struct Ack {
     /// The request's id.
     pub request_id: u64,
-    /// The offset of the batch's first record, where there is one; or why it was not taken.
+    /// The offset of the batch's first record, if it has one, or the failure.
     pub outcome: Result<Option<u64>, Failure>,
     /// Present when the batch was forwarded.
     pub owner: Option<Owner>,
 }
 
-/// In which form an answer is given: that of its request.
+/// The encoding of an ack, which follows that of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckForm {
     /// A binary acknowledgement.
@@ -120,7 +120,7 @@ impl Ack {
         })
     }
 
-    /// Appends the answer as a binary frame, with those fields the peer can read.
+    /// Appends the answer as a binary frame, with only the fields that the peer supports.
     pub fn encode_into(&self, reads: Flags, buffer: &mut BytesMut) {
         let start = buffer.len();
         buffer.put_bytes(0, HEADER_BYTES);
@@ -196,8 +196,8 @@ impl Owner {
     }
 }
 
-/// Writes text behind a two-byte length, cut at a character if it is longer than that can say.
-/// The texts of an answer are ours and short; cutting keeps the answer readable in any case.
+/// Writes text after a two-byte length, and truncates it at a character boundary if it is too long. The broker's own
+/// texts are short, so this is only a safeguard.
 pub(crate) fn put_cut(buffer: &mut BytesMut, text: &str) {
     let text = text
         .get(..text.floor_char_boundary(usize::from(u16::MAX)))

@@ -1,4 +1,4 @@
-//! Reading fields off a payload without copying or trusting it.
+//! Reads fields from an untrusted payload without copying it.
 
 use bytes::{Buf as _, Bytes};
 use felix_model::PayloadsRefused;
@@ -20,7 +20,7 @@ pub enum Malformed {
         /// The field.
         field: &'static str,
     },
-    /// A field has a value that stands for nothing.
+    /// A field has an invalid value.
     #[error("{field} cannot be {value}")]
     Value {
         /// The field.
@@ -28,21 +28,21 @@ pub enum Malformed {
         /// Its value.
         value: u64,
     },
-    /// Something stands behind the last field.
-    #[error("{bytes} bytes stand behind the last field")]
+    /// There are extra bytes after the last field.
+    #[error("{bytes} unexpected bytes after the last field")]
     Behind {
         /// How many bytes.
         bytes: usize,
     },
-    /// A count is larger than what follows can hold.
-    #[error("{count} events cannot stand in the {bytes} bytes that follow")]
+    /// A count is too large for the rest of the payload.
+    #[error("{count} events do not fit in the remaining {bytes} bytes")]
     Count {
         /// The count.
         count: u32,
-        /// How much follows.
+        /// The bytes that remain.
         bytes: usize,
     },
-    /// The payload list is none, or longer than a batch may be.
+    /// The payload list is malformed, or too long for one batch.
     #[error(transparent)]
     Payloads(#[from] PayloadsRefused),
 }
@@ -82,13 +82,13 @@ impl Cursor {
         Ok(self.0.split_to(len))
     }
 
-    /// Bytes behind a two-byte length.
+    /// Reads bytes with a two-byte length prefix.
     pub(crate) fn short(&mut self, field: &'static str) -> Result<Bytes, Malformed> {
         let len = self.u16(field)?;
         self.bytes(len.into(), field)
     }
 
-    /// Text behind a two-byte length, copied.
+    /// Reads and copies text with a two-byte length prefix.
     pub(crate) fn string(&mut self, field: &'static str) -> Result<String, Malformed> {
         let bytes = self.short(field)?;
         str(&bytes, field).map(Into::into)
@@ -102,7 +102,7 @@ impl Cursor {
     }
 }
 
-/// Steps over text behind a two-byte length, and says how long it is.
+/// Skips text with a two-byte length prefix, and returns its length.
 pub(crate) fn skip_text(rest: &mut &[u8], field: &'static str) -> Result<usize, Malformed> {
     let short = |missing| Malformed::Truncated { field, missing };
     let Some((length, behind)) = rest.split_first_chunk() else {

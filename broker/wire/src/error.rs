@@ -1,4 +1,4 @@
-//! What went wrong, in numbers a program can act on.
+//! Error codes and retry classes that programs can act on.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub enum Code {
     NotFound = 3,
     /// Malformed or impossible.
     InvalidRequest = 4,
-    /// Nobody serves the shard just now.
+    /// No broker serves the shard at the moment.
     ShardUnavailable = 5,
     /// Another broker leads the shard.
     NotLeader = 6,
@@ -32,9 +32,9 @@ pub enum Code {
     Overloaded = 10,
     /// Over a configured limit.
     LimitExceeded = 11,
-    /// The broker is shutting down; the answer to `auth` then.
+    /// The broker is shutting down. It also answers `auth` with this code.
     Draining = 12,
-    /// A bug of the broker's.
+    /// A bug in the broker.
     Internal = 13,
     /// The disk failed.
     Storage = 14,
@@ -42,16 +42,16 @@ pub enum Code {
     StaleClaim = 15,
     /// The token or its principal was revoked.
     Revoked = 16,
-    /// A keyed publish was made for another width.
+    /// A keyed publish was routed for a different number of shards.
     StaleWidth = 17,
-    /// The cluster has not enabled what was asked for.
+    /// The cluster has not enabled the requested feature.
     FeatureNotEnabled = 18,
     /// The stream holds atomic commits, which a trim would break.
     StreamHasCommits = 19,
 }
 
 impl Code {
-    /// Every code, in the order of its numbers.
+    /// Every code, in numeric order.
     pub const ALL: [Self; 19] = [
         Self::Unauthenticated,
         Self::Forbidden,
@@ -74,7 +74,7 @@ impl Code {
         Self::StreamHasCommits,
     ];
 
-    /// The number that stands in binary answers.
+    /// The code's number in binary answers.
     pub const fn number(self) -> u16 {
         self as u16
     }
@@ -84,7 +84,7 @@ impl Code {
         Self::ALL.into_iter().find(|code| code.number() == number)
     }
 
-    /// The name that stands in JSON answers.
+    /// The code's name in JSON answers.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Unauthenticated => "unauthenticated",
@@ -114,7 +114,7 @@ impl Code {
         Self::ALL.into_iter().find(|code| code.name() == name)
     }
 
-    /// The class that holds when an answer names none.
+    /// The retry class that applies when an answer has none.
     pub const fn default_retry(self) -> Retry {
         match self {
             Self::ShardUnavailable | Self::Draining | Self::StaleClaim | Self::StaleWidth => {
@@ -144,12 +144,12 @@ impl fmt::Display for Code {
     }
 }
 
-/// A code as it was received: one of ours, or the name of one that is newer than this library.
+/// A received code, which may be newer than this library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NamedCode {
     /// A code this library knows.
     Known(Code),
-    /// Any other, kept as it came; a binary answer's number becomes `code_<number>`.
+    /// An unknown code, by name. A binary answer's number becomes `code_<number>`.
     Unknown(Box<str>),
 }
 
@@ -162,7 +162,7 @@ impl NamedCode {
         )
     }
 
-    /// The number for a binary answer; `None` for a name that stands for no number.
+    /// The number for a binary answer. `None` for an unknown name that has no number.
     pub fn number(&self) -> Option<u16> {
         match self {
             Self::Known(code) => Some(code.number()),
@@ -204,7 +204,7 @@ impl<'de> Deserialize<'de> for NamedCode {
     }
 }
 
-/// What a failure promises, and so whether trying again can help.
+/// Whether a failed request may have been applied, and whether a retry can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Retry {
@@ -212,16 +212,16 @@ pub enum Retry {
     Retry = 1,
     /// Nothing was applied; try again after a while.
     RetryAfter = 2,
-    /// Nothing was applied; another broker is the right one.
+    /// Nothing was applied; send the request to another broker.
     Redirect = 3,
     /// It may have been applied.
     OutcomeUnknown = 4,
-    /// It never works.
+    /// A retry cannot succeed.
     Fatal = 5,
 }
 
 impl Retry {
-    /// Every class, in the order of its bytes.
+    /// Every class, in numeric order.
     pub const ALL: [Self; 5] = [
         Self::Retry,
         Self::RetryAfter,
@@ -230,7 +230,7 @@ impl Retry {
         Self::Fatal,
     ];
 
-    /// The byte that stands in binary answers.
+    /// The class's byte in binary answers.
     pub const fn byte(self) -> u8 {
         self as u8
     }
@@ -243,7 +243,7 @@ impl Retry {
             .unwrap_or(Self::Fatal)
     }
 
-    /// The name that stands in JSON answers.
+    /// The class's name in JSON answers.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Retry => "retry",
@@ -295,16 +295,16 @@ impl<'de> Deserialize<'de> for Retry {
     }
 }
 
-/// What a failure says beyond its code.
+/// Optional details of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detail {
-    /// A word that narrows the code down, such as `moving` or `tenant_quota`.
+    /// A more specific cause, such as `moving` or `tenant_quota`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// When to try again, in milliseconds from now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// The shard's leader, for `not_leader`. Each form of answer carries it in a place of its own.
+    /// The shard's leader, for `not_leader`. Each encoding carries it in a separate field.
     #[serde(skip)]
     pub owner: Option<Box<Owner>>,
 }
@@ -313,15 +313,15 @@ pub struct Detail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// For people. Nobody parses it.
+    /// A description for people. Programs must not parse it.
     pub message: String,
-    /// For programs. Absent only from or for peers older than codes.
+    /// The code for programs. Absent only when a peer predates error codes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<NamedCode>,
     /// Absent means the code's default; read it with [`Failure::retry`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// More about it.
+    /// Optional details.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<Detail>,
 }
@@ -362,28 +362,28 @@ impl Failure {
         }
     }
 
-    /// The same with another class than the code's default.
+    /// Overrides the code's default retry class.
     #[must_use]
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.retry = Some(retry);
         self
     }
 
-    /// The same with a word that narrows the code down.
+    /// Adds a more specific cause.
     #[must_use]
     pub fn with_reason(mut self, reason: impl Into<String>) -> Self {
         self.detail.get_or_insert_default().reason = Some(reason.into());
         self
     }
 
-    /// The same with the time after which trying again makes sense, in milliseconds.
+    /// Adds the delay before a retry, in milliseconds.
     #[must_use]
     pub fn with_retry_after_ms(mut self, retry_after_ms: u64) -> Self {
         self.detail.get_or_insert_default().retry_after_ms = Some(retry_after_ms);
         self
     }
 
-    /// The same for a peer that cannot read codes: the message alone.
+    /// Keeps only the message, for a peer that does not support codes.
     #[must_use]
     pub fn without_code(self) -> Self {
         Self::uncoded(self.message)
@@ -397,7 +397,7 @@ impl Failure {
         }
     }
 
-    /// The class that holds: the one named, else the code's default, else fatal.
+    /// The effective retry class: the explicit one, else the code's default, else fatal.
     pub fn retry(&self) -> Retry {
         // protocol: error.2
         self.retry
@@ -405,7 +405,7 @@ impl Failure {
             .unwrap_or(Retry::Fatal)
     }
 
-    /// The word that narrows the code down.
+    /// The more specific cause, if there is one.
     pub fn reason(&self) -> Option<&str> {
         self.detail.as_ref()?.reason.as_deref()
     }

@@ -15,7 +15,7 @@ use crate::cursor::{self, Cursor, Malformed};
 use crate::flags::Flags;
 use crate::frame;
 
-/// What stands before the payload list of an event batch.
+/// The fields before the payload list of an event batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventHead<'a> {
     /// Present in the legacy form only, which names the subscription in every batch.
@@ -24,16 +24,15 @@ pub struct EventHead<'a> {
     pub base_offset: Option<u64>,
     /// How many offsets directly below the base hold no event. Needs a base offset; 0 is left out.
     pub skipped_before: u64,
-    /// Who published every event of the batch.
+    /// The principal that published every event of the batch.
     pub publisher: Option<&'a str>,
 }
 
 impl EventHead<'_> {
-    /// Everything of the frame up to the payload list, which the caller sends right behind it. So
-    /// a batch is encoded once, whatever the number of subscribers. `list` is either a
-    /// [`Payloads`] list or one made by [`stamped`], and the last argument says which.
+    /// Encodes the frame up to the payload list, which the caller sends next. The list is thus encoded once for all
+    /// subscribers. `stamps` says whether `list` is a [`Payloads`] list or was made by [`stamped`].
     ///
-    /// A publisher of more than 255 bytes cannot be named and is left empty, as one not known.
+    /// A publisher name of more than 255 bytes is sent as empty, which means unknown.
     pub fn encode(&self, list: &Bytes, stamps: Stamps) -> BytesMut {
         let has_skipped = self.base_offset.is_some() && self.skipped_before != 0;
         let form = if self.subscription_id.is_some() {
@@ -74,7 +73,7 @@ impl EventHead<'_> {
     }
 }
 
-/// Whether the events of a list have the times they were appended.
+/// Whether a list includes each event's append time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stamps {
     /// The list is a [`Payloads`] list.
@@ -83,8 +82,8 @@ pub enum Stamps {
     Present,
 }
 
-/// Copies a payload list into one where every payload has the time it was appended, in Unix
-/// microseconds. Times that are missing repeat the last one.
+/// Copies a payload list and adds each payload's append time, in Unix microseconds. If `micros` runs out, the last time
+/// is repeated.
 pub fn stamped(payloads: &Payloads, micros: impl IntoIterator<Item = u64>) -> Bytes {
     let mut micros = micros.into_iter();
     let mut last = 0;
@@ -108,7 +107,7 @@ pub struct EventBatch {
     pub base_offset: Option<u64>,
     /// How many offsets directly below the base hold no event.
     pub skipped_before: u64,
-    /// Who published every event of the batch; empty when that is not known.
+    /// The principal that published every event of the batch. Empty if it is unknown.
     pub publisher: Option<Box<str>>,
     /// Number of events.
     pub count: u32,
@@ -120,7 +119,7 @@ impl EventBatch {
     /// Reads an event batch. The flags are those of its frame.
     ///
     /// # Errors
-    /// When the payload is not laid out as the flags say. Bytes behind the last event are ignored.
+    /// If the payload is not laid out as the flags say. Bytes after the last event are ignored.
     pub fn decode(flags: Flags, payload: Bytes) -> Result<Self, Malformed> {
         let mut cursor = Cursor(payload);
         let mut optional = |present: bool, field| present.then(|| cursor.u64(field)).transpose();
@@ -197,7 +196,7 @@ impl EventBatch {
 pub struct Event {
     /// Its offset; absent for in-memory streams.
     pub offset: Option<u64>,
-    /// When it was appended, Unix microseconds, if the batch says.
+    /// The append time in Unix microseconds, if the batch includes times.
     pub timestamp_micros: Option<u64>,
     /// The payload.
     pub payload: Bytes,

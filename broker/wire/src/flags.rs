@@ -36,14 +36,14 @@ impl Flags {
     pub const EVENT_SKIPPED: Self = Self(0x0800);
     /// The successful answer has an offset.
     pub const ACK_OFFSET: Self = Self(0x1000);
-    /// The event batch names who published it.
+    /// The event batch names its publisher.
     pub const EVENT_PUBLISHER: Self = Self(0x2000);
     /// Every event of the batch has the time it was appended.
     pub const EVENT_TIMESTAMPS: Self = Self(0x4000);
 
     /// Every defined flag.
     pub const ALL: Self = Self(0x7fff);
-    /// What a peer is taken to read when it has said nothing. Frozen: no bit is ever added.
+    /// The flags assumed for a peer that did not negotiate. Never add a bit to this set.
     pub const ORIGINAL: Self = Self(0x0007);
 
     /// The flags of a header field.
@@ -61,7 +61,7 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// The flags of both.
+    /// The union of both sets.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -79,13 +79,13 @@ impl Flags {
         Self(self.0 & !other.0)
     }
 
-    /// The same with `other` if `condition` holds.
+    /// Adds `other` if `condition` is true.
     #[must_use]
     pub const fn with_if(self, other: Self, condition: bool) -> Self {
         if condition { self.union(other) } else { self }
     }
 
-    /// Which layout the flags stand for.
+    /// The payload layout that the flags select.
     ///
     /// # Errors
     /// When a flag is unknown, or the flags do not belong together.
@@ -164,17 +164,17 @@ pub enum Layout {
     Events,
 }
 
-/// Why flags stand for no layout.
+/// Why a set of flags is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlagsRefused {
-    /// A bit without a meaning.
+    /// An unknown bit is set.
     #[error("frame flags {flags:#06x} have an unknown bit")]
     Unknown {
         /// The flags as received.
         flags: u16,
     },
-    /// Bits that do not belong together.
-    #[error("frame flags {flags:#06x} do not belong together")]
+    /// The bits cannot be combined.
+    #[error("frame flags {flags:#06x} cannot be combined")]
     Combination {
         /// The flags as received.
         flags: u16,

@@ -1,8 +1,8 @@
-//! Frames: a header that says what follows and how long it is, and a payload.
+//! Splits a byte stream into frames. Each has a header with its layout and length, and a payload.
 //!
 //! ```text
 //! published   46 4C 58 31 | version u16 = 1 | flags u16 | length u32 | payload
-//! our own     46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body
+//! extension   46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body
 //! ```
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -22,7 +22,7 @@ pub const VERSION: u16 = 1;
 /// A published frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// How the payload is laid out. Known and fitting together.
+    /// The payload's layout. The flags are valid.
     pub flags: Flags,
     /// Length of the payload, in bytes.
     pub length: u32,
@@ -32,7 +32,7 @@ impl Header {
     /// Reads a header.
     ///
     /// # Errors
-    /// When the magic or version is another, or the flags stand for no layout.
+    /// If the magic, the version or the flags are invalid.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, FrameRefused> {
         // protocol: frame.1
         let mut rest = bytes.as_slice();
@@ -77,7 +77,7 @@ impl Frame {
     /// How the payload is laid out.
     ///
     /// # Errors
-    /// Never for a frame that was read, only for one put together by hand.
+    /// Only for a frame that was built by hand. A decoded frame always has valid flags.
     pub fn layout(&self) -> Result<Layout, FlagsRefused> {
         self.flags.layout()
     }
@@ -103,8 +103,7 @@ pub(crate) fn begin(flags: Flags, length: usize) -> BytesMut {
     frame
 }
 
-/// A length as the header carries it. What memory holds in one piece and a peer would accept is
-/// far below the field's limit; anything else is refused by the peer as too long.
+/// Converts a length for the header. It saturates at `u32::MAX`, which any peer refuses as too long.
 pub(crate) fn length_field(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
@@ -114,7 +113,7 @@ pub(crate) fn length_field(length: usize) -> u32 {
 pub enum Incoming {
     /// A frame of the published protocol.
     Published(Frame),
-    /// A frame of one of our own extensions.
+    /// An extension frame.
     Extension(ExtensionFrame),
 }
 
@@ -123,17 +122,17 @@ pub enum Incoming {
 pub struct Accepts {
     /// The longest payload, in bytes.
     pub payload_bytes_max: usize,
-    /// Whether our own frames may come, because an extension was granted.
+    /// Whether extension frames are allowed, because an extension was granted.
     pub extensions: bool,
 }
 
 /// Takes the first frame off a buffer; `None` when it has not arrived completely.
 ///
-/// A frame is refused as soon as its header shows why, so no more than one accepted frame is ever
-/// held back waiting.
+/// A frame is refused as soon as its header is invalid or too long, so the buffer never waits for more than one
+/// acceptable frame.
 ///
 /// # Errors
-/// When the bytes are no frame, or one that is not accepted. The stream is unreadable from here.
+/// If the bytes are not an acceptable frame. The rest of the stream cannot be read.
 pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>, FrameRefused> {
     let Some(magic) = buffer.first_chunk::<4>() else {
         return Ok(None);
@@ -154,7 +153,7 @@ pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>
     Ok(payload.map(|payload| Incoming::Published(Frame { flags, payload })))
 }
 
-/// Takes a header and the payload behind it off a buffer.
+/// Splits a header and its payload off a buffer, and returns the payload.
 pub(crate) fn take(
     buffer: &mut BytesMut,
     header_bytes: usize,
@@ -173,7 +172,7 @@ pub(crate) fn take(
     Ok(Some(buffer.split_to(wanted).freeze()))
 }
 
-/// Why bytes are not a frame this reader takes. Nothing after them can be read.
+/// Why a frame was refused. The rest of the stream cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameRefused {
     /// Not the start of a frame.
@@ -183,20 +182,20 @@ pub enum FrameRefused {
         found: [u8; 4],
     },
     /// A version this library does not know.
-    #[error("frame version {found} is not {VERSION}")]
+    #[error("unsupported frame version {found}; expected {VERSION}")]
     Version {
         /// The version field.
         found: u16,
     },
-    /// Flags that stand for no layout.
+    /// The flags are invalid.
     #[error(transparent)]
     Flags(#[from] FlagsRefused),
-    /// Longer than this reader takes.
+    /// The payload exceeds the reader's limit.
     #[error("a payload of {length} bytes is over the limit of {limit}")]
     TooLong {
         /// The length field.
         length: u32,
-        /// The limit that was passed.
+        /// The limit that was exceeded.
         limit: usize,
     },
 }

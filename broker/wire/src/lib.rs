@@ -1,14 +1,11 @@
-//! The native protocol as bytes: frames and their flags, the JSON messages, the binary layouts of
-//! publishes, answers and events, error codes, what two peers may say to each other, and our own
-//! extension frames. `docs/reference/protocol.md` says the same in words.
+//! Encodes and decodes the native protocol: frames, JSON messages, binary publishes, acks and events, error codes,
+//! negotiation and extension frames. `docs/reference/protocol.md` specifies it.
 //!
-//! Nothing here opens a connection, judges a token, knows a stream or a shard, or asks for the
-//! time: bytes go in and values come out, and the other way round. Nothing is reserved for a length
-//! that the bytes at hand do not back, and no input makes it panic.
+//! This crate does no I/O, checks no tokens, knows no streams or shards, and reads no clock. It never allocates for a
+//! length that the received bytes do not cover, and no input makes it panic.
 //!
-//! Begin with [`frame`], then [`message`] for requests in JSON and [`publish`] for the one that has
-//! to be fast. [`negotiate`] decides what may be sent to whom, and [`session`] puts it together
-//! into one stream as a broker sees it.
+//! Start with [`frame`], then [`message`] for JSON requests and [`publish`] for the fast path. [`negotiate`] decides
+//! what each client may be sent, and [`session`] combines these into the broker's view of one stream.
 
 pub mod ack;
 mod cursor;

@@ -1,4 +1,4 @@
-//! What two peers may say to each other: the client's offer, the broker's grant.
+//! Negotiates a stream's features: the client makes an offer, and the broker grants part of it.
 
 use std::fmt;
 use std::ops::BitOr;
@@ -13,11 +13,11 @@ use crate::message::{
     Auth, AuthOk, Message, NotLeader, ShardMoved, StreamDeleted, SubscriptionLagged, Unsupported,
 };
 
-/// A set of feature bits, both words in one: the second is the upper half.
+/// A set of feature bits. The second word on the wire is the upper 32 bits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Features(u64);
 
-/// Marks that a second word exists. It is no feature and never part of a set.
+/// The marker bit, which says that a second word follows. It is not a feature.
 const EXTENDED: u32 = 0x8000_0000;
 
 impl Features {
@@ -77,7 +77,7 @@ impl Features {
     pub const CACHE_CONDITIONAL: Self = Self(0x0200_0000);
     /// Answers `offset_for_time`; from a client, that it reads times on group records.
     pub const RECORD_TIMESTAMPS: Self = Self(0x0400_0000);
-    /// Answers `group_extend`, `group_dead_letter` and their companions.
+    /// Answers `group_extend`, `group_dead_letter` and related requests.
     pub const GROUP_CLAIM_CONTROL: Self = Self(0x0800_0000);
     /// Answers `publish_if`, honours `expected_offset` on a commit.
     pub const PUBLISH_CONDITIONAL: Self = Self(0x1000_0000);
@@ -101,8 +101,8 @@ impl Features {
     /// Every feature.
     pub const ALL: Self = Self(0x1f_7fff_ffff);
 
-    /// What a broker says only to a client that said it first: the client's own abilities, given
-    /// back as a sign that they are made use of, and promises that only an asking client gets.
+    /// Features that the broker announces only if the client offered them. They are client abilities, echoed to confirm
+    /// that the broker uses them, and guarantees that a client must opt into.
     const ECHOED: Self = Self::REDIRECT
         .union(Self::ERROR_CODES)
         .union(Self::SHARD_MOVED)
@@ -114,8 +114,8 @@ impl Features {
         .union(Self::GROUP_PUBLISHER)
         .union(Self::STREAM_DELETED);
 
-    /// The features of the two fields of a message. The second counts only if the first has the
-    /// marker; bits without a meaning are dropped.
+    /// Parses a message's two feature words. The second counts only if the first has the marker. Unknown bits are
+    /// dropped.
     pub fn from_words(first: Option<u32>, second: Option<u32>) -> Self {
         // protocol: auth.10
         let first = first.unwrap_or_default();
@@ -127,8 +127,8 @@ impl Features {
         Self(u64::from(second) << 32 | u64::from(first & !EXTENDED)).intersection(Self::ALL)
     }
 
-    /// The two fields of a message. The marker is set, and the second word given, only if the
-    /// second word is not empty and the peer reads it.
+    /// Splits the set into a message's two feature words. The second word and the marker are included only if that word
+    /// is not empty and the peer supports it.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the two halves of a u64 are cut apart on purpose"
@@ -148,7 +148,7 @@ impl Features {
         self.0 & other.0 == other.0
     }
 
-    /// The features of both.
+    /// The union of both sets.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -181,22 +181,22 @@ impl fmt::Debug for Features {
     }
 }
 
-/// What a client says it can read, and would like.
+/// The capabilities and extensions that a client offers in `auth`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// Frame layouts it reads; `None` from a client older than negotiation.
     pub flags: Option<Flags>,
     /// Messages and fields it reads.
     pub features: Features,
-    /// Whether it knows of a second word, however empty its own.
+    /// Whether the client supports a second feature word, even if its own is empty.
     pub reads_second_word: bool,
-    /// Extensions it would like.
+    /// The extensions that it requests.
     pub extensions: Extensions,
 }
 
 impl Offer {
-    /// The offer in a received `auth`. Read it before judging the token, so that a refusal can be
-    /// put in the client's terms.
+    /// Parses the offer in an `auth`. Call it before checking the token, so that a refusal can use a form that the
+    /// client supports.
     pub fn of(auth: &Auth) -> Self {
         Self {
             flags: auth
@@ -223,7 +223,7 @@ impl Offer {
         }
     }
 
-    /// What may be said to this client before, or without, granting it anything.
+    /// The client's capabilities before any grant.
     pub fn peer(&self) -> Peer {
         Peer {
             flags: self.flags.unwrap_or(Flags::ORIGINAL),
@@ -234,14 +234,14 @@ impl Offer {
     }
 }
 
-/// What a broker serves. The server fills it in once, from what it has built in.
+/// The capabilities of a broker. The server builds this once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
     /// Frame layouts it reads and writes.
     pub flags: Flags,
     /// Requests it answers, and messages it knows how to send.
     pub features: Features,
-    /// Unanswered publishes it takes per stream; 0 for no such promise.
+    /// The most unanswered publishes per stream; 0 to offer no window.
     pub publish_window: u32,
     /// Every UDP port of the host that serves clients, if there is more than one.
     pub listener_ports: Vec<u16>,
@@ -250,7 +250,7 @@ pub struct Served {
 }
 
 impl Served {
-    /// The answer to a good token, and what follows from it for the stream.
+    /// Negotiates with a client whose token is valid.
     pub fn grant(&self, offer: &Offer) -> Grant {
         // protocol: auth.11
         let pipelined = self.publish_window > 0
@@ -302,17 +302,16 @@ impl Served {
     }
 }
 
-/// The answer to a good token, and what follows from it.
+/// The result of negotiation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// What to answer: `auth_ok`, or `ok` to a client older than negotiation. On a stream that
-    /// goes one way nothing is answered.
+    /// The answer to send: `auth_ok`, or `ok` for a client that predates negotiation. A one-way stream gets no answer.
     pub answer: Message,
-    /// What may be said to the client on this stream and on event streams that come of it.
+    /// The client's capabilities on this stream and on the event streams that it opens.
     pub peer: Peer,
 }
 
-/// What may be said to a client. Everything a broker sends goes through here.
+/// A client's negotiated capabilities. The broker uses them to adapt everything that it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Frame layouts that may be used.
@@ -321,11 +320,11 @@ pub struct Peer {
     pub features: Features,
     /// Extensions granted.
     pub extensions: Extensions,
-    /// Answers to publishes come in order, and this many may be due.
+    /// If set, publishes are answered in order, and this many may be pending.
     pub publish_window: Option<u32>,
 }
 
-/// In which form events are sent.
+/// The encoding in which events are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventForm {
     /// Binary batches, the same bytes for every subscriber.
@@ -339,7 +338,7 @@ pub enum EventForm {
 /// Why a subscription ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It goes on at another broker, or at this one with a fresh token.
+    /// The client should resume at another broker, or at this one with a fresh token.
     Moved(ShardMoved),
     /// The reader was too slow.
     Lagged(SubscriptionLagged),
@@ -350,12 +349,12 @@ pub enum Ending {
 }
 
 impl Peer {
-    /// Whether every one of these features is there on both sides.
+    /// Whether both sides have all of these features.
     pub const fn has(&self, features: Features) -> bool {
         self.features.contains(features)
     }
 
-    /// A failure in terms the client reads: without its code if need be.
+    /// Adapts a failure to the client, by removing the code if the client does not support codes.
     #[must_use]
     pub fn failure(&self, failure: Failure) -> Failure {
         // protocol: error.1
@@ -388,13 +387,12 @@ impl Peer {
         }
     }
 
-    /// Answers a request nobody here knows; `None` when the client does not read that answer and
-    /// the stream has to end.
+    /// The answer to an unknown request. `None` if the client does not support `unsupported`, and the stream must end.
     pub fn unsupported(&self, answer: Unsupported) -> Option<Message> {
         self.has(Features::UNSUPPORTED).then(|| answer.into())
     }
 
-    /// Appends the answer to an acknowledged publish, with what the client reads of it.
+    /// Appends the answer to an acknowledged publish, with only the fields that the client supports.
     pub fn ack_into(&self, mut ack: Ack, form: AckForm, buffer: &mut BytesMut) {
         match form {
             AckForm::Binary => ack.encode_into(self.flags, buffer),
@@ -408,7 +406,7 @@ impl Peer {
         }
     }
 
-    /// In which form events are sent.
+    /// The encoding in which events are sent.
     pub const fn event_form(&self) -> EventForm {
         // protocol: subscribe.12
         if self.flags.contains(Flags::EVENT_SHARED) {
@@ -420,8 +418,8 @@ impl Peer {
         }
     }
 
-    /// The last message of an event stream; `None` when the client reads none for this ending and
-    /// the stream just finishes.
+    /// The last message of an event stream. `None` if the client supports no message for this ending, and the stream
+    /// just finishes.
     pub fn ending(&self, ending: Ending) -> Option<Message> {
         // protocol: subscribe.15
         match ending {
@@ -437,7 +435,7 @@ impl Peer {
     }
 }
 
-/// What a broker said to the token, as a client reads it.
+/// The broker's grant, as the client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// Frame layouts the broker reads.
@@ -456,7 +454,7 @@ impl Welcome {
     /// Reads the answer to `auth`.
     ///
     /// # Errors
-    /// When it is a refusal, or no answer to `auth` at all.
+    /// If the answer is a refusal or an unexpected message.
     pub fn read(answer: Message) -> Result<Self, NotWelcome> {
         if let Message::AuthOk(granted) = answer {
             return Ok(Self::granted(granted));

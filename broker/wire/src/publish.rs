@@ -17,7 +17,7 @@ use crate::flags::Flags;
 use crate::frame;
 use crate::limits::PAYLOAD_BYTES_MAX;
 
-/// How a binary publish wants to be answered. Both are answered once a frame.
+/// The ack mode of a binary publish. Both modes get one answer per frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum BinaryAck {
@@ -27,21 +27,21 @@ pub enum BinaryAck {
     PerBatch = 2,
 }
 
-/// The request an acknowledged publish is.
+/// The request id and ack mode of an acknowledged publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
     /// Echoed in the answer.
     pub id: u64,
-    /// How it wants to be answered.
+    /// The ack mode.
     pub ack: BinaryAck,
 }
 
-/// Who publishes, and which of his batches this is.
+/// An idempotent producer's id, and the sequence number of one of its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// From `producer_init_ok`.
+    /// The producer id from `producer_init_ok`.
     pub id: u64,
-    /// Counts batches of this producer on this shard, from 0.
+    /// The batch's number among this producer's batches on this shard, from 0.
     pub sequence: u64,
 }
 
@@ -50,17 +50,17 @@ pub struct Producer {
 pub struct Publish {
     /// Absent when no answer is wanted, not even on failure.
     pub request: Option<Request>,
-    /// Present when a resend must not append twice; the answer is JSON then.
+    /// Present for an idempotent publish, which is answered in JSON.
     pub producer: Option<Producer>,
-    /// Routing key; an empty key is a key.
+    /// The routing key. An empty key is not the same as none.
     pub key: Option<Bytes>,
-    /// Where the batch goes.
+    /// The target stream.
     pub names: Names,
-    /// What is appended.
+    /// The payloads to append.
     pub payloads: Payloads,
 }
 
-/// Tenant, namespace and stream as they stand in the frame, each behind its length.
+/// The tenant, namespace and stream in their encoded form, each with a length prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Names {
     raw: Bytes,
@@ -72,7 +72,7 @@ impl Names {
     /// Names for a frame about to be sent.
     ///
     /// # Errors
-    /// When a name is too long for its length.
+    /// If a name overflows its length prefix.
     pub fn new(tenant: &str, namespace: &str, stream: &str) -> Result<Self, PublishTooLong> {
         let mut raw = BytesMut::new();
         put_names(&mut raw, [tenant, namespace, stream])?;
@@ -84,7 +84,7 @@ impl Names {
         })
     }
 
-    /// The bytes, the same for every publish to the same stream: a key to remember it by.
+    /// The encoded names. They are the same for every publish to a stream, so they can serve as a lookup key.
     pub fn raw(&self) -> &Bytes {
         &self.raw
     }
@@ -105,7 +105,7 @@ impl Names {
     }
 
     pub(crate) fn decode(cursor: &mut Cursor) -> Result<Self, Malformed> {
-        // On plain slices: the shared buffer is counted once, when the names are known to be good.
+        // Validate on plain slices, so that the buffer's reference count changes only once.
         let mut rest = &cursor.0[..];
         let namespace_at = 2 + skip_text(&mut rest, "tenant")? + 2;
         let stream_at = namespace_at + skip_text(&mut rest, "namespace")? + 2;
@@ -117,7 +117,7 @@ impl Names {
         })
     }
 
-    /// Every part was seen to be text when the names were read.
+    /// Returns one name. Its UTF-8 was validated when the names were decoded.
     fn part(&self, from: usize, to: usize) -> &str {
         let bytes = self.raw.get(from..to).unwrap_or_default();
         std::str::from_utf8(bytes).unwrap_or_default()
@@ -209,12 +209,12 @@ impl Publish {
 pub struct PublishMalformed {
     /// The request, if an answer was wanted and its id could be read.
     pub request_id: Option<u64>,
-    /// What is wrong.
+    /// The defect in the payload.
     pub reason: Malformed,
 }
 
 impl PublishMalformed {
-    /// What to answer: a batch of too many payloads is over a limit, anything else is not a batch.
+    /// The failure to send: `limit_exceeded` for too many payloads, and otherwise `invalid_request`.
     pub fn failure(&self) -> Failure {
         let code = match self.reason {
             Malformed::Payloads(PayloadsRefused::TooMany { .. }) => Code::LimitExceeded,
@@ -236,7 +236,7 @@ pub struct Outgoing<'a> {
     pub request: Option<Request>,
     /// Needs a request with [`BinaryAck::PerBatch`].
     pub producer: Option<Producer>,
-    /// Routing key; an empty key is a key.
+    /// The routing key. An empty key is not the same as none.
     pub key: Option<&'a [u8]>,
     /// Tenant of the stream.
     pub tenant: &'a str,
@@ -247,11 +247,11 @@ pub struct Outgoing<'a> {
 }
 
 impl Outgoing<'_> {
-    /// Everything of the frame up to the payload list, which the caller sends right behind it.
-    /// So payloads need not be copied to be sent.
+    /// Encodes the frame up to the payload list, which the caller sends next. The payloads are thus sent without
+    /// copying.
     ///
     /// # Errors
-    /// When a field is too long for its length, or the frame for a peer to take.
+    /// If a field overflows its length prefix, or the frame would exceed the size limit.
     pub fn head(&self, payloads: &Payloads) -> Result<BytesMut, PublishTooLong> {
         let flags = Flags::PUBLISH
             .with_if(Flags::PUBLISH_ACKED, self.request.is_some())
@@ -323,20 +323,20 @@ pub(crate) fn put_short(
 /// A publish batch that no frame can carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishTooLong {
-    /// A field is longer than its length can say.
-    #[error("{field} of {length} bytes is over 65535")]
+    /// A field overflows its length prefix.
+    #[error("{field} of {length} bytes is over the limit of 65535")]
     Field {
         /// The field.
         field: &'static str,
         /// Its length.
         length: usize,
     },
-    /// The payload of the frame would be longer than peers take.
+    /// The frame's payload would exceed the limit that peers accept.
     #[error("a frame payload of {length} bytes is over the limit of {limit}")]
     Frame {
         /// How long it would be.
         length: usize,
-        /// What peers take.
+        /// The limit.
         limit: usize,
     },
 }

@@ -1,5 +1,5 @@
-//! One stream as the broker's end of the wire sees it: who may say what, and in what order answers
-//! leave. No I/O happens here and no token is judged; the server does both and tells the result.
+//! The broker's protocol state for one stream: which frames are allowed, and the order in which answers are sent. The
+//! server does the I/O and checks the token.
 
 use std::collections::VecDeque;
 
@@ -17,12 +17,12 @@ use crate::message::{
 use crate::negotiate::{Offer, Peer};
 use crate::publish::Publish;
 
-/// Whether a stream can be answered on.
+/// Whether a stream is bidirectional.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ways {
-    /// Requests come and answers go.
+    /// The client sends requests and receives answers.
     Both,
-    /// The client only talks: it announces itself and publishes, and nothing is ever answered.
+    /// The client authenticates and publishes, and never gets an answer.
     OneWay,
 }
 
@@ -33,10 +33,10 @@ pub struct Session {
     peer: Option<Peer>,
 }
 
-/// What a frame turned out to be.
+/// A decoded frame from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// The first frame: judge the token, then call [`Session::open`] or refuse and end.
+    /// The first frame. Check the token, then call [`Session::open`], or refuse and end the stream.
     Auth(Auth, Offer),
     /// A binary publish.
     Publish(Publish),
@@ -44,33 +44,33 @@ pub enum Heard {
     Request(Message),
     /// A request of an extension.
     Extension {
-        /// Ties the answer to it.
+        /// The id to put in the answer.
         correlation: u64,
         /// The request.
         request: Request,
     },
-    /// Nothing to carry out.
+    /// The frame was refused.
     Refused(Refusal),
 }
 
-/// A frame that is not carried out.
+/// The response to a refused frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The frame to answer with, if the stream is answered at all.
     pub answer: Option<Bytes>,
-    /// Whether it answers an acknowledged publish, and so has a place among ordered answers.
+    /// Whether it answers an acknowledged publish, and so needs a slot among the ordered answers.
     pub publish: bool,
     /// Whether the stream ends after the answer.
     pub ends: bool,
 }
 
 impl Session {
-    /// A stream that nobody has said anything on.
+    /// Creates the session of a new, unauthenticated stream.
     pub fn new(ways: Ways) -> Self {
         Self { ways, peer: None }
     }
 
-    /// Which frames to take off the stream now.
+    /// The frames that the stream accepts in its current state.
     pub fn accepts(&self) -> Accepts {
         match &self.peer {
             None => Accepts {
@@ -84,72 +84,72 @@ impl Session {
         }
     }
 
-    /// What may be said to the client; `None` until the token was found good.
+    /// The client's negotiated capabilities. `None` until the stream is authenticated.
     pub fn peer(&self) -> Option<&Peer> {
         self.peer.as_ref()
     }
 
-    /// The token was good.
+    /// Marks the stream as authenticated.
     pub fn open(&mut self, peer: Peer) {
         self.peer = Some(peer);
     }
 
-    /// What to answer when the bytes of the stream are no frame. The stream ends.
+    /// The refusal for bytes that are not a valid frame. It ends the stream.
     pub fn unreadable(&self, why: FrameRefused) -> Refusal {
-        self.ending(Failure::new(Code::InvalidRequest, why.to_string()))
+        self.refuse_and_end(Failure::new(Code::InvalidRequest, why.to_string()))
     }
 
-    /// Sorts one frame.
+    /// Decodes one frame, and checks that it is allowed in the stream's current state.
     pub fn hear(&self, incoming: Incoming) -> Heard {
         match (incoming, &self.peer) {
-            (Incoming::Published(frame), None) => self.hear_first(&frame),
-            (Incoming::Published(frame), Some(peer)) => self.hear_next(frame, peer),
+            (Incoming::Published(frame), None) => self.decode_first(&frame),
+            (Incoming::Published(frame), Some(peer)) => self.decode_authenticated(frame, peer),
             (Incoming::Extension(frame), peer) => {
                 let granted = peer
                     .as_ref()
                     .map_or(Extensions::NONE, |peer| peer.extensions);
-                self.hear_extension(frame, granted)
+                self.decode_extension(frame, granted)
             }
         }
     }
 
-    fn hear_first(&self, frame: &Frame) -> Heard {
+    fn decode_first(&self, frame: &Frame) -> Heard {
         // protocol: auth.1, auth.2
         if frame.flags != Flags::NONE {
-            return Heard::Refused(self.stranger());
+            return Heard::Refused(self.unauthenticated());
         }
         match Message::decode(&frame.payload) {
             Ok(Message::Auth(auth)) => {
                 let offer = Offer::of(&auth);
                 Heard::Auth(auth, offer)
             }
-            Ok(_) => Heard::Refused(self.stranger()),
-            Err(refused) => {
-                Heard::Refused(self.ending(Failure::new(Code::InvalidRequest, refused.reason)))
-            }
+            Ok(_) => Heard::Refused(self.unauthenticated()),
+            Err(refused) => Heard::Refused(
+                self.refuse_and_end(Failure::new(Code::InvalidRequest, refused.reason)),
+            ),
         }
     }
 
-    fn hear_next(&self, frame: Frame, peer: &Peer) -> Heard {
+    fn decode_authenticated(&self, frame: Frame, peer: &Peer) -> Heard {
         match frame.layout() {
-            Ok(Layout::Publish) => self.hear_publish(frame, peer),
-            Ok(Layout::Json) => self.hear_message(&frame.payload, peer),
+            Ok(Layout::Publish) => self.decode_publish(frame, peer),
+            Ok(Layout::Json) => self.decode_message(&frame.payload, peer),
             Ok(Layout::Ack | Layout::Events) => {
-                let message = "a client sends neither answers nor events";
-                Heard::Refused(self.ending(Failure::new(Code::InvalidRequest, message)))
+                let message = "a client must not send acks or events";
+                Heard::Refused(self.refuse_and_end(Failure::new(Code::InvalidRequest, message)))
             }
             Err(refused) => Heard::Refused(self.unreadable(refused.into())),
         }
     }
 
-    fn hear_publish(&self, frame: Frame, peer: &Peer) -> Heard {
+    fn decode_publish(&self, frame: Frame, peer: &Peer) -> Heard {
         match Publish::decode(frame.flags, frame.payload) {
             Ok(publish) => Heard::Publish(publish),
             Err(malformed) => {
                 let failure = malformed.failure();
                 // protocol: publish.4
                 let Some(request_id) = malformed.request_id else {
-                    return Heard::Refused(self.ending(failure));
+                    return Heard::Refused(self.refuse_and_end(failure));
                 };
                 let form = AckForm::of(frame.flags);
                 let ack = Ack {
@@ -164,15 +164,16 @@ impl Session {
         }
     }
 
-    fn hear_message(&self, payload: &[u8], peer: &Peer) -> Heard {
+    fn decode_message(&self, payload: &[u8], peer: &Peer) -> Heard {
         let message = match Message::decode(payload) {
             Ok(message) => message,
             Err(refused) => return Heard::Refused(self.malformed(refused, peer)),
         };
         // protocol: auth.3
         if let Message::Auth(_) = message {
-            let failure = Failure::new(Code::InvalidRequest, "this stream is authenticated");
-            return Heard::Refused(self.staying(&peer.error(failure)));
+            let failure =
+                Failure::new(Code::InvalidRequest, "this stream is already authenticated");
+            return Heard::Refused(self.refuse_and_continue(&peer.error(failure)));
         }
         if let Message::Unknown(unknown) = message {
             let Unknown {
@@ -199,17 +200,17 @@ impl Session {
             return Heard::Refused(self.unsupported(peer, answer));
         }
         if self.ways == Ways::OneWay && !publishes(message.type_name()) {
-            let words = "on a stream that goes one way there is nothing to do but to publish";
-            return Heard::Refused(self.ending(Failure::new(Code::InvalidRequest, words)));
+            let words = "a one-way stream accepts only publishes";
+            return Heard::Refused(self.refuse_and_end(Failure::new(Code::InvalidRequest, words)));
         }
         if message.speaker() != Some(Speaker::Client) {
             let words = format!("a client does not send `{}`", message.type_name());
-            return Heard::Refused(self.ending(Failure::new(Code::InvalidRequest, words)));
+            return Heard::Refused(self.refuse_and_end(Failure::new(Code::InvalidRequest, words)));
         }
         Heard::Request(message)
     }
 
-    fn hear_extension(&self, frame: ExtensionFrame, granted: Extensions) -> Heard {
+    fn decode_extension(&self, frame: ExtensionFrame, granted: Extensions) -> Heard {
         let correlation = frame.correlation;
         match frame.request(granted) {
             Ok(request) => Heard::Extension {
@@ -220,8 +221,8 @@ impl Session {
         }
     }
 
-    /// A request of a known type whose fields are wrong is refused by name and the stream goes on.
-    /// Where there is no name to refuse it by, nobody could tell what the answer is for.
+    /// Refuses a malformed message. The stream stays open if the client can tell which request failed: the type must be
+    /// readable, and a publish must also have its id.
     fn malformed(&self, refused: MessageRefused, peer: &Peer) -> Refusal {
         let publishes = refused.request_type.as_deref().is_some_and(publishes);
         let failure = Failure::new(Code::InvalidRequest, refused.reason);
@@ -230,34 +231,36 @@ impl Session {
                 let error = PublishError::new(request_id, peer.failure(failure));
                 self.refusal(Message::from(error).encode(), true, false)
             }
-            (false, _) if refused.request_type.is_some() => self.staying(&peer.error(failure)),
-            (true, None) | (false, _) => self.ending(failure),
+            (false, _) if refused.request_type.is_some() => {
+                self.refuse_and_continue(&peer.error(failure))
+            }
+            (true, None) | (false, _) => self.refuse_and_end(failure),
         }
     }
 
     fn unsupported(&self, peer: &Peer, answer: Unsupported) -> Refusal {
         let request_type = answer.request_type.clone();
         match peer.unsupported(answer) {
-            Some(answer) => self.staying(&answer),
-            None => self.ending(Failure::new(
+            Some(answer) => self.refuse_and_continue(&answer),
+            None => self.refuse_and_end(Failure::new(
                 Code::InvalidRequest,
                 format!("this broker does not know `{request_type}`"),
             )),
         }
     }
 
-    fn stranger(&self) -> Refusal {
+    fn unauthenticated(&self) -> Refusal {
         let message = "the first frame of a stream is `auth`";
-        self.ending(Failure::new(Code::Unauthenticated, message))
+        self.refuse_and_end(Failure::new(Code::Unauthenticated, message))
     }
 
-    fn staying(&self, answer: &Message) -> Refusal {
+    fn refuse_and_continue(&self, answer: &Message) -> Refusal {
         self.refusal(answer.encode(), false, false)
     }
 
-    /// Before `auth` nobody has said that he reads no codes, and a reader passes over what he does
-    /// not know; so a refusal that early has its code.
-    fn ending(&self, failure: Failure) -> Refusal {
+    /// Builds a refusal that ends the stream. Before `auth` it always has a code, because old clients ignore unknown
+    /// fields.
+    fn refuse_and_end(&self, failure: Failure) -> Refusal {
         let answer = match &self.peer {
             Some(peer) => peer.error(failure),
             None => Message::Error(failure),
@@ -281,7 +284,7 @@ impl Session {
     }
 }
 
-/// Whether a request appends payloads, or says something about the appends that follow.
+/// Whether a request is a publish, or a `publish_width` for later publishes.
 fn publishes(request_type: &str) -> bool {
     matches!(
         request_type,
@@ -289,7 +292,7 @@ fn publishes(request_type: &str) -> bool {
     )
 }
 
-/// A place among the answers of a stream. Filled once.
+/// A request's position in the order of answers. It is filled once.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Slot(u64);
 
@@ -299,24 +302,24 @@ impl Slot {
     }
 }
 
-/// The answers that acknowledged publishes of one stream are waiting for.
+/// Orders the answers to one stream's acknowledged publishes.
 ///
-/// With a window granted, answers leave in the order of their requests, and the stream is not read
-/// on while the window is full. Without one they leave as they come.
+/// With a window granted, answers are sent in request order, and the broker stops reading while the window is full.
+/// Without one, each answer is sent as soon as it is ready.
 #[derive(Debug)]
 pub struct Window<T> {
     size: Option<usize>,
     has_early_acks: bool,
     /// Number of the next request.
     next: u64,
-    /// Requests by rising number, with the answers that wait for older ones.
+    /// The pending requests in order, each with its answer if that is waiting for older ones.
     waiting: VecDeque<(u64, Option<T>)>,
     /// How many requests are unanswered when answers are not ordered.
     open: usize,
 }
 
 impl<T> Window<T> {
-    /// The window a peer was granted.
+    /// Creates the window that a peer was granted.
     pub fn new(peer: &Peer) -> Self {
         let size = peer.publish_window.map(|size| size as usize);
         Self {
@@ -328,7 +331,7 @@ impl<T> Window<T> {
         }
     }
 
-    /// Whether the stream is not to be read on until an answer has left.
+    /// Whether the broker should stop reading the stream until an answer is sent.
     pub fn is_full(&self) -> bool {
         // protocol: publish.18
         self.size.is_some_and(|size| self.waiting.len() >= size)
@@ -347,8 +350,8 @@ impl<T> Window<T> {
         self.len() == 0
     }
 
-    /// Takes the place of a request, in the order in which requests arrive. A client that sends
-    /// more than it was granted is served all the same: not reading on is what holds it back.
+    /// Reserves the next slot for a request. It succeeds even when the window is full, because the limit is enforced by
+    /// not reading the stream.
     pub fn take(&mut self) -> Slot {
         if self.size.is_none() {
             self.open += 1;
@@ -359,7 +362,7 @@ impl<T> Window<T> {
         Slot(self.next - 1)
     }
 
-    /// Gives an answer its place, and appends to `ready` whatever may leave now.
+    /// Stores an answer in its slot, and appends the answers that can now be sent to `ready`.
     pub fn fill(&mut self, slot: Slot, answer: T, ready: &mut Vec<T>) {
         // protocol: publish.19
         if self.size.is_none() {
@@ -377,7 +380,7 @@ impl<T> Window<T> {
         }
     }
 
-    /// As [`Self::fill`], for a publish that succeeded. With `early_acks` its answer leaves at once.
+    /// Like [`Self::fill`], for a successful publish. With `early_acks`, its answer is sent at once.
     pub fn acknowledge(&mut self, slot: Slot, answer: T, ready: &mut Vec<T>) {
         // protocol: early_acks.1
         match self.index_of(slot.0) {

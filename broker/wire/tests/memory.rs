@@ -1,8 +1,7 @@
-//! Reading a payload costs at most four times its bytes, however it is made up.
+//! Checks that decoding any payload allocates at most four times its size.
 //!
-//! A program of its own, because the allocator counts for the whole process; and one test, because
-//! it would count for the others too. Counted is everything that was ever allocated, also when it
-//! was given back, so the bound holds for the peak all the more.
+//! This is a single test in its own program, because the allocator counts for the whole process. It counts every
+//! allocation, even those freed since, so the bound also holds for the peak.
 
 use std::alloc::System;
 
@@ -19,8 +18,8 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// What a small message may cost beyond four times its bytes: a few strings and one error.
-const SMALL_CHANGE: usize = 4096;
+/// The fixed allowance beyond four times the size, for a few strings and one error.
+const OVERHEAD_BYTES: usize = 4096;
 
 fn spent<T>(work: impl FnOnce() -> T) -> usize {
     let region = Region::new(ALLOCATOR);
@@ -135,7 +134,7 @@ fn messages() -> Vec<String> {
     ]
 }
 
-/// Lists of the shortest items, and one call with nothing in it that could be shorter.
+/// Calls with long lists of the shortest items, and one minimal call.
 fn calls() -> Result<Vec<Bytes>, PublishTooLong> {
     const MANY: usize = 100_000;
     let keys = List::build(std::iter::repeat_n(Text::default(), MANY))?;
@@ -165,7 +164,7 @@ fn calls() -> Result<Vec<Bytes>, PublishTooLong> {
 fn reading_costs_at_most_four_times_what_was_received() {
     for text in messages() {
         let cost = spent(|| Message::decode(text.as_bytes()));
-        let most = 4 * text.len() + SMALL_CHANGE;
+        let most = 4 * text.len() + OVERHEAD_BYTES;
         let start: String = text.chars().take(200).collect();
         assert!(cost <= most, "{cost} bytes for {} of {start}", text.len());
     }
@@ -176,7 +175,7 @@ fn reading_costs_at_most_four_times_what_was_received() {
     let publish = Bytes::from(publish);
     let cost = spent(|| Publish::decode(Flags::PUBLISH, publish.clone()));
     assert!(
-        cost <= SMALL_CHANGE,
+        cost <= OVERHEAD_BYTES,
         "{cost} bytes to read a publish in place"
     );
 
@@ -196,5 +195,8 @@ fn reading_costs_at_most_four_times_what_was_received() {
 
     let events = publish.slice(9..);
     let cost = spent(|| EventBatch::decode(Flags::EVENT_SHARED, events.clone()));
-    assert!(cost <= SMALL_CHANGE, "{cost} bytes to read events in place");
+    assert!(
+        cost <= OVERHEAD_BYTES,
+        "{cost} bytes to read events in place"
+    );
 }

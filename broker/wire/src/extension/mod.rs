@@ -1,16 +1,15 @@
-//! Our own frames, for what the published protocol has no place for.
+//! Extension frames, which carry the features that the published protocol lacks.
 //!
-//! An extension is a name. The client lists the ones it would like in `auth`, the broker those it
-//! grants in `auth_ok`; on a stream that was granted any, frames of this kind may stand between
-//! published ones. A request carries a correlation of the client's choice, many may be unanswered
-//! at once, and each is answered once, in any order, under its correlation.
+//! Extensions are negotiated by name: the client lists them in `auth`, and the broker grants them in `auth_ok`. After a
+//! grant, extension frames may be mixed with published ones. The client gives each request a correlation id. Many
+//! requests may be pending at once, and each gets one answer with the same id, in any order.
 //!
 //! ```text
 //! 46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body
 //! ```
 //!
-//! The high byte of a kind belongs to one extension, 0 to what all share. Flags mean what the kind
-//! says they mean; an unknown one is refused, as it may change the body.
+//! The high byte of a kind identifies its extension, or is 0 for kinds that all share. Each kind defines its own flags.
+//! An unknown flag is refused, because it may change the body's layout.
 
 pub mod raw;
 mod reauth;
@@ -27,7 +26,7 @@ use crate::cursor::{Cursor, Malformed};
 use crate::error::{Code, Detail, Failure, NamedCode, Retry};
 use crate::frame::{FrameRefused, length_field, take};
 
-/// First four bytes of a frame of ours.
+/// The first four bytes of an extension frame.
 pub const MAGIC: [u8; 4] = *b"FXX1";
 
 /// Length of the header, in bytes.
@@ -38,11 +37,11 @@ pub const HEADER_BYTES: usize = 20;
 pub enum Extension {
     /// Publish and deliver whole record batches: keys, headers and timestamps.
     Records,
-    /// Calls of caches, counters, commits and groups in binary, many unanswered at once.
+    /// Binary calls for caches, counters, commits and groups. Many may be pending at once.
     Requests,
-    /// Record batches as they stand in the log, and groups of the Kafka protocol.
+    /// Record batches exactly as stored in the log, and Kafka groups.
     Raw,
-    /// A fresh token for what is open.
+    /// Renews a token without closing the streams that use it.
     Reauth,
     /// Subscriptions and watches name the log that their offsets belong to.
     Positions,
@@ -98,7 +97,7 @@ impl Extensions {
     /// No extension.
     pub const NONE: Self = Self(0);
 
-    /// The extensions of a list of names; names this library does not know are passed over.
+    /// Parses a list of names, and ignores those that this library does not know.
     pub fn from_names<N: AsRef<str>>(names: &[N]) -> Self {
         // protocol: auth.13
         Extension::ALL
@@ -142,7 +141,7 @@ impl FromIterator<Extension> for Extensions {
     }
 }
 
-/// What a frame of ours is.
+/// The kind of an extension frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// The request was refused or failed. Shared by all extensions.
@@ -157,16 +156,16 @@ pub enum Kind {
     Call(CallKind),
     /// `requests` or `raw`: the answer to a call.
     Reply(CallKind),
-    /// `reauth`: a token is about to run out.
+    /// `reauth`: a token is about to expire.
     Expiring,
-    /// `reauth`: brings the next token.
+    /// `reauth`: supplies a new token.
     Renew,
-    /// `reauth`: the token was taken.
+    /// `reauth`: the broker accepted the new token.
     Renewed,
 }
 
 impl Kind {
-    /// What is not a call or its reply.
+    /// The kinds that are neither calls nor replies.
     const SINGLE: [Self; 7] = [
         Self::Refused,
         Self::PublishRecords,
@@ -209,7 +208,7 @@ impl Kind {
             .or_else(|| CallKind::from_reply_number(number).map(Self::Reply))
     }
 
-    /// The extension a kind belongs to; `None` for what all share.
+    /// The extension that a kind belongs to. `None` if all extensions share it.
     pub const fn extension(self) -> Option<Extension> {
         match self {
             Self::Refused => None,
@@ -220,14 +219,14 @@ impl Kind {
     }
 }
 
-/// A frame of ours as it was received.
+/// An extension frame as it was received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtensionFrame {
-    /// What it is; perhaps a number this library does not know.
+    /// The kind's number, which this library may not know.
     pub kind: u16,
-    /// What the kind says they mean.
+    /// The flags, whose meaning depends on the kind.
     pub flags: u16,
-    /// Ties an answer to its request, a delivery to its subscription.
+    /// Links an answer to its request, or a delivery to its subscription.
     pub correlation: u64,
     /// The body.
     pub body: Bytes,
@@ -251,7 +250,7 @@ impl ExtensionFrame {
     /// Reads the frame as a request, as a broker does.
     ///
     /// # Errors
-    /// With the refusal to answer. The stream stays readable.
+    /// Returns the refusal to send back. The stream stays usable.
     pub fn request(self, granted: Extensions) -> Result<Request, Refused> {
         match self.known(granted)? {
             Kind::PublishRecords => PublishRecords::decode(self.flags, self.body)
@@ -278,7 +277,7 @@ impl ExtensionFrame {
     /// Reads the frame as an answer or a delivery, as a client does.
     ///
     /// # Errors
-    /// When the kind is no answer of an extension that was granted, or the body is malformed.
+    /// If the kind is not an answer of a granted extension, or the body is malformed.
     pub fn answer(self, granted: Extensions) -> Result<Answer, Refused> {
         let read = match self.known(granted)? {
             Kind::Refused => Refused::decode(self.flags, self.body).map(Answer::Refused),
@@ -303,7 +302,7 @@ impl ExtensionFrame {
                     .is_none_or(|extension| granted.contains(extension))
             })
             .ok_or_else(|| {
-                let message = format!("no extension granted here has kind {:#06x}", self.kind);
+                let message = format!("no granted extension has frame kind {:#06x}", self.kind);
                 Failure::new(Code::FeatureNotEnabled, message)
                     .with_reason("unknown_kind")
                     .into()
@@ -318,7 +317,7 @@ pub enum Request {
     PublishRecords(PublishRecords),
     /// A call of a cache, a counter, a commit or a group.
     Call(Call),
-    /// Brings the next token for an identity.
+    /// Supplies a new token for an identity.
     Renew(Renew),
 }
 
@@ -333,9 +332,9 @@ pub enum Answer {
     Deliver(Deliver),
     /// The answer to a call.
     Reply(Reply),
-    /// A token is about to run out.
+    /// A token is about to expire.
     Expiring(Expiring),
-    /// The token was taken.
+    /// The broker accepted the new token.
     Renewed(Renewed),
 }
 
@@ -349,27 +348,26 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{failure}")]
 pub struct Refused {
-    /// Why, and whether trying again can help.
+    /// The cause and the retry class.
     pub failure: Failure,
-    /// The number that the reason is about: the shard's next offset for `offset_mismatch`, the
-    /// sequence it waits for with `sequence_gap`, the current version for `version_mismatch`
-    /// (absent when the key holds nothing).
+    /// The number that goes with the reason: the shard's next offset for `offset_mismatch`, the expected sequence for
+    /// `sequence_gap`, or the current version for `version_mismatch` (absent if the key has no value).
     pub number: Option<u64>,
-    /// Who leads the shard, when this broker does not.
+    /// The shard's leader, if it is another broker.
     pub owner: Option<Box<Owner>>,
 }
 
-/// The reason of a refusal because a key holds another version than was demanded.
+/// The refusal reason when a key does not have the expected version.
 pub const VERSION_MISMATCH: &str = "version_mismatch";
 
-/// The reason of a refusal because a shard's next offset is another than was demanded.
+/// The refusal reason when a shard's next offset is not the expected one.
 pub const OFFSET_MISMATCH: &str = "offset_mismatch";
 
 const REFUSED_NUMBER: u16 = 0x0001;
 const REFUSED_OWNER: u16 = 0x0002;
 
 impl Refused {
-    /// A write whose condition did not hold: nothing was written.
+    /// Refuses a write whose version condition failed. Nothing was written.
     pub fn version_mismatch(key: &str, current: Option<u64>) -> Self {
         let message = match current {
             Some(version) => format!("the current version of `{key}` is {version}"),
@@ -382,7 +380,7 @@ impl Refused {
         }
     }
 
-    /// A write that would not have got the offset demanded: nothing was written.
+    /// Refuses a write whose expected offset was wrong. Nothing was written.
     pub fn offset_mismatch(next: u64) -> Self {
         let failure = Failure::new(
             Code::InvalidRequest,
@@ -476,7 +474,7 @@ impl From<Failure> for Refused {
     }
 }
 
-/// Takes a frame of ours off a buffer that starts with its magic.
+/// Splits an extension frame off a buffer that starts with [`MAGIC`].
 pub(crate) fn split(
     buffer: &mut BytesMut,
     body_bytes_max: usize,

@@ -1,8 +1,8 @@
-//! The `reauth` extension: a fresh token in place of one that runs out, on streams that stay open.
+//! The `reauth` extension, which replaces an expiring token while its streams stay open.
 //!
-//! Streams and subscriptions that were opened with one token on one connection share an *identity*, which has a number.
-//! A stream that was granted the extension hears of every identity of its own principal on its connection before the
-//! token behind it runs out, and brings the next token for it.
+//! The streams and subscriptions that one token opened on one connection share a numbered *identity*. Before that token
+//! expires, the broker notifies a stream of the same principal and connection that has the extension. The client then
+//! sends a new token for the identity.
 //!
 //! ```text
 //! expiring  broker  correlation: the identity     left_ms u64
@@ -17,26 +17,26 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use super::{ExtensionFrame, HEADER_BYTES, Kind, known_flags, put_header};
 use crate::cursor::{Cursor, Malformed};
 
-/// A token is about to run out. Times are relative, so that clocks need not agree.
+/// A token is about to expire. Times are relative, so that clocks need not agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiring {
-    /// Milliseconds for which what was opened with the token goes on.
+    /// The milliseconds until the token's streams and subscriptions end.
     pub left_ms: u64,
 }
 
-/// Brings the next token for an identity.
+/// Supplies a new token for an identity.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Renew {
     /// The identity, as the broker numbered it.
     pub identity: u64,
-    /// The next token: of the same tenant, principal and actor.
+    /// The new token, which must have the same tenant, principal and actor.
     pub token: String,
 }
 
-/// The token was taken.
+/// The broker accepted the new token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// Milliseconds for which the identity is good now.
+    /// The milliseconds for which the identity is now valid.
     pub left_ms: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The `records` extension: record batches in both directions, as they stand in the log.
+//! The `records` extension, which publishes and delivers record batches in the log's own format.
 //!
-//! A subscription that asked for records gets `deliver` frames on its event stream, between the
-//! hello and the terminal message of the published protocol, in place of event batches.
+//! A subscription that asked for records gets `deliver` frames instead of event batches. Its event stream still starts
+//! with the published hello and ends with a published terminal message.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -29,17 +29,17 @@ const CONDITIONAL: u16 = 0x0010;
 pub struct PublishRecords {
     /// Flag 0x0001: no answer is wanted, not even on failure.
     pub silent: bool,
-    /// The shard to write to; goes before the key.
+    /// The shard to write to. It takes precedence over the key.
     pub shard: Option<u32>,
-    /// Routes the whole batch; the keys of its records do not. An empty key is a key.
+    /// The routing key of the whole batch. Record keys do not affect routing. An empty key is not the same as none.
     pub key: Option<Bytes>,
-    /// Present when a resend must not append twice.
+    /// Present for an idempotent publish.
     pub producer: Option<Producer>,
     /// Append only if this is the shard's next offset.
     pub expected_offset: Option<u64>,
-    /// Where the batch goes.
+    /// The target stream.
     pub names: Names,
-    /// The batch, not yet looked into.
+    /// The batch, not yet validated.
     pub batch: Bytes,
 }
 
@@ -80,11 +80,11 @@ impl PublishRecords {
 pub struct RecordsHead<'a> {
     /// Whether no answer is wanted.
     pub silent: bool,
-    /// The shard to write to; goes before the key.
+    /// The shard to write to. It takes precedence over the key.
     pub shard: Option<u32>,
     /// Routes the whole batch.
     pub key: Option<&'a [u8]>,
-    /// Present when a resend must not append twice.
+    /// Present for an idempotent publish.
     pub producer: Option<Producer>,
     /// Append only if this is the shard's next offset.
     pub expected_offset: Option<u64>,
@@ -97,10 +97,10 @@ pub struct RecordsHead<'a> {
 }
 
 impl RecordsHead<'_> {
-    /// Everything of the frame up to the batch, which the caller sends right behind it.
+    /// Encodes the frame up to the batch, which the caller sends next.
     ///
     /// # Errors
-    /// When a field is too long for its length, or the frame for a peer to take.
+    /// If a field overflows its length prefix, or the frame would exceed the size limit.
     pub fn encode(&self, correlation: u64, batch: &Bytes) -> Result<BytesMut, PublishTooLong> {
         let mut flags = 0;
         let mut fields = BytesMut::new();
@@ -157,7 +157,7 @@ const OWNER: u16 = 0x0002;
 pub struct Published {
     /// Offset of the batch's first record; absent for in-memory streams.
     pub offset: Option<u64>,
-    /// Who leads the shard, when the batch was forwarded.
+    /// The shard's leader, if the batch was forwarded.
     pub owner: Option<Owner>,
 }
 
@@ -200,11 +200,11 @@ impl Published {
 const SKIPPED: u16 = 0x0001;
 const LOST: u16 = 0x0002;
 
-/// Record batches of a subscription, which is the frame's correlation.
+/// Record batches for a subscription. The frame's correlation is the subscription's id.
 ///
 /// ```text
 /// first u64 [0x0001: skipped_before u64] [0x0002: lost u64]
-/// record batches v2, one behind the other, to the end
+/// record batches v2, back to back, to the end
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deliver {
@@ -213,14 +213,14 @@ pub struct Deliver {
     pub first: u64,
     /// How many offsets directly below `first` hold no event.
     pub skipped_before: u64,
-    /// How many records below `first` this reader has lost to its slowness since the last delivery.
+    /// How many records below `first` this reader lost since the last delivery, because it was too slow.
     pub lost: u64,
-    /// The batches, not yet looked into.
+    /// The batches, not yet validated.
     pub batches: Bytes,
 }
 
 impl Deliver {
-    /// Everything of the frame up to the batches, of which `batches_bytes` bytes follow.
+    /// Encodes the frame up to the batches. The caller then sends `batches_bytes` bytes of them.
     pub fn head(
         subscription_id: u64,
         first: u64,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Who opens this stream, and what the peer can read. Always the first frame of a stream.
+/// Authenticates a stream and lists the client's capabilities. Always the first frame of a stream.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auth {
     /// Tenant the token belongs to; every request of the stream must name the same one.
@@ -17,7 +17,7 @@ pub struct Auth {
     /// First word of the feature bits the client can read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_features: Option<u32>,
-    /// Second word; counts only when the first carries the marker bit.
+    /// The second word of feature bits. It is ignored unless the first has the marker bit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_features_hi: Option<u32>,
     /// Names of our own extensions the client would like to use.
@@ -43,7 +43,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// The token was good. Sent only to a client that offered `client_flags`; others get `ok`.
+/// The token is valid. Sent only to a client that offered `client_flags`; others get `ok`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthOk {
     /// Frame layouts the broker can read and write.
@@ -51,7 +51,7 @@ pub struct AuthOk {
     /// First word of the feature bits granted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_features: Option<u32>,
-    /// Second word; only to a client that set the marker bit.
+    /// The second word of feature bits. Sent only to a client that set the marker bit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_features_hi: Option<u32>,
     /// All UDP ports of this host that serve clients, when there is more than one.

@@ -22,8 +22,7 @@ pub struct CachePut {
     /// Echoed in the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
-    /// How long the value lives, in milliseconds of the broker's clock. Always written, `null` for
-    /// ever.
+    /// The time to live, in milliseconds on the broker's clock. The field is always written, as `null` for no expiry.
     // protocol: message.7
     pub ttl_ms: Option<u64>,
 }
@@ -71,14 +70,14 @@ pub struct CacheValue {
     pub cache: String,
     /// The key.
     pub key: String,
-    /// The value. Always written, `null` for none.
+    /// The value. The field is always written, as `null` if there is no value.
     // protocol: message.7
     #[serde(with = "super::text::optional_bytes")]
     pub value: Option<Bytes>,
     /// The request's id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
-    /// Which write set the value; only on a hit of a get, to clients that offered to read it.
+    /// The value's version. Sent only when a get finds a value, and only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }
@@ -90,7 +89,7 @@ pub struct CacheOk {
     pub request_id: u64,
 }
 
-/// What must hold for a conditional put.
+/// The condition of a conditional put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheCondition {
@@ -117,13 +116,13 @@ pub struct CachePutIf {
     /// How long the value lives, in milliseconds of the broker's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// What must hold.
+    /// The condition for the put.
     pub condition: CacheCondition,
     /// Echoed in the answer.
     pub request_id: u64,
 }
 
-/// Removes a key if it still has a version.
+/// Removes a key if it still has the given version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheDeleteIf {
     /// Tenant of the cache.
@@ -140,7 +139,7 @@ pub struct CacheDeleteIf {
     pub request_id: u64,
 }
 
-/// How a conditional write went.
+/// The result of a conditional write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheConditionResult {
     /// Whether the condition held and the write was made.
@@ -161,9 +160,9 @@ pub struct CounterAdd {
     pub namespace: String,
     /// Name of the cache.
     pub cache: String,
-    /// The counter's key, in a name space apart from values.
+    /// The counter's key. A counter is separate from an entry with the same key.
     pub key: String,
-    /// What to add.
+    /// The amount to add.
     pub delta: i64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -184,7 +183,7 @@ pub struct CounterGet {
     pub request_id: u64,
 }
 
-/// A counter's sum, with the delta in it after an add.
+/// A counter's sum. After an add, it includes the delta.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CounterValue {
     /// Absent when the counter was never written.
@@ -230,20 +229,20 @@ pub struct CacheWatch {
     pub log: Option<LogId>,
 }
 
-/// The watch stands; its event stream is on its way.
+/// The watch has started, and the broker is opening its event stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheWatchStarted {
     /// Unique among the connection's subscriptions.
     pub subscription_id: u64,
     /// First offset that is live.
     pub resume_offset: u64,
-    /// Compaction had collapsed the range asked for, so current values come instead.
+    /// The requested range was compacted, so the watch starts with current values instead.
     #[serde(default, deserialize_with = "super::text::null_is_default")]
     pub resnapshot: bool,
     /// How many current values come first; present exactly when they were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained_count: Option<u64>,
-    /// `positions` extension: the log that is read from here on.
+    /// `positions` extension: the log that the following offsets belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
     /// `positions` extension: the position that was asked for is not part of this log.
@@ -263,13 +262,13 @@ pub struct CacheEvent {
         with = "super::text::optional_bytes"
     )]
     pub value: Option<Bytes>,
-    /// Where the change stands in the shard's log; ascending, with gaps.
+    /// The change's offset in the shard's log. Offsets rise, with gaps.
     pub offset: u64,
     /// When the value expires, Unix milliseconds; 0 for never.
     pub expires_at_millis: u64,
 }
 
-/// The watcher was too slow; watch again from here.
+/// The watcher was too slow, and must start a new watch at `resume_from`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheWatchLagged {
     /// First change that was dropped.

@@ -1,4 +1,4 @@
-//! Discovery, widths, owners and redirects, and what is said to a request nobody knows.
+//! Messages for discovery, shard counts, shard leaders, redirects and unsupported requests.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +25,12 @@ pub struct ExtensionRequest {
     /// Echoed in the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
-    /// Whatever the extension says it is; kept as the text that arrived.
+    /// The extension's own JSON body, kept as it was received.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<RawJson>,
 }
 
-/// Another broker leads the shard. Only for clients that offered to read it.
+/// Another broker leads the shard. Sent only to clients that support redirects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotLeader {
     /// The broker that leads.
@@ -38,14 +38,14 @@ pub struct NotLeader {
     /// Its client address, `host:port`, when it is published.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
-    /// The generation in which it leads.
+    /// The leader's generation.
     pub generation: u64,
 }
 
-/// Where the brokers are that take new clients.
+/// The addresses of the brokers that accept new clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyView {
-    /// The brokers, in no order that matters. Empty is valid.
+    /// The brokers, in any order. The list may be empty.
     #[serde(deserialize_with = "super::text::list")]
     pub brokers: Vec<BrokerAddress>,
 }
@@ -72,7 +72,7 @@ pub struct StreamShards {
     pub request_id: u64,
 }
 
-/// How wide a stream is and how keys choose a shard.
+/// A stream's number of shards and its routing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamShardsView {
     /// Number of shards; 0 means the stream is unknown.
@@ -84,7 +84,7 @@ pub struct StreamShardsView {
     pub routing: Option<String>,
 }
 
-/// The routing name that stands for jump consistent hashing.
+/// The routing name for jump consistent hashing.
 pub const ROUTING_JUMP_HASH: &str = "jump_hash";
 
 /// Asks how many shards a cache has.
@@ -100,7 +100,7 @@ pub struct CacheShards {
     pub request_id: u64,
 }
 
-/// How wide a cache is. Caches always route by modulo.
+/// A cache's number of shards. Caches always route by modulo.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheShardsView {
     /// Number of shards; 0 means the cache is unknown.
@@ -109,7 +109,7 @@ pub struct CacheShardsView {
     pub request_id: u64,
 }
 
-/// Which kind of thing a name stands for.
+/// Whether a name refers to a stream or a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectKind {
@@ -137,27 +137,27 @@ pub struct ShardOwners {
 /// The leaders of every shard, in shard order; empty when the object is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardOwnersView {
-    /// One entry a shard.
+    /// One entry per shard.
     #[serde(deserialize_with = "super::text::list")]
     pub owners: Vec<ShardOwner>,
     /// The request's id.
     pub request_id: u64,
 }
 
-/// Who leads one shard.
+/// The leader of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardOwner {
     /// The shard.
     pub shard: u32,
-    /// The leader; absent when there is none, or when the broker stands alone.
+    /// The leader. Absent if there is none, or on a standalone broker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
     /// The leader's client address, when it is published.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
-    /// The generation in which it leads; 0 for a broker that stands alone.
+    /// The leader's generation; 0 on a standalone broker.
     pub generation: u64,
-    /// Why nobody serves the shard, in the words of `shard_unavailable`.
+    /// Why the shard is not served, as a `shard_unavailable` reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<String>,
 }

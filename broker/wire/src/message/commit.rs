@@ -15,7 +15,7 @@ pub struct Commit {
     /// The entity; routes to a shard like a publish key.
     #[serde(with = "super::text::bytes")]
     pub entity_key: Bytes,
-    /// What subscribers see.
+    /// The event that subscribers receive.
     #[serde(with = "super::text::bytes")]
     pub event: Bytes,
     /// State changes, applied in order.
@@ -114,7 +114,7 @@ pub struct StateGet {
 /// A key of an entity's state, or that there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateValue {
-    /// The value. Always written, `null` for none.
+    /// The value. The field is always written, as `null` if there is no value.
     // protocol: message.7
     #[serde(with = "super::text::optional_bytes")]
     pub value: Option<Bytes>,

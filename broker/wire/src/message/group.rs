@@ -24,10 +24,10 @@ pub struct GroupPoll {
     pub wait_ms: u64,
     /// Echoed in the answer.
     pub request_id: u64,
-    /// Which member asks.
+    /// The consumer's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumer: Option<String>,
-    /// Hands over, first, the claims this member held on an older connection.
+    /// First takes over the claims that this consumer held on an older connection.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -43,7 +43,7 @@ pub struct GroupPoll {
     pub visibility_ms: u64,
 }
 
-/// Records claimed by a poll; none when the wait was in vain.
+/// The records that a poll claimed. Empty if the wait timed out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecords {
     /// The records, lowest offset first.
@@ -56,20 +56,20 @@ pub struct GroupRecords {
 /// One claimed record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecord {
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Its payload.
     #[serde(with = "super::text::bytes")]
     pub payload: Bytes,
-    /// How often it was handed out; 1 is the first time.
+    /// The number of deliveries, including this one.
     pub attempts: u32,
-    /// How many offsets directly below hold no event; only to clients that offered to read it.
+    /// How many offsets directly below hold no event. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped_before: Option<u64>,
-    /// Who published it; only to clients that offered to read it.
+    /// The principal that published it. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
-    /// When it was appended, Unix microseconds; only to clients that offered to read it.
+    /// The append time in Unix microseconds. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp_micros: Option<u64>,
 }
@@ -87,7 +87,7 @@ pub struct GroupAck {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -106,14 +106,14 @@ pub struct GroupNack {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Echoed in the answer.
     pub request_id: u64,
-    /// How long it rests before it is owed again, in milliseconds.
+    /// The delay before redelivery, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Which delivery is given back; 0 for whichever stands.
+    /// The delivery's attempt number; 0 for the current delivery.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -122,7 +122,7 @@ pub struct GroupNack {
     pub attempts: u32,
 }
 
-/// Prolongs a claim.
+/// Extends a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupExtend {
     /// Tenant of the stream.
@@ -135,11 +135,11 @@ pub struct GroupExtend {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
-    /// Which delivery is meant.
+    /// The delivery's attempt number.
     pub attempts: u32,
-    /// How long the claim shall last from now, in milliseconds.
+    /// The new duration of the claim, in milliseconds from now.
     pub extend_ms: u64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -148,13 +148,13 @@ pub struct GroupExtend {
 /// How long the claim lasts now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupExtended {
-    /// Granted, in milliseconds from now.
+    /// The granted duration, in milliseconds from now.
     pub visible_ms: u64,
     /// The request's id.
     pub request_id: u64,
 }
 
-/// Sets a record aside as one that cannot be processed.
+/// Moves a record that cannot be processed to the dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDeadLetter {
     /// Tenant of the stream.
@@ -167,13 +167,13 @@ pub struct GroupDeadLetter {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Echoed in the answer.
     pub request_id: u64,
 }
 
-/// Asks which records were set aside.
+/// Lists a group's dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDeadLetters {
     /// Tenant of the stream.
@@ -190,7 +190,7 @@ pub struct GroupDeadLetters {
     pub request_id: u64,
 }
 
-/// The records that were set aside.
+/// A group's dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDeadLetterList {
     /// Their offsets, ascending.
@@ -200,7 +200,7 @@ pub struct GroupDeadLetterList {
     pub request_id: u64,
 }
 
-/// Drops a record that was set aside.
+/// Discards a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDiscard {
     /// Tenant of the stream.
@@ -213,13 +213,13 @@ pub struct GroupDiscard {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Echoed in the answer.
     pub request_id: u64,
 }
 
-/// Makes a record that was set aside owed again.
+/// Queues a dead letter for redelivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRedrive {
     /// Tenant of the stream.
@@ -232,7 +232,7 @@ pub struct GroupRedrive {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -251,9 +251,9 @@ pub struct GroupSeek {
     pub shard: u32,
     /// Name of the group.
     pub group: String,
-    /// Where to.
+    /// The new position.
     pub start: Start,
-    /// Only if the group has no position yet and nothing was handed out.
+    /// Seek only if the group has no position and has delivered nothing yet.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -264,10 +264,10 @@ pub struct GroupSeek {
     pub request_id: u64,
 }
 
-/// Where a group stands.
+/// A group's position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPosition {
-    /// Everything below is finished.
+    /// All records below this offset are finished.
     pub offset: u64,
     /// Whether the seek moved it.
     pub moved: bool,
@@ -275,7 +275,7 @@ pub struct GroupPosition {
     pub request_id: u64,
 }
 
-/// Asks how a group is doing.
+/// Asks for a group's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDescribe {
     /// Tenant of the stream.
@@ -292,15 +292,15 @@ pub struct GroupDescribe {
     pub request_id: u64,
 }
 
-/// How a group is doing.
+/// A group's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDescription {
-    /// Everything below is finished; absent before the first position was written.
+    /// All records below this offset are finished. Absent until the group has stored a position.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub committed: Option<u64>,
     /// The shard's next offset (exclusive end).
     pub tail: u64,
-    /// Records out on a claim.
+    /// Records that workers have claimed.
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
@@ -310,7 +310,7 @@ pub struct GroupDescription {
     pub request_id: u64,
 }
 
-/// Forgets a group: its position, claims and dead letters.
+/// Deletes a group with its position, claims and dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDelete {
     /// Tenant of the stream.
@@ -327,7 +327,7 @@ pub struct GroupDelete {
     pub request_id: u64,
 }
 
-/// Whether there was something to forget.
+/// The result of deleting a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDeleted {
     /// Whether the group existed.

@@ -1,4 +1,4 @@
-//! What operators ask: one shard from the inside, and the live subscriptions.
+//! Operator requests that inspect a shard or list live subscriptions.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,10 +43,10 @@ pub struct ShardView {
     pub shards: u32,
     /// Whether requests are served now.
     pub serving: bool,
-    /// Why not, as a word.
+    /// Why the shard is not served, as a short code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why not, for people.
+    /// Why the shard is not served, as a description for people.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
     /// The generation it leads or follows in.
@@ -55,16 +55,16 @@ pub struct ShardView {
     /// The log's next offset (exclusive end).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail: Option<u64>,
-    /// Everything below is committed.
+    /// The committed mark.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub committed: Option<u64>,
-    /// The newest generation it has promised to obey.
+    /// The newest generation that this replica has accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accepted_generation: Option<u64>,
-    /// What the control plane wants.
+    /// The control plane's assignment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub assignment: Option<ShardAssignment>,
-    /// How far a new leader is in stopping the old one.
+    /// A new leader's progress in fencing the old one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<ShardFence>,
     /// The leader's lease.
@@ -79,32 +79,32 @@ pub struct ShardView {
     pub replicas: Vec<ReplicaView>,
 }
 
-/// What the control plane wants of a shard.
+/// The control plane's assignment of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardAssignment {
     /// The generation of the assignment.
     pub generation: u64,
-    /// Who shall lead.
+    /// The assigned leader.
     pub leader: String,
-    /// Who shall hold copies.
+    /// The brokers assigned to hold replicas.
     #[serde(deserialize_with = "super::text::names")]
     pub replicas: Vec<String>,
-    /// Whether the leader shall hand over.
+    /// Whether the leader should hand the shard over.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
         skip_serializing_if = "super::text::is_default"
     )]
     pub draining: bool,
-    /// Who shall lead next.
+    /// The next leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
 }
 
-/// How far a new leader is in stopping the old one.
+/// A new leader's progress in fencing the old one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFence {
-    /// Replicas that obey the new generation.
+    /// Replicas that have accepted the new generation.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -118,9 +118,9 @@ pub struct ShardFence {
         deserialize_with = "super::text::names"
     )]
     pub pending: Vec<String>,
-    /// How often it was tried.
+    /// The number of attempts so far.
     pub attempts: u32,
-    /// When it is tried again, in milliseconds.
+    /// The milliseconds until the next attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_in_ms: Option<u64>,
 }
@@ -128,16 +128,16 @@ pub struct ShardFence {
 /// The leader's lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLease {
-    /// Whether it stands.
+    /// Whether the lease is valid.
     pub held: bool,
-    /// How long it stands without renewal, in milliseconds.
+    /// The milliseconds until it expires, unless it is renewed.
     pub remaining_ms: u64,
 }
 
 /// One copy as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaView {
-    /// Who holds it.
+    /// The broker that holds it.
     pub node_id: String,
     /// `follower` or `learner`.
     pub role: String,
@@ -147,7 +147,7 @@ pub struct ReplicaView {
     /// How many offsets it is behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
-    /// Whether it obeys the current generation.
+    /// Whether it has accepted the current generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<bool>,
     /// `shipping`, `stalled`, `copying`, `rebuilding`, `halted` or `fencing`.
@@ -160,20 +160,20 @@ pub struct ReplicaView {
 /// Asks for live subscriptions, a page at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionsList {
-    /// Which ones.
+    /// Selects the subscriptions.
     #[serde(default, deserialize_with = "super::text::null_is_default")]
     pub filter: Box<SubscriptionFilter>,
-    /// At most this many.
+    /// The most items to return.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// Where the page before ended.
+    /// The cursor from the previous page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<Box<SubscriptionCursor>>,
     /// Echoed in the answer.
     pub request_id: u64,
 }
 
-/// Which subscriptions are wanted; what is absent matches everything.
+/// Selects subscriptions. An absent field matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionFilter {
     /// Of this tenant.
@@ -223,7 +223,7 @@ pub struct SubscriptionsPage {
     /// The subscriptions, by shard, then by subscriber.
     #[serde(deserialize_with = "super::text::list")]
     pub subscriptions: Vec<SubscriptionView>,
-    /// Where the next page begins; absent on the last.
+    /// The cursor for the next page; absent on the last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<Box<SubscriptionCursor>>,
     /// The request's id.
@@ -241,27 +241,27 @@ pub struct SubscriptionView {
     pub stream: String,
     /// The shard.
     pub shard: u32,
-    /// Unique on the broker.
+    /// The subscriber's id, unique on the broker.
     pub subscriber_id: u64,
-    /// Unique on the connection.
+    /// The subscription's id, unique on the connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<u64>,
     /// The connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection: Option<u64>,
-    /// Where the connection comes from.
+    /// The connection's remote address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// Who reads.
+    /// The subscriber's principal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub principal: Option<String>,
     /// `block`, `drop_new` or `drop_old`.
     pub policy: String,
-    /// Batches waiting.
+    /// The batches in its queue.
     pub depth: u64,
-    /// Batches that may wait.
+    /// The capacity of its queue, in batches.
     pub capacity: u64,
-    /// Records lost to slowness.
+    /// The records dropped because the subscriber was too slow.
     pub dropped: u64,
     /// Next offset to be sent.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
 //! JSON messages: one object with a `type`, one struct here for each.
 //!
-//! Fields are written in the order they are declared, optional ones only when present. Reading
-//! ignores unknown fields, takes `null` for absent, and refuses a field that comes twice.
+//! Fields are written in declaration order, and optional ones only when present. Decoding ignores unknown fields,
+//! treats `null` as absent, and refuses duplicate fields.
 
 mod auth;
 mod cache;
@@ -60,7 +60,7 @@ use crate::error::Failure;
 use crate::flags::Flags;
 use crate::frame::{HEADER_BYTES, Header, length_field};
 
-/// Who says a message to whom.
+/// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaker {
     /// A client, to a broker.
@@ -71,7 +71,7 @@ pub enum Speaker {
     Event,
 }
 
-/// Writes the enum and everything that needs to name each message once.
+/// Generates the `Message` enum and its per-message dispatch from one table.
 macro_rules! messages {
     ($($(#[$doc:meta])* $speaker:ident $tag:literal $variant:ident $(($body:ty))?,)*) => {
         /// A JSON message.
@@ -83,7 +83,7 @@ macro_rules! messages {
         }
 
         impl Message {
-            /// Every `type` there is, with who says it.
+            /// Every known `type`, with its sender.
             pub const TYPES: &'static [(&'static str, Speaker)] =
                 &[$(($tag, Speaker::$speaker)),*];
 
@@ -95,7 +95,7 @@ macro_rules! messages {
                 }
             }
 
-            /// Who says this message; nobody is known to say an unknown one.
+            /// The sender of this kind of message. `None` for an unknown type.
             pub fn speaker(&self) -> Option<Speaker> {
                 match self {
                     $(messages!(@pattern $variant $($body)?) => Some(Speaker::$speaker),)*
@@ -143,11 +143,11 @@ macro_rules! messages {
 }
 
 messages! {
-    /// First frame of a stream: who opens it.
+    /// Authenticates a stream. Always its first frame.
     Client "auth" Auth(Auth),
-    /// The token was good, and what was granted.
+    /// The token is valid. Lists the granted features.
     Broker "auth_ok" AuthOk(AuthOk),
-    /// The token was good; for clients older than negotiation.
+    /// The token is valid. For clients that predate negotiation.
     Broker "ok" Ok,
     /// A refusal or failure.
     Broker "error" Error(Failure),
@@ -155,21 +155,21 @@ messages! {
     Broker "unsupported" Unsupported(Unsupported),
     /// Reserved for requests outside the protocol.
     Client "extension" Extension(ExtensionRequest),
-    /// Asks where the brokers are.
+    /// Asks for the brokers' addresses.
     Client "topology" Topology,
-    /// Where the brokers are.
+    /// The brokers' addresses.
     Broker "topology_view" TopologyView(TopologyView),
-    /// Asks how wide a stream is.
+    /// Asks for a stream's number of shards.
     Client "stream_shards" StreamShards(StreamShards),
-    /// How wide a stream is.
+    /// A stream's number of shards.
     Broker "stream_shards_view" StreamShardsView(StreamShardsView),
-    /// Asks how wide a cache is.
+    /// Asks for a cache's number of shards.
     Client "cache_shards" CacheShards(CacheShards),
-    /// How wide a cache is.
+    /// A cache's number of shards.
     Broker "cache_shards_view" CacheShardsView(CacheShardsView),
-    /// Asks who leads the shards of an object.
+    /// Asks for the leaders of a stream's or cache's shards.
     Client "shard_owners" ShardOwners(ShardOwners),
-    /// Who leads the shards of an object.
+    /// The leaders of a stream's or cache's shards.
     Broker "shard_owners_view" ShardOwnersView(ShardOwnersView),
     /// Another broker leads the shard.
     Broker "not_leader" NotLeader(NotLeader),
@@ -195,11 +195,11 @@ messages! {
     Broker "publish_refused" PublishRefused(PublishRefused),
     /// Hides everything below an offset.
     Client "trim_before" TrimBefore(TrimBefore),
-    /// The floor stands.
+    /// The trim took effect.
     Broker "trim_ok" TrimOk(TrimOk),
     /// Asks for the records of a shard.
     Client "subscribe" Subscribe(Subscribe),
-    /// The subscription stands.
+    /// The subscription has started.
     Broker "subscribed" Subscribed(Subscribed),
     /// The start offset cannot be served.
     Broker "subscribe_cursor_error" SubscribeCursorError(SubscribeCursorError),
@@ -209,7 +209,7 @@ messages! {
     Event "event" Event(EventOne),
     /// Several events.
     Event "event_batch" EventBatch(EventMany),
-    /// The subscription goes on elsewhere.
+    /// The subscription ended, and the client should resume it at the shard's leader.
     Event "shard_moved" ShardMoved(ShardMoved),
     /// The reader was too slow.
     Event "subscription_lagged" SubscriptionLagged(SubscriptionLagged),
@@ -227,9 +227,9 @@ messages! {
     Broker "cache_ok" CacheOk(CacheOk),
     /// Sets a key if a condition holds.
     Client "cache_put_if" CachePutIf(CachePutIf),
-    /// Removes a key if it has a version.
+    /// Removes a key if it has the given version.
     Client "cache_delete_if" CacheDeleteIf(CacheDeleteIf),
-    /// How a conditional write went.
+    /// The result of a conditional write.
     Broker "cache_condition_result" CacheConditionResult(CacheConditionResult),
     /// Adds to a counter.
     Client "counter_add" CounterAdd(CounterAdd),
@@ -239,7 +239,7 @@ messages! {
     Broker "counter_value" CounterValue(CounterValue),
     /// Asks for a cache's changes.
     Client "cache_watch" CacheWatch(CacheWatch),
-    /// The watch stands.
+    /// The watch has started.
     Broker "cache_watch_started" CacheWatchStarted(CacheWatchStarted),
     /// A watched key changed.
     Event "cache_event" CacheEvent(CacheEvent),
@@ -261,35 +261,35 @@ messages! {
     Client "group_ack" GroupAck(GroupAck),
     /// Gives a record back.
     Client "group_nack" GroupNack(GroupNack),
-    /// Prolongs a claim.
+    /// Extends a claim.
     Client "group_extend" GroupExtend(GroupExtend),
     /// How long the claim lasts now.
     Broker "group_extended" GroupExtended(GroupExtended),
-    /// Sets a record aside.
+    /// Moves a record to the dead letters.
     Client "group_dead_letter" GroupDeadLetter(GroupDeadLetter),
-    /// Asks what was set aside.
+    /// Lists a group's dead letters.
     Client "group_dead_letters" GroupDeadLetters(GroupDeadLetters),
-    /// What was set aside.
+    /// A group's dead letters.
     Broker "group_dead_letter_list" GroupDeadLetterList(GroupDeadLetterList),
-    /// Drops a record that was set aside.
+    /// Discards a dead letter.
     Client "group_discard" GroupDiscard(GroupDiscard),
-    /// Makes a record that was set aside owed again.
+    /// Queues a dead letter for redelivery.
     Client "group_redrive" GroupRedrive(GroupRedrive),
-    /// Moves a group.
+    /// Moves a group's position.
     Client "group_seek" GroupSeek(GroupSeek),
-    /// Where a group stands.
+    /// A group's position.
     Broker "group_position" GroupPosition(GroupPosition),
-    /// Asks how a group is doing.
+    /// Asks for a group's progress.
     Client "group_describe" GroupDescribe(GroupDescribe),
-    /// How a group is doing.
+    /// A group's progress.
     Broker "group_info" GroupDescription(GroupDescription),
-    /// Forgets a group.
+    /// Deletes a group.
     Client "group_delete" GroupDelete(GroupDelete),
-    /// Whether there was a group to forget.
+    /// The result of deleting a group.
     Broker "group_deleted" GroupDeleted(GroupDeleted),
-    /// Asks where the records of a time begin.
+    /// Asks for the first offset at or after a time.
     Client "offset_for_time" OffsetForTime(OffsetForTime),
-    /// Where the records of a time begin.
+    /// The first offset at or after a time.
     Broker "offset_value" OffsetValue(OffsetValue),
     /// Reads one page of records.
     Client "stream_read" StreamRead(StreamRead),
@@ -320,8 +320,8 @@ impl Message {
     /// Reads a message.
     ///
     /// # Errors
-    /// When the payload is not an object with a `type`, or a field of a known type is missing,
-    /// doubled or of the wrong kind.
+    /// If the payload is not an object with a `type`, or a field of a known type is missing, duplicated or of the wrong
+    /// kind.
     pub fn decode(payload: &[u8]) -> Result<Self, MessageRefused> {
         let text = std::str::from_utf8(payload)
             .map_err(|error| MessageRefused::unreadable(format!("not UTF-8: {error}")))?;
@@ -336,8 +336,8 @@ impl Message {
 
     /// The message as a frame, header included.
     ///
-    /// The caller keeps lists and payloads so small that the frame stays under
-    /// [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX); a peer refuses a longer one.
+    /// The caller must keep the frame within [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX), because a peer
+    /// refuses a longer one.
     pub fn encode(&self) -> Bytes {
         let mut frame = BytesMut::with_capacity(256);
         self.encode_into(&mut frame);
@@ -353,7 +353,7 @@ impl Message {
             .and_then(|()| self.write_fields(buffer));
         #[expect(
             clippy::expect_used,
-            reason = "memory takes every write, and no message has a map or a fallible field"
+            reason = "writing to memory cannot fail, and no message has a map or a fallible field"
         )]
         written.expect("a message is always JSON");
         buffer.put_u8(b'}');
@@ -383,8 +383,7 @@ fn write_body(body: &impl Serialize, frame: &mut BytesMut) -> serde_json::Result
     Ok(())
 }
 
-/// What can be said of every message before its fields are read. The rest is walked over, not
-/// kept.
+/// The fields that are read before a message's type is known. All others are skipped.
 struct Envelope<'a> {
     kind: Cow<'a, str>,
     request_id: Option<u64>,
@@ -446,15 +445,15 @@ struct Borrowable<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// A payload that is not a message.
 ///
-/// The reason may quote what was received: answer it to the peer, but keep it out of logs.
+/// The reason may quote the payload. Send it to the peer, but keep it out of logs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {reason}")]
 pub struct MessageRefused {
     /// The `type`, if it could be read.
     pub request_type: Option<Box<str>>,
-    /// The `request_id`, if it could be read; the request can then be answered by name.
+    /// The `request_id`, if it could be read. The answer can then identify the request.
     pub request_id: Option<u64>,
-    /// What is wrong, for people.
+    /// A description of the problem, for people.
     pub reason: String,
 }
 

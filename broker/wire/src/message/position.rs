@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 /// Identifies the history of a shard that a reader follows. Written `7.2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogId {
-    /// Changes when the stream or cache is recreated, and when one in memory loses its broker.
+    /// Changes when the stream or cache is recreated, or when an in-memory one loses its broker.
     pub incarnation: u64,
     /// Rises after a crash or a change of leader, whether or not records were lost.
     pub generation: u32,
 }
 
-/// Where a reader resumes, in a form that is safe to store. Written `1000@7.2`.
+/// A reader's resume position, in a form that is safe to store. Written `1000@7.2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogPosition {
     /// The log that was read.
@@ -37,7 +37,7 @@ pub enum ResetCause {
 /// Tells a reader that it does not resume at the offset it asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogReset {
-    /// What happened to the log.
+    /// The reason for the reset.
     pub cause: ResetCause,
     /// The first offset from which the log differs from what was read.
     pub offset: u64,
@@ -49,7 +49,7 @@ pub struct LogReset {
 pub struct BadPosition;
 
 impl ResetCause {
-    /// The word for it on the wire.
+    /// The cause's name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Truncated => "truncated",

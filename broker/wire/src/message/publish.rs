@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Detail, Failure, NamedCode, Retry};
 
-/// When a JSON publish wants to be answered.
+/// When a JSON publish is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AckMode {
     /// Never, not even on failure.
     None,
-    /// Once a payload; one frame is one batch, so the answer is one too.
+    /// Once per payload. A frame is one batch, so it still gets one answer.
     PerMessage,
-    /// Once a batch.
+    /// Once per batch.
     PerBatch,
 }
 
@@ -30,7 +30,7 @@ pub struct PublishOne {
     /// The payload.
     #[serde(with = "super::text::bytes")]
     pub payload: Bytes,
-    /// Routing key; an empty key is a key.
+    /// The routing key. An empty key is not the same as none.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -43,7 +43,7 @@ pub struct PublishOne {
     /// Required when an answer is wanted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
-    /// Absent means none.
+    /// When to answer. Absent means never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack: Option<AckMode>,
 }
@@ -60,7 +60,7 @@ pub struct PublishBatch {
     /// The payloads.
     #[serde(with = "super::text::payloads")]
     pub payloads: Payloads,
-    /// Routing key of the whole batch; an empty key is a key.
+    /// The routing key of the whole batch. An empty key is not the same as none.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -73,41 +73,41 @@ pub struct PublishBatch {
     /// Required when an answer is wanted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
-    /// Absent means none.
+    /// When to answer. Absent means never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack: Option<AckMode>,
 }
 
-/// A batch is in the log, or accepted, as the stream promises.
+/// A publish succeeded. Depending on when the broker acks, the batch is committed or only accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishOk {
     /// The request's id.
     pub request_id: u64,
-    /// Offset of the batch's first record; only to clients that offered to read it.
+    /// The offset of the batch's first record. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
 }
 
-/// A batch was not taken, or nobody knows.
+/// A publish failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishError {
     /// The request's id.
     pub request_id: u64,
-    /// For people.
+    /// A description for people.
     pub message: String,
-    /// For programs.
+    /// The error code for programs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<NamedCode>,
     /// Whether trying again can help; absent means the code's default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// More about it.
+    /// Optional details.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<Detail>,
 }
 
 impl PublishError {
-    /// Names the request a failure belongs to.
+    /// Builds the answer to a request from its failure.
     pub fn new(request_id: u64, failure: Failure) -> Self {
         let Failure {
             message,
@@ -171,7 +171,7 @@ pub struct ProducerInit {
     pub request_id: u64,
 }
 
-/// A producer id nobody else has.
+/// A unique producer id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerInitOk {
     /// The request's id.
@@ -192,7 +192,7 @@ pub struct PublishIdempotent {
     /// The payloads.
     #[serde(with = "super::text::payloads")]
     pub payloads: Payloads,
-    /// Routing key of the whole batch; an empty key is a key.
+    /// The routing key of the whole batch. An empty key is not the same as none.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -204,9 +204,9 @@ pub struct PublishIdempotent {
     pub shard: Option<u32>,
     /// Echoed in the answer.
     pub request_id: u64,
-    /// From `producer_init_ok`.
+    /// The producer id from `producer_init_ok`.
     pub producer_id: u64,
-    /// Counts batches of this producer on this shard, from 0.
+    /// The batch's number among this producer's batches on this shard, from 0.
     pub sequence: u64,
 }
 
@@ -222,7 +222,7 @@ pub struct PublishIf {
     /// The payloads.
     #[serde(with = "super::text::payloads")]
     pub payloads: Payloads,
-    /// Routing key of the whole batch; an empty key is a key.
+    /// The routing key of the whole batch. An empty key is not the same as none.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -243,13 +243,13 @@ pub struct PublishIf {
 pub struct PublishRefused {
     /// The request's id.
     pub request_id: u64,
-    /// What stands in the way.
+    /// The reason for the refusal.
     pub reason: RefusedReason,
-    /// For people.
+    /// A description for people.
     pub message: String,
 }
 
-/// What stood in the way of an idempotent or conditional append.
+/// Why an idempotent or conditional append was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RefusedReason {
@@ -261,10 +261,10 @@ pub enum RefusedReason {
     SequenceReused,
     /// The sequence leaves a gap.
     SequenceGap {
-        /// The sequence the shard waits for.
+        /// The sequence that the shard expects.
         expected: u64,
     },
-    /// The shard's next offset is another.
+    /// The shard's next offset is not the expected one.
     OffsetMismatch {
         /// The shard's next offset (exclusive end).
         tail: u64,
@@ -294,7 +294,7 @@ pub struct TrimBefore {
     pub before: u64,
     /// The offset the trim record must get.
     pub expected_offset: u64,
-    /// Opaque words shown to readers who come too late.
+    /// Opaque bytes returned to readers that ask for a trimmed offset.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -305,12 +305,12 @@ pub struct TrimBefore {
     pub request_id: u64,
 }
 
-/// The floor stands.
+/// The trim took effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrimOk {
     /// The request's id.
     pub request_id: u64,
-    /// Where the trim record landed; absent when nothing had to be written.
+    /// The offset of the trim record. Absent if none had to be written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
     /// First readable offset now.

@@ -20,7 +20,7 @@ pub struct OffsetForTime {
     pub request_id: u64,
 }
 
-/// Where the records of a time begin.
+/// The first offset at or after a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetValue {
     /// Absent when nothing is that recent.
@@ -70,7 +70,7 @@ pub struct StreamRecords {
     /// The records, ascending.
     #[serde(deserialize_with = "super::text::list")]
     pub records: Vec<StreamRecord>,
-    /// Where the next page begins; may pass over offsets that hold no event.
+    /// The offset at which the next page begins. It may skip offsets that hold no event.
     pub next_offset: u64,
     /// The request's id.
     pub request_id: u64,
@@ -79,12 +79,12 @@ pub struct StreamRecords {
 /// One record of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRecord {
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
     /// Its payload.
     #[serde(with = "super::text::bytes")]
     pub payload: Bytes,
-    /// Who published it.
+    /// The principal that published it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
     /// When it was appended, Unix microseconds.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::position::{LogId, LogReset};
 
-/// Where reading begins.
+/// The position at which reading begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Start {
@@ -52,7 +52,7 @@ pub struct Subscribe {
     pub log: Option<LogId>,
 }
 
-/// The subscription stands; its event stream is on its way.
+/// The subscription has started, and the broker is opening its event stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscribed {
     /// Unique among the connection's subscriptions.
@@ -60,13 +60,13 @@ pub struct Subscribed {
     /// First offset that will be delivered; absent for in-memory streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_offset: Option<u64>,
-    /// Tail when the reader was attached: below it is history. Never below `start_offset`.
+    /// The shard's end when the reader was attached. Records below it are history. Never below `start_offset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live_offset: Option<u64>,
     /// The queue length granted, in batches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_capacity: Option<u32>,
-    /// `positions` extension: the log that is read from here on.
+    /// `positions` extension: the log that the following offsets belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
     /// `positions` extension: the position that was asked for is not part of this log.
@@ -78,7 +78,7 @@ pub struct Subscribed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CursorReason {
-    /// Retention has passed it.
+    /// Retention has removed it.
     TooOld,
     /// It lies beyond the tail. The tail itself is a valid start.
     InFuture,
@@ -87,13 +87,13 @@ pub enum CursorReason {
 /// The start offset cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribeCursorError {
-    /// On which side of the log it lies.
+    /// Whether the offset is before or after the log.
     pub reason: CursorReason,
     /// The offset asked for.
     pub requested: u64,
     /// The oldest retained offset, or the tail (exclusive end).
     pub available: u64,
-    /// Headers of the trim that hid the offset; only to clients that offered to read them.
+    /// The headers of the trim that hid the offset. Sent only to clients that support them.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -109,7 +109,7 @@ pub struct EventStreamHello {
     pub subscription_id: u64,
 }
 
-/// One event, in the oldest form.
+/// One event, in the legacy JSON form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventOne {
     /// Tenant of the stream.
@@ -126,7 +126,7 @@ pub struct EventOne {
     pub offset: Option<u64>,
 }
 
-/// Several events with contiguous offsets, in the oldest form.
+/// Several events with contiguous offsets, in the legacy JSON form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventMany {
     /// Tenant of the stream.
@@ -143,21 +143,21 @@ pub struct EventMany {
     pub base_offset: Option<u64>,
 }
 
-/// The subscription ends here and goes on at another broker, or at this one.
+/// The subscription has ended. The client should resume it at the shard's leader, which may be this broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMoved {
     /// The subscription.
     pub subscription_id: u64,
-    /// First offset this broker did not offer; absent for in-memory streams.
+    /// The first offset that this broker did not send; absent for in-memory streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume_from: Option<u64>,
-    /// Who leads now, if known.
+    /// The new leader, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
     /// Its client address, when it is published.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
-    /// The generation in which it leads.
+    /// The leader's generation.
     pub generation: u64,
 }
 

@@ -19,7 +19,7 @@ use crate::limits::NAMES_MAX;
 pub struct RawJson(Box<str>);
 
 impl RawJson {
-    /// Takes a text over if it is one JSON value.
+    /// Wraps a text that holds one JSON value.
     ///
     /// # Errors
     /// When the text is not JSON.
@@ -56,7 +56,7 @@ where
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// Whether a field is left out because it says nothing.
+/// Whether a field has its default value and can be omitted.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -81,8 +81,8 @@ where
         .map_err(D::Error::custom)
 }
 
-/// Reads a short list of names. A name costs far more memory than the four bytes it may arrive
-/// in, so their number is bounded.
+/// Reads a short list of names. Their number is limited, because a name can arrive in four bytes but takes far more
+/// memory.
 pub(super) fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let Some(raw) = Option::<&RawValue>::deserialize(deserializer)? else {
         return Ok(Vec::new());
@@ -90,7 +90,7 @@ pub(super) fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<St
     let count = count(raw).map_err(D::Error::custom)?;
     if count > NAMES_MAX {
         return Err(D::Error::custom(format_args!(
-            "{count} names are over {NAMES_MAX}"
+            "a list of {count} names is over the limit of {NAMES_MAX}"
         )));
     }
     fill(raw).map_err(D::Error::custom)
@@ -239,8 +239,8 @@ pub(super) mod payloads {
         serializer.collect_seq(payloads.iter().map(Encoded))
     }
 
-    /// Decodes straight into the layout that binary frames carry, in one buffer of a size known
-    /// before: a payload costs its length prefix and three quarters of its text.
+    /// Decodes directly into the layout of binary frames, in one preallocated buffer. A payload needs its length prefix
+    /// and three quarters of its base64 text.
     pub(in crate::message) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Payloads, D::Error> {
@@ -275,8 +275,7 @@ pub(super) mod payloads {
     }
 }
 
-/// Where decoded bytes go: behind what a buffer holds already, with or without a length before
-/// them.
+/// The buffer to which decoded bytes are appended, with or without a length prefix.
 struct Text<'a> {
     into: &'a mut Vec<u8>,
     prefixed: bool,

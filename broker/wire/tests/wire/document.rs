@@ -1,4 +1,4 @@
-//! What `docs/reference/protocol.md` says, compared with what the code does.
+//! Checks `docs/reference/protocol.md` against the code.
 
 use std::fs;
 use std::path::Path;

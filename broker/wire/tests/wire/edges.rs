@@ -1,4 +1,4 @@
-//! What is refused, and what odd input means.
+//! Tests invalid and unusual input.
 
 use bytes::{Bytes, BytesMut};
 use felix_model::Payloads;
@@ -12,7 +12,7 @@ use felix_wire::{
 use crate::support::{Content, EVERYTHING, hex, read, rows};
 
 #[test]
-fn what_is_refused_and_what_is_accepted_is_as_the_table_says() {
+fn each_input_is_accepted_or_refused_as_the_table_says() {
     for [name, verdict, what, input] in rows::<4>("refused.txt") {
         let accepted = match &what[..] {
             "frame" => read(&hex(&input))
@@ -36,7 +36,7 @@ fn decode(text: &str) -> Message {
 }
 
 #[test]
-fn an_unknown_type_keeps_its_name_and_its_id_if_that_is_one() {
+fn an_unknown_message_keeps_its_type_and_a_valid_request_id() {
     let unknown = |request_type: &str, request_id| {
         Message::Unknown(Unknown {
             request_type: request_type.to_owned(),
@@ -89,7 +89,7 @@ fn unknown_codes_are_kept_and_unknown_classes_are_fatal() {
 }
 
 #[test]
-fn an_ok_answer_drops_what_belongs_to_failures() {
+fn a_successful_ack_ignores_failure_fields() {
     for frame in [
         "464c5831000100100000000d0000000000000000070002 6869",
         "464c5831000102100000000e0000000000000000070000000302",
@@ -250,7 +250,7 @@ fn a_header_alone_decides_that_a_frame_is_too_long() {
 }
 
 #[test]
-fn our_own_frames_are_strange_where_no_extension_was_granted() {
+fn extension_frames_are_refused_without_a_grant() {
     let accepts = Accepts {
         extensions: false,
         ..EVERYTHING
@@ -264,7 +264,7 @@ fn our_own_frames_are_strange_where_no_extension_was_granted() {
 }
 
 #[test]
-fn a_name_that_no_length_can_say_is_not_sent() {
+fn an_oversized_name_or_frame_is_not_encoded() {
     let long = "s".repeat(65_536);
     let outgoing = Outgoing {
         request: None,
@@ -277,7 +277,7 @@ fn a_name_that_no_length_can_say_is_not_sent() {
     let payloads = Payloads::build([&b"a"[..]]).unwrap();
     assert_eq!(
         outgoing.encode(&payloads).unwrap_err().to_string(),
-        "stream of 65536 bytes is over 65535"
+        "stream of 65536 bytes is over the limit of 65535"
     );
     assert!(
         Outgoing {
@@ -320,7 +320,7 @@ fn a_publisher_whose_name_is_too_long_is_not_named() {
 }
 
 #[test]
-fn a_message_longer_than_its_length_can_say_is_cut_between_characters() {
+fn an_oversized_error_message_is_cut_at_a_character_boundary() {
     let text = "é".repeat(40_000);
     let failure = Failure::new(Code::Internal, text.clone()).with_reason(text);
     let mut buffer = BytesMut::new();
@@ -394,7 +394,7 @@ fn a_detail_without_content_is_kept_as_an_empty_object() {
 }
 
 #[test]
-fn a_delete_passes_over_a_value() {
+fn a_delete_ignores_its_value_field() {
     let text = r#"{"type":"commit","tenant_id":"t","namespace":"d","stream":"s","entity_key":"","event":"","changes":[{"value":"YQ==","op":"delete","key":"k"}],"request_id":1}"#;
     let Message::Commit(commit) = decode(text) else {
         panic!("no commit")
@@ -408,7 +408,7 @@ fn a_delete_passes_over_a_value() {
 }
 
 #[test]
-fn more_names_than_any_list_has_are_refused() {
+fn a_list_of_more_than_256_names_is_refused() {
     let auth = |count: usize| {
         let names = vec![r#""a""#; count].join(",");
         let text =

@@ -1,5 +1,5 @@
-//! What the fuzz targets `frame`, `message`, `publish` and `extension` do with their input. Included
-//! by the replay test and by the fuzz crate, so both run the same.
+//! The bodies of the fuzz targets `frame`, `message`, `publish` and `extension`. The replay test and the fuzz crate
+//! both include this file.
 
 use bytes::{Bytes, BytesMut};
 use felix_model::Payloads;
@@ -11,8 +11,7 @@ use felix_wire::{
     Offer, Outgoing, Publish, Served, Session, Stamps, Ways,
 };
 
-/// A stream of frames as a broker hears it: whatever is said, nothing panics, no frame is longer
-/// than was allowed, and a stream that ends is not heard any further.
+/// Feeds a stream of frames to a broker's session until it ends. Nothing may panic, and no frame may exceed the limit.
 pub(crate) fn frame(data: &[u8]) {
     let served = Served {
         flags: Flags::ALL,
@@ -55,7 +54,7 @@ pub(crate) fn frame(data: &[u8]) {
     }
 }
 
-/// Whatever a frame holds reads the same after it was written again.
+/// Checks that a frame's content survives re-encoding.
 fn rewritten(frame: &Frame) {
     let Frame { flags, payload } = frame.clone();
     match flags.layout() {
@@ -67,7 +66,7 @@ fn rewritten(frame: &Frame) {
                 ack.encode_into(Flags::ALL, &mut again);
                 let (flags, payload) = taken(again);
                 let read = Ack::decode(flags, payload);
-                // An answer of ours always says its class, so only what stands there is compared.
+                // Encoding always adds a retry class, so compare only the id and the status.
                 assert_eq!(
                     read.as_ref().map(|read| read.request_id),
                     Ok(ack.request_id)
@@ -83,7 +82,7 @@ fn rewritten(frame: &Frame) {
                 events(&batch);
             }
         }
-        Err(refused) => panic!("a frame that was taken has flags that are refused: {refused}"),
+        Err(refused) => panic!("an accepted frame has invalid flags: {refused}"),
     }
 }
 
@@ -116,7 +115,7 @@ fn events(batch: &EventBatch) {
     assert_eq!(read.events().collect::<Vec<_>>(), list);
 }
 
-/// A JSON message: read, written, and read as the same.
+/// Checks that a JSON message round-trips.
 pub(crate) fn message(data: &[u8]) {
     let Ok(message) = Message::decode(data) else {
         return;
@@ -130,7 +129,7 @@ pub(crate) fn message(data: &[u8]) {
     assert_eq!(Message::decode(&payload), Ok(message));
 }
 
-/// A binary publish of every set of flags: read, written, and read as the same.
+/// Checks that a binary publish round-trips under each valid set of flags.
 pub(crate) fn publish(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
     for flags in [0x0001, 0x0009, 0x0041, 0x0049, 0x0109, 0x0149] {
@@ -164,7 +163,7 @@ fn publish_as(flags: Flags, payload: &Bytes) {
     assert_eq!(Publish::decode(flags, again), Ok(read));
 }
 
-/// A frame of ours, as broker and as client.
+/// Decodes extension frames, both as a broker and as a client.
 pub(crate) fn extension(data: &[u8]) {
     let accepts = Accepts {
         payload_bytes_max: PAYLOAD_BYTES_MAX,

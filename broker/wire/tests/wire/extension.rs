@@ -1,4 +1,4 @@
-//! Our own frames: their vectors, and what is refused.
+//! Tests extension frames against their vectors, and checks refusals.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_wire::extension::requests::CallKind;
@@ -156,7 +156,7 @@ fn every_frame_is_written_as_its_vector_says() {
 }
 
 #[test]
-fn every_frame_is_read_as_what_it_was_made_from() {
+fn every_extension_vector_round_trips() {
     for [name, frame] in rows::<2>("extension.txt") {
         let bytes = hex(&frame);
         let correlation = u64::from_be_bytes(*bytes[8..].first_chunk().unwrap());
@@ -185,7 +185,7 @@ fn every_frame_is_read_as_what_it_was_made_from() {
                 panic!("{name} is a call")
             }
             Content::Message(_) | Content::Publish(_) | Content::Ack(_) | Content::Events(_) => {
-                panic!("{name} is not one of ours")
+                panic!("{name} is not an extension frame")
             }
         };
         assert_eq!(to_hex(&again), frame, "{name}");
@@ -237,7 +237,7 @@ fn reason(refused: &Refused) -> (Option<Code>, Option<&str>) {
 }
 
 #[test]
-fn a_kind_nobody_knows_or_nobody_granted_is_refused_with_a_code() {
+fn an_unknown_or_ungranted_kind_is_refused_with_a_code() {
     let unknown = frame(0x7f01, 0, b"").request(all_extensions()).unwrap_err();
     assert_eq!(
         reason(&unknown),
@@ -252,7 +252,7 @@ fn a_kind_nobody_knows_or_nobody_granted_is_refused_with_a_code() {
 }
 
 #[test]
-fn a_client_that_answers_and_a_broker_that_asks_are_refused() {
+fn a_frame_sent_in_the_wrong_direction_is_refused() {
     let reply = Kind::Reply(CallKind::CacheGet);
     for kind in [
         Kind::Refused,
@@ -300,7 +300,7 @@ fn an_unknown_flag_is_refused_as_it_may_change_the_body() {
 }
 
 #[test]
-fn names_that_nobody_here_knows_are_passed_over() {
+fn unknown_extension_names_are_ignored() {
     let names = [
         "nobody's",
         "records",
@@ -332,7 +332,7 @@ fn names_that_nobody_here_knows_are_passed_over() {
 }
 
 #[test]
-fn a_token_too_long_for_its_length_is_not_written_and_none_is_shown() {
+fn a_renewal_refuses_an_oversized_token_and_never_prints_its_token() {
     let long = Renew {
         identity: 1,
         token: "x".repeat(65_536),

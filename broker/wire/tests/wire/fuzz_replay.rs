@@ -12,7 +12,7 @@ mod tests {
 
     use super::entry;
 
-    /// Every input of a target, and how many there must be at least.
+    /// Runs every corpus input of a target, and checks that there are at least `least`.
     fn replay(target: &str, least: usize, run: fn(&[u8])) {
         let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
             .join("../../tests/fixtures/fuzz")
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn every_frame_of_ours_of_the_corpus_is_refused_or_read() {
+    fn every_extension_frame_of_the_corpus_is_refused_or_read() {
         replay("extension", 30, entry::extension);
     }
 }

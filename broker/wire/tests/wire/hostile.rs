@@ -1,5 +1,4 @@
-//! Every vector, broken in every small way. Nothing may panic, and nothing may be read as longer
-//! than it is.
+//! Corrupts every vector in small ways. Decoding must never panic or read past the input.
 
 use bytes::BytesMut;
 use felix_wire::extension::{Answer, Request};
@@ -8,7 +7,7 @@ use felix_wire::{Flags, Message, Publish};
 
 use crate::support::{Content, EVERYTHING, Unread, every_frame, read, rows};
 
-/// Puts a length into a header so that the frame is whole again.
+/// Sets the header's length field to match the frame's actual size.
 fn with_length(frame: &[u8]) -> BytesMut {
     let mut frame = BytesMut::from(frame);
     let (header, at) = if frame.starts_with(b"FXX1") {
@@ -22,7 +21,7 @@ fn with_length(frame: &[u8]) -> BytesMut {
 }
 
 #[test]
-fn a_stream_cut_anywhere_is_a_frame_that_has_not_arrived() {
+fn a_partial_frame_waits_for_more_bytes() {
     for (name, frame) in every_frame() {
         for end in 0..frame.len() {
             let mut buffer = BytesMut::from(&frame[..end]);
@@ -46,7 +45,7 @@ fn a_payload_cut_anywhere_is_refused() {
         };
         for end in start..frame.len() {
             match read(&with_length(&frame[..end])) {
-                // Batches reach to the end of the frame and are not looked into here.
+                // Batches extend to the end of the frame and are not validated here.
                 Ok(
                     Content::Request(Request::PublishRecords(_))
                     | Content::Answer(Answer::Deliver(_)),
@@ -107,7 +106,7 @@ fn a_count_or_length_far_over_what_follows_is_refused() {
 }
 
 #[test]
-fn a_count_that_four_bytes_a_payload_cannot_hold_is_refused_before_anything_is_reserved() {
+fn a_payload_count_too_large_for_the_frame_is_refused() {
     let names = b"\0\x01t\0\x01d\0\x01s";
     for (count, room, accepted) in [(3_u32, 12, true), (4, 15, false), (4, 16, true)] {
         let mut payload = BytesMut::from(&names[..]);
@@ -137,7 +136,7 @@ fn a_message_with_a_flipped_bit_is_refused_or_can_be_written_again() {
 }
 
 #[test]
-fn deep_nesting_is_walked_over_and_not_climbed_into() {
+fn deeply_nested_json_does_not_overflow_the_stack() {
     let deep = |depth: usize| {
         let text = format!(
             r#"{{"type":"cache_ok","zzz":{}{},"request_id":1}}"#,

@@ -1,4 +1,4 @@
-//! What the crate promises, checked against the vectors under `tests/vectors/wire`.
+//! Tests the crate against the vectors under `tests/vectors/wire`.
 
 #[cfg(test)]
 mod document;

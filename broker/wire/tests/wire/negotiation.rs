@@ -1,4 +1,4 @@
-//! The offer, the grant, and what may be said after it.
+//! Tests negotiation, and how the broker adapts its messages to a client.
 
 use bytes::BytesMut;
 use felix_wire::extension::{Extension, Extensions};
@@ -46,9 +46,9 @@ fn granted(served: &Served, offer: &Offer) -> AuthOk {
 }
 
 #[test]
-fn a_shipped_client_is_granted_all_but_what_it_did_not_ask_for() {
+fn a_published_client_is_granted_everything_except_opt_in_features() {
     let Grant { answer, peer } = everything().grant(&shipped());
-    // All of the first word but ACK_ON_COMMIT and GROUP_PUBLISHER, which only an option asks for.
+    // The whole first word except `ACK_ON_COMMIT` and `GROUP_PUBLISHER`, which a client must opt into.
     assert_eq!(
         answer.encode()[12..],
         br#"{"type":"auth_ok","server_flags":32767,"server_features":4286054399,"server_features_hi":31,"publish_window":256}"#[..]
@@ -69,7 +69,7 @@ fn a_client_that_asks_for_everything_gets_the_full_mask() {
 }
 
 #[test]
-fn what_is_not_served_is_not_granted() {
+fn a_broker_grants_only_features_that_it_serves() {
     let mut served = everything();
     served.features = Features::TOPOLOGY | Features::ERROR_CODES | Features::INSPECT;
     served.flags = Flags::ORIGINAL;
@@ -191,7 +191,7 @@ fn an_offer_is_read_as_it_was_made() {
 }
 
 #[test]
-fn an_extension_is_granted_to_whoever_asks_if_it_is_served() {
+fn an_extension_is_granted_only_if_requested_and_served() {
     let asks = Offer {
         extensions: all_extensions(),
         ..shipped()
@@ -270,7 +270,7 @@ fn a_client_that_does_not_read_redirects_gets_an_error() {
 }
 
 #[test]
-fn a_subscription_ends_in_words_its_client_reads() {
+fn a_subscription_ends_only_with_a_message_that_its_client_supports() {
     let moved = ShardMoved {
         subscription_id: 1,
         resume_from: None,
@@ -330,7 +330,7 @@ fn the_form_of_events_follows_the_offer() {
 }
 
 #[test]
-fn an_offset_in_json_needs_the_flag_of_the_binary_one() {
+fn a_json_ack_has_an_offset_only_with_the_ack_offset_flag() {
     let ack = Ack {
         request_id: 1,
         outcome: Ok(Some(4)),
@@ -353,7 +353,7 @@ fn an_offset_in_json_needs_the_flag_of_the_binary_one() {
 }
 
 #[test]
-fn a_failed_json_publish_is_answered_in_terms_the_client_reads() {
+fn a_failed_json_publish_has_no_code_for_a_client_without_codes() {
     let failure = Failure::new(Code::Forbidden, "no");
     let ack = Ack {
         request_id: 1,

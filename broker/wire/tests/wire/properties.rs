@@ -1,4 +1,4 @@
-//! What holds for every value: whatever is written is read as the same.
+//! Property tests: every value decodes to what was encoded.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -200,7 +200,7 @@ proptest! {
     }
 
     #[test]
-    fn refusals_and_deliveries_of_our_own_are_read_as_they_were_written(
+    fn extension_refusals_and_deliveries_round_trip(
         failure in failure(),
         number in option::of(any::<u64>()),
         owner in option::of(owner()),
@@ -228,10 +228,9 @@ proptest! {
         }
     }
 
-    /// Takes a message that has a vector, puts other values into it, and adds what a reader has to
-    /// pass over.
+    /// Takes a message from the vectors, replaces its values, and adds fields that the decoder must ignore.
     #[test]
-    fn a_message_is_written_as_what_it_was_read_from(
+    fn a_message_round_trips_despite_reordered_and_unknown_fields(
         [_, _, text] in select(rows::<3>("messages.txt")),
         seed in vec(any::<u64>(), 1..40),
         texts in vec("\\PC{0,12}", 1..10),
@@ -261,7 +260,7 @@ proptest! {
     }
 }
 
-/// Values to put into a message in place of those it has.
+/// Random replacements for a message's values.
 struct Values {
     numbers: Vec<u64>,
     texts: Vec<String>,
@@ -303,7 +302,7 @@ const WIDE: [&str; 10] = [
     "ttl_ms",
     "timestamp_micros",
 ];
-/// Numbers that are left out when they are 0, and the bits that belong together.
+/// Fields that keep their value: those omitted when 0, and feature words whose bits depend on each other.
 const KEPT: [&str; 7] = [
     "client_features",
     "client_features_hi",
@@ -358,7 +357,7 @@ impl Values {
         }
     }
 
-    /// The object with its fields in another order, spaces between, and fields nobody knows.
+    /// Writes the object with reordered fields, extra whitespace and unknown fields.
     fn loosely(&mut self, value: &Value) -> String {
         let empty = Map::new();
         let fields = value.as_object().unwrap_or(&empty);

@@ -1,4 +1,4 @@
-//! Calls of the `raw` extension and their replies: their vectors, and what holds for every value.
+//! Tests the `raw` extension's calls and replies, with vectors and properties.
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::extension::raw::RawError;
@@ -42,7 +42,7 @@ fn every_call_and_every_reply_is_written_as_its_vector_says() {
 }
 
 #[test]
-fn every_vector_is_read_as_what_it_was_made_from() {
+fn every_vector_round_trips() {
     for [name, frame] in rows::<2>("raw.txt") {
         let again = match read(&hex(&frame)).unwrap() {
             Content::Request(Request::Call(read)) => call(read.ask),
@@ -88,7 +88,7 @@ fn a_call_is_refused_where_only_the_other_extension_was_granted() {
     ] {
         let mut buffer = BytesMut::from(&frame[..]);
         let Ok(Some(Incoming::Extension(frame))) = split(&mut buffer, EVERYTHING) else {
-            panic!("no frame of ours")
+            panic!("not an extension frame")
         };
         let granted: Extensions = [granted].into_iter().collect();
         let refused = frame.request(granted).unwrap_err();
@@ -110,8 +110,8 @@ fn no_two_errors_share_a_number_or_a_word() {
 }
 
 #[test]
-fn an_outcome_that_is_unknown_never_reads_as_a_batch_that_was_not_appended() {
-    // After these a producer of the Kafka protocol sends the same batch again under its sequence.
+fn an_unknown_outcome_maps_to_an_error_that_kafka_producers_retry() {
+    // After these errors, a Kafka producer retries the batch with the same sequence.
     let again = [
         RawError::NotLeader,
         RawError::RequestTimedOut,

@@ -46,7 +46,7 @@ repeats!(
     i16,
 );
 
-/// A number of an error; 0 where numbers are.
+/// An error code, which is 0 in the minimal sample.
 fn error(p: &Parts) -> i16 {
     i16::try_from(p.narrow % 100).unwrap()
 }

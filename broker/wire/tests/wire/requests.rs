@@ -1,4 +1,4 @@
-//! Calls and their replies: their vectors, and what holds for every value.
+//! Tests the `requests` extension's calls and replies, with vectors and properties.
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::extension::requests::{
@@ -77,7 +77,7 @@ fn every_call_and_every_reply_is_written_as_its_vector_says() {
 }
 
 #[test]
-fn every_vector_is_read_as_what_it_was_made_from() {
+fn every_vector_round_trips() {
     for [name, frame] in rows::<2>("requests.txt") {
         let again = match read(&hex(&frame)).unwrap() {
             Content::Request(Request::Call(read)) => call(read.ask),
@@ -122,7 +122,7 @@ fn the_kind_of_a_reply_is_that_of_its_call_with_one_bit_set() {
 }
 
 #[test]
-fn the_names_of_a_call_stand_as_in_a_publish() {
+fn a_call_encodes_its_names_like_a_publish() {
     let frame = call(samples::asks(&Parts::least()).remove(0));
     let names = names();
     assert!(frame[20..].starts_with(names.raw()));
@@ -132,7 +132,7 @@ fn the_names_of_a_call_stand_as_in_a_publish() {
 }
 
 #[test]
-fn what_stands_behind_the_last_field_is_refused() {
+fn bytes_after_the_last_field_are_refused() {
     for frame in [
         call(samples::asks(&Parts::least()).remove(0)),
         reply(&Reply::CounterGet(CounterValue {
@@ -168,14 +168,14 @@ fn a_frame_that_is_too_long_for_a_peer_is_not_written() {
 fn a_text_that_is_not_utf_8_is_refused() {
     let frame = call(samples::asks(&Parts::least()).remove(0));
     let mut broken = BytesMut::from(&frame[..]);
-    // The last byte is the key's only one.
+    // The last byte is the one-byte key.
     let last = broken.len() - 1;
     broken[last] = 0xff;
     assert!(read(&broken).is_err());
 }
 
 #[test]
-fn a_list_hands_out_its_items_as_often_as_it_is_asked() {
+fn a_list_can_be_iterated_repeatedly() {
     let Reply::CacheList(listed) = samples::replies(&Parts::most()).remove(4) else {
         panic!("no list")
     };
@@ -186,7 +186,7 @@ fn a_list_hands_out_its_items_as_often_as_it_is_asked() {
 }
 
 #[test]
-fn a_refused_condition_says_what_is_there() {
+fn a_failed_condition_reports_the_current_version_or_offset() {
     let refused = Refused::version_mismatch("k", Some(42));
     assert_eq!(refused.failure.code(), Some(Code::InvalidRequest));
     assert_eq!(refused.failure.reason(), Some("version_mismatch"));
@@ -198,7 +198,7 @@ fn a_refused_condition_says_what_is_there() {
 }
 
 #[test]
-fn a_reply_to_another_call_is_no_answer() {
+fn a_reply_to_another_kind_of_call_is_rejected() {
     use felix_wire::extension::requests::Asks as _;
     let polled = samples::replies(&Parts::most()).remove(12);
     assert!(GroupPoll::reply(polled.clone()).is_some());
@@ -248,7 +248,7 @@ proptest! {
     }
 
     #[test]
-    fn a_text_is_what_it_was_made_from(text in "\\PC{0,40}") {
+    fn a_text_keeps_its_string(text in "\\PC{0,40}") {
         let copied = Text::from(text.as_str());
         prop_assert_eq!(copied.as_str(), &text);
         prop_assert_eq!(Text::from(text.clone()).to_string(), text);

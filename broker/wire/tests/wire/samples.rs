@@ -20,13 +20,13 @@ use felix_wire::extension::requests::{
 };
 use felix_wire::message::Start;
 
-/// What samples are made from.
+/// The values from which samples are built.
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
     pub(crate) wide: u64,
     pub(crate) narrow: u32,
     pub(crate) signed: i64,
-    /// Whether fields that need not be there are.
+    /// Whether optional fields are present.
     pub(crate) there: bool,
     /// Whether flags are set.
     pub(crate) set: bool,
@@ -138,7 +138,7 @@ impl Parts {
     }
 }
 
-/// What lists are made of.
+/// Builds a list by repeating one item.
 pub(crate) trait Repeats<T> {
     fn list(&self, item: T) -> List<T>;
 }

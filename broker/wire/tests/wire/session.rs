@@ -34,7 +34,7 @@ fn served() -> Served {
     }
 }
 
-/// Says every frame to a fresh stream, finds every token good, and tells what comes of it.
+/// Feeds the frames to a new session, accepts every token, and returns a transcript.
 fn transcript(ways: Ways, frames: &[Bytes]) -> String {
     let mut session = Session::new(ways);
     let mut told = String::new();
@@ -105,7 +105,7 @@ fn a_stream_begins_with_auth_and_goes_on_with_requests() {
 }
 
 #[test]
-fn whatever_comes_before_auth_ends_the_stream() {
+fn any_frame_before_auth_ends_the_stream() {
     let stranger = "refused {\"type\":\"error\",\"message\":\"the first frame of a stream is `auth`\",\"code\":\"unauthenticated\",\"retry\":\"fatal\"}, end\n";
     assert_eq!(
         both(&[json(r#"{"type":"topology"}"#), json(AUTH)]),
@@ -140,12 +140,12 @@ fn a_second_auth_is_refused_and_the_stream_goes_on() {
     let told = both(&[json(AUTH), json(AUTH), json(r#"{"type":"topology"}"#)]);
     assert_eq!(
         told,
-        "auth t1\nrefused {\"type\":\"error\",\"message\":\"this stream is authenticated\",\"code\":\"invalid_request\",\"retry\":\"fatal\"}\nrequest topology\n"
+        "auth t1\nrefused {\"type\":\"error\",\"message\":\"this stream is already authenticated\",\"code\":\"invalid_request\",\"retry\":\"fatal\"}\nrequest topology\n"
     );
 }
 
 #[test]
-fn an_unknown_request_is_unsupported_to_those_who_read_that_and_an_end_to_others() {
+fn an_unknown_request_gets_unsupported_or_ends_an_old_clients_stream() {
     let told = both(&[json(AUTH), json(r#"{"type":"zzz","request_id":4}"#)]);
     assert_eq!(
         told,
@@ -223,7 +223,7 @@ fn a_malformed_request_of_a_known_type_leaves_the_stream_usable() {
 }
 
 #[test]
-fn what_only_a_broker_says_ends_the_stream() {
+fn a_broker_message_from_a_client_ends_the_stream() {
     for frame in [
         json(r#"{"type":"ok"}"#),
         json(r#"{"type":"event_stream_hello","subscription_id":1}"#),
@@ -239,7 +239,7 @@ fn what_only_a_broker_says_ends_the_stream() {
 }
 
 #[test]
-fn bytes_that_are_no_frame_end_the_stream() {
+fn an_invalid_frame_ends_the_stream() {
     for frame in [
         hex("464c58310002000000000000"),
         hex("464c58310001800000000000"),
@@ -271,7 +271,7 @@ fn nothing_is_answered_on_a_stream_that_goes_one_way() {
 }
 
 #[test]
-fn our_own_frames_are_heard_only_where_they_were_granted() {
+fn extension_frames_are_accepted_only_after_a_grant() {
     let head = RecordsHead {
         silent: false,
         shard: None,
@@ -343,7 +343,7 @@ fn answers_leave_in_the_order_of_requests_when_a_window_was_granted() {
 }
 
 #[test]
-fn a_full_window_says_so_until_its_oldest_answer_has_left() {
+fn a_window_stays_full_until_its_oldest_answer_is_sent() {
     let mut window = Window::new(&Peer {
         publish_window: Some(2),
         ..peer(AUTH)

@@ -1,4 +1,4 @@
-//! Reading the vectors, and reading a frame all the way down.
+//! Helpers that load the vectors and fully decode a frame.
 
 use std::fs;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ pub(crate) fn every_frame() -> Vec<(String, Bytes)> {
     frames
 }
 
-/// A frame read all the way down.
+/// A fully decoded frame.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Content {
     Message(Message),
@@ -90,7 +90,7 @@ pub(crate) enum Unread {
     Incomplete,
     /// Not a frame.
     NoFrame,
-    /// A malformed publish, with what its error says of the request.
+    /// A malformed publish, with its error.
     Publish(PublishMalformed),
     /// A frame whose payload is malformed in any other way.
     Malformed,

@@ -258,9 +258,9 @@ fn every_binary_frame_is_written_as_its_vector_says() {
     }
 }
 
-/// Writing was seen to be right, so a frame that reads as itself when written again was read right.
+/// Encoding is checked above, so a frame that re-encodes to the same bytes was decoded correctly.
 #[test]
-fn every_binary_frame_is_read_as_what_it_was_made_from() {
+fn every_binary_vector_round_trips() {
     for [name, frame] in rows::<2>("frames.txt") {
         let again = match read(&hex(&frame)).unwrap() {
             Content::Publish(publish) => rewrite_publish(&publish),

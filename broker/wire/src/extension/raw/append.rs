@@ -1,4 +1,4 @@
-//! One record batch to the end of a shard, as it came.
+//! Appends one record batch to a shard without re-encoding it.
 
 use bytes::{Bytes, BytesMut};
 
@@ -7,21 +7,20 @@ use crate::extension::requests::{Ask, Call};
 use crate::publish::{Names, PublishTooLong};
 
 layout! {
-    /// Appends one record batch. Only its base offset and its generation are written anew.
+    /// Appends one record batch. The broker rewrites only its base offset and generation.
     ///
-    /// A batch whose header has a producer id is deduplicated by its sequence as the Kafka protocol
-    /// says; the reply to a repeated one has the offset of the first.
+    /// A batch with a producer id is deduplicated by its sequence, as in Kafka. The reply to a duplicate has the offset
+    /// of the original.
     RawAppend {
         /// The shard.
         shard: u32,
-        /// The generation that the sender takes for the shard's; refused with
-        /// `fenced_leader_epoch` or `unknown_leader_epoch` when it is another.
+        /// The shard's generation as the sender knows it. A mismatch is refused with `fenced_leader_epoch` or
+        /// `unknown_leader_epoch`.
         generation: Option<u64> = 0x0001,
-        /// The answer need not wait until the batch is as safe as the stream has it: it says that
-        /// the batch was taken, and has no offset.
+        /// Allows an answer as soon as the batch is accepted, before it is committed. Such an answer has no offset.
         early: bool = 0x0002,
-        /// One record batch v2 without control or transaction bits, at base offset 0. Stands last,
-        /// so that it can be sent from where it is.
+        /// One record batch v2 without control or transaction bits, at base offset 0. It is the last field, so that it
+        /// can be sent without copying.
         batch: Bytes,
     }
 }
@@ -31,22 +30,22 @@ layout! {
     RawAppended {
         /// Offset of its first record; absent when the answer did not wait for it.
         base_offset: Option<u64> = 0x0001,
-        /// The time that its records were given, Unix milliseconds; -1 when they keep their own.
+        /// The append time given to its records, in Unix milliseconds; -1 if they keep their own timestamps.
         append_time_ms: i64,
         /// The oldest offset of the shard.
         start: u64,
-        /// For how many milliseconds nothing more should be sent: the sender is ahead of its rate by as much.
+        /// How long the sender should pause to stay within its rate, in milliseconds.
         throttle_ms: u64,
-        /// It had been appended before.
+        /// The batch is a duplicate and was not appended again.
         repeated: bool = 0x0002,
     }
 }
 
 impl RawAppend {
-    /// Everything of the frame up to the batch, which the caller sends right behind it.
+    /// Encodes the frame up to the batch, which the caller sends next.
     ///
     /// # Errors
-    /// When the frame is too long for a peer to take.
+    /// If the frame would exceed the size limit.
     pub fn head(&self, names: &Names, correlation: u64) -> Result<BytesMut, PublishTooLong> {
         let batch = self.batch.len();
         let call = Call {
@@ -70,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_and_its_batch_are_the_frame() {
+    fn a_head_followed_by_its_batch_equals_the_whole_frame() {
         let names = Names::new("t", "n", "s").unwrap();
         let append = RawAppend {
             shard: 3,

@@ -1,44 +1,44 @@
-//! Groups whose members share out partitions among themselves, as the Kafka protocol has had them
-//! from the start: the broker knows who is in and hands round what the leader decided.
+//! Calls for classic Kafka groups. The broker tracks the members and distributes the assignment that the group's leader
+//! computes.
 
 use bytes::Bytes;
 
 use crate::extension::requests::field::{List, Text, item, layout};
 
 item! {
-    /// A way to share out partitions.
+    /// An assignment protocol that a member supports.
     Protocol {
         /// Its name.
         name: Text,
-        /// What the member says of itself under it.
+        /// The member's metadata for this protocol.
         metadata: Bytes,
     }
 }
 
 layout! {
-    /// Joins a group, or joins again. Answered when everybody has, or their time is over.
+    /// Joins or rejoins a group. Answered when all members have joined, or the rebalance times out.
     KafkaJoin {
         /// The group.
         group: Text,
-        /// How long the member may be silent, in milliseconds.
+        /// The session timeout, in milliseconds.
         session_ms: u32,
-        /// How long it may take to join again, in milliseconds.
+        /// The rebalance timeout, in milliseconds.
         rebalance_ms: u32,
         /// The member; empty for a new one.
         member: Text,
-        /// The member's own name across restarts.
+        /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
-        /// What kind of members these are.
+        /// The group's protocol type, such as `consumer`.
         protocol_type: Text,
-        /// What the member can do, the best first.
+        /// The protocols that the member supports, in order of preference.
         protocols: List<Protocol>,
-        /// What the member's program calls itself.
+        /// The member's client id.
         client: Text,
-        /// Where the member is.
+        /// The member's host.
         host: Text,
-        /// A new member without a name of its own is given its id first and has to come back with it.
+        /// A new member without an instance id first gets its member id, and must join again with it.
         id_first: bool = 0x0002,
-        /// The member reads `skip_assignment`.
+        /// The member understands `skip_assignment`.
         reads_skip: bool = 0x0004,
     }
 }
@@ -48,47 +48,47 @@ item! {
     Member {
         /// Its id.
         member: Text,
-        /// Its own name.
+        /// Its static instance id.
         instance: Option<Text>,
-        /// What it says of itself under the protocol that was chosen.
+        /// Its metadata for the chosen protocol.
         metadata: Bytes,
     }
 }
 
 layout! {
-    /// The member is in.
+    /// The result of a join.
     KafkaJoined {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// The generation; -1 with an error.
         generation: i64,
-        /// What kind of members these are.
+        /// The group's protocol type, such as `consumer`.
         protocol_type: Option<Text> = 0x0001,
         /// The protocol chosen.
         protocol: Option<Text> = 0x0002,
-        /// The id of the member that shares out.
+        /// The id of the member that computes the assignment.
         leader: Text,
         /// The id of this member.
         member: Text,
-        /// This member leads and need not share out: the assignment stands.
+        /// This member is the leader, but should keep the current assignment.
         skip_assignment: bool = 0x0004,
-        /// Everybody, for the leader; nobody for the others.
+        /// All members, in the reply to the leader. Empty for the others.
         members: List<Member>,
     }
 }
 
 item! {
-    /// What one member gets.
+    /// One member's assignment.
     Share {
         /// The member.
         member: Text,
-        /// What it gets, in the members' own words.
+        /// Its assignment, which is opaque to the broker.
         assignment: Bytes,
     }
 }
 
 layout! {
-    /// Asks for the member's share, and hands in everybody's if the member leads.
+    /// Asks for the member's assignment. The leader also submits the assignments of all members.
     KafkaSync {
         /// The group.
         group: Text,
@@ -96,33 +96,33 @@ layout! {
         generation: i64,
         /// The member.
         member: Text,
-        /// The member's own name across restarts.
+        /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
-        /// What kind of members the sender takes these for.
+        /// The protocol type that the sender expects.
         protocol_type: Option<Text> = 0x0002,
-        /// The protocol that the sender takes for chosen.
+        /// The protocol that the sender expects.
         protocol: Option<Text> = 0x0004,
-        /// From the leader.
+        /// The assignments of all members. Only the leader sends them.
         shares: List<Share>,
     }
 }
 
 layout! {
-    /// The member's share.
+    /// The member's assignment.
     KafkaSynced {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
-        /// What kind of members these are.
+        /// The group's protocol type, such as `consumer`.
         protocol_type: Option<Text> = 0x0001,
         /// The protocol chosen.
         protocol: Option<Text> = 0x0002,
-        /// Its share.
+        /// Its assignment.
         assignment: Bytes,
     }
 }
 
 layout! {
-    /// Says that a member is alive.
+    /// Sends a member's heartbeat.
     KafkaHeartbeat {
         /// The group.
         group: Text,
@@ -130,15 +130,15 @@ layout! {
         generation: i64,
         /// The member.
         member: Text,
-        /// The member's own name across restarts.
+        /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
     }
 }
 
 layout! {
-    /// How things stand for the member.
+    /// The result of a heartbeat.
     KafkaHeartbeaten {
-        /// 0, or what the member has to do about it.
+        /// 0, or a Kafka error code that tells the member what to do.
         error: i16,
     }
 }
@@ -146,9 +146,9 @@ layout! {
 item! {
     /// A member that leaves.
     Leaving {
-        /// Its id; empty when it is named by its own name.
+        /// Its id. Empty if the instance id identifies it.
         member: Text,
-        /// Its own name.
+        /// Its static instance id.
         instance: Option<Text>,
     }
 }
@@ -158,29 +158,29 @@ layout! {
     KafkaLeave {
         /// The group.
         group: Text,
-        /// Who leaves.
+        /// The members that leave.
         members: List<Leaving>,
     }
 }
 
 item! {
-    /// What became of a member that leaves.
+    /// The result for one member that leaves.
     Left {
         /// Its id.
         member: Text,
-        /// Its own name.
+        /// Its static instance id.
         instance: Option<Text>,
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
     }
 }
 
 layout! {
-    /// They are out.
+    /// The result of a leave.
     KafkaLeft {
-        /// 0, or what was wrong with the call as a whole.
+        /// A Kafka error code for the whole call, or 0 for success.
         error: i16,
-        /// In the order of the call.
+        /// The results, in request order.
         members: List<Left>,
     }
 }
@@ -188,7 +188,7 @@ layout! {
 layout! {
     /// Describes groups.
     KafkaDescribe {
-        /// Which.
+        /// The ids of the groups.
         groups: List<Text>,
     }
 }
@@ -198,15 +198,15 @@ item! {
     KafkaMember {
         /// Its id.
         member: Text,
-        /// Its own name.
+        /// Its static instance id.
         instance: Option<Text>,
-        /// What its program calls itself.
+        /// Its client id.
         client: Text,
-        /// Where it is.
+        /// Its host.
         host: Text,
-        /// What it says of itself under the protocol that was chosen.
+        /// Its metadata for the chosen protocol.
         metadata: Bytes,
-        /// Its share.
+        /// Its assignment.
         assignment: Bytes,
     }
 }
@@ -216,11 +216,11 @@ item! {
     KafkaGroup {
         /// Its id.
         group: Text,
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable` or `Dead`.
         state: Text,
-        /// What kind of members it has.
+        /// Its protocol type, such as `consumer`.
         protocol_type: Text,
         /// The protocol chosen.
         protocol: Text,
@@ -232,7 +232,7 @@ item! {
 layout! {
     /// The groups.
     KafkaDescribed {
-        /// In the order of the call.
+        /// The results, in request order.
         groups: List<KafkaGroup>,
     }
 }
@@ -240,9 +240,9 @@ layout! {
 layout! {
     /// Lists the groups of a tenant.
     KafkaList {
-        /// Only those in one of these states; empty for every one.
+        /// Only groups in one of these states; empty for all.
         states: List<Text>,
-        /// Only those of one of these types, `classic` or `consumer`; empty for both.
+        /// Only groups of these types, `classic` or `consumer`; empty for both.
         types: List<Text>,
     }
 }
@@ -252,7 +252,7 @@ item! {
     KafkaListing {
         /// Its id.
         group: Text,
-        /// What kind of members it has.
+        /// Its protocol type, such as `consumer`.
         protocol_type: Text,
         /// Its state.
         state: Text,
@@ -264,9 +264,9 @@ item! {
 layout! {
     /// The groups of a tenant that the caller may see.
     KafkaListed {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
-        /// By id.
+        /// The groups, sorted by id.
         groups: List<KafkaListing>,
     }
 }
@@ -274,15 +274,15 @@ layout! {
 layout! {
     /// Deletes groups that have no members.
     KafkaDelete {
-        /// Which.
+        /// The ids of the groups.
         groups: List<Text>,
     }
 }
 
 layout! {
-    /// The groups are gone, durably.
+    /// The result of a delete. The deletions are durable.
     KafkaDeleted {
-        /// 0 or what was wrong, in the order of the call.
+        /// A Kafka error code or 0 for each group, in request order.
         errors: List<i16>,
     }
 }

@@ -1,5 +1,5 @@
-//! Groups in which the broker shares out partitions (KIP-848): a member says what it reads and what
-//! it holds, and is told what it may hold.
+//! Calls for Kafka groups whose partitions the broker assigns (KIP-848). A member reports its subscription and the
+//! shards that it owns, and receives its assignment.
 
 use super::StreamName;
 use crate::extension::requests::field::{List, Text, item, layout};
@@ -15,46 +15,45 @@ item! {
 }
 
 layout! {
-    /// Says that a member is alive, and what has changed with it.
+    /// Sends a member's heartbeat, with any changes to its state.
     ConsumerHeartbeat {
         /// The group.
         group: Text,
-        /// The member; chosen by itself.
+        /// The member's id, which the member chooses.
         member: Text,
-        /// 0 joins, -1 leaves, -2 leaves for a while under its own name; else the epoch it has.
+        /// The member's epoch. 0 joins, -1 leaves, and -2 leaves temporarily and keeps the instance id.
         epoch: i64,
-        /// The member's own name across restarts.
+        /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
-        /// Where it stands, for who shares out.
+        /// The member's rack, for the assignor.
         rack: Option<Text> = 0x0002,
-        /// How long it may take to give shards back, in milliseconds.
+        /// How long the member may take to give up shards, in milliseconds.
         rebalance_ms: Option<u32> = 0x0004,
-        /// The streams it reads, all of them; absent when nothing changed. A pattern is resolved by
-        /// who sends this.
+        /// The member's full subscription; absent if unchanged. The sender must resolve any pattern.
         streams: Option<List<StreamName>> = 0x0008,
-        /// Who shares out: `uniform` or `range`; absent when it is all the same.
+        /// The preferred assignor, `uniform` or `range`; absent for no preference.
         assignor: Option<Text> = 0x0010,
-        /// What it holds; absent when nothing changed.
+        /// The shards that the member owns; absent if unchanged.
         held: Option<List<ConsumerTopic>> = 0x0020,
-        /// What the member's program calls itself.
+        /// The member's client id.
         client: Text,
-        /// Where the member is.
+        /// The member's host.
         host: Text,
     }
 }
 
 layout! {
-    /// How things stand for the member.
+    /// The result of a heartbeat.
     ConsumerHeld {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
-        /// What was wrong, for people.
+        /// A description of the error, for people.
         message: Option<Text> = 0x0001,
         /// Its epoch.
         epoch: i64,
-        /// How often to say that it is alive, in milliseconds.
+        /// The heartbeat interval, in milliseconds.
         heartbeat_ms: u32,
-        /// What it may hold; absent when nothing changed.
+        /// The member's assignment; absent if unchanged.
         assigned: Option<List<ConsumerTopic>> = 0x0002,
     }
 }
@@ -62,7 +61,7 @@ layout! {
 layout! {
     /// Describes groups.
     ConsumerDescribe {
-        /// Which.
+        /// The ids of the groups.
         groups: List<Text>,
     }
 }
@@ -72,21 +71,21 @@ item! {
     ConsumerMember {
         /// Its id.
         member: Text,
-        /// Its own name.
+        /// Its static instance id.
         instance: Option<Text>,
-        /// Where it stands.
+        /// Its rack.
         rack: Option<Text>,
         /// Its epoch.
         epoch: i64,
-        /// What its program calls itself.
+        /// Its client id.
         client: Text,
-        /// Where it is.
+        /// Its host.
         host: Text,
         /// The streams it reads.
         streams: List<StreamName>,
-        /// What it holds.
+        /// Its current assignment.
         assigned: List<ConsumerTopic>,
-        /// What it is to hold.
+        /// Its target assignment.
         target: List<ConsumerTopic>,
     }
 }
@@ -96,15 +95,15 @@ item! {
     ConsumerGroup {
         /// Its id.
         group: Text,
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// `Empty`, `Assigning`, `Reconciling`, `Stable` or `Dead`.
         state: Text,
         /// Its epoch.
         epoch: i64,
-        /// The epoch of what is to be held.
+        /// The epoch of the target assignment.
         target_epoch: i64,
-        /// Who shares out.
+        /// The name of its assignor.
         assignor: Text,
         /// Its members.
         members: List<ConsumerMember>,
@@ -114,7 +113,7 @@ item! {
 layout! {
     /// The groups.
     ConsumerDescribed {
-        /// In the order of the call.
+        /// The results, in request order.
         groups: List<ConsumerGroup>,
     }
 }

@@ -1,12 +1,12 @@
-//! What is wrong with a call, in the numbers of the Kafka protocol.
+//! The Kafka error codes that `raw` calls can return.
 
 use crate::error::Code;
 use crate::extension::Refused;
 
 macro_rules! errors {
     ($( $(#[$meta:meta])* $number:literal $name:ident $word:literal, )*) => {
-        /// What is wrong with a call of this extension. Its number is the one that the Kafka
-        /// protocol has for it; a refusal of the whole call has its word as the reason.
+        /// An error of a `raw` call. Its number is Kafka's error code. When a whole call is refused, the error's name
+        /// is the refusal's reason.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(i16)]
         pub enum RawError {
@@ -14,10 +14,10 @@ macro_rules! errors {
         }
 
         impl RawError {
-            /// Every one, in the order of their numbers.
+            /// Every error, in numeric order.
             pub const ALL: &[Self] = &[$( Self::$name, )*];
 
-            /// The word that stands as the reason of a refusal.
+            /// The error's name, used as the reason of a refusal.
             pub const fn word(self) -> &'static str {
                 match self {
                     $( Self::$name => $word, )*
@@ -30,11 +30,11 @@ macro_rules! errors {
 errors! {
     /// The shard has no such offset.
     1 OffsetOutOfRange "offset_out_of_range",
-    /// The batch is not what its checksum says, or not a batch.
+    /// The batch is malformed or fails its checksum.
     2 CorruptMessage "corrupt_message",
     /// There is no such stream or shard.
     3 UnknownTopicOrPartition "unknown_topic_or_partition",
-    /// Nobody serves the shard just now.
+    /// No broker serves the shard at the moment.
     5 LeaderNotAvailable "leader_not_available",
     /// Another broker leads the shard.
     6 NotLeader "not_leader_or_follower",
@@ -42,35 +42,35 @@ errors! {
     7 RequestTimedOut "request_timed_out",
     /// A batch or record is over the stream's limit.
     10 MessageTooLarge "message_too_large",
-    /// What is to be kept beside a position is too long.
+    /// The metadata of a committed position is too long.
     12 OffsetMetadataTooLarge "offset_metadata_too_large",
-    /// The groups of the shard are being read.
+    /// The broker is still loading the groups.
     14 CoordinatorLoadInProgress "coordinator_load_in_progress",
-    /// Nobody serves the group just now.
+    /// No broker serves the group at the moment.
     15 CoordinatorNotAvailable "coordinator_not_available",
     /// Another broker serves the group.
     16 NotCoordinator "not_coordinator",
-    /// The group has moved on.
+    /// The member's generation is not the group's current one.
     22 IllegalGeneration "illegal_generation",
     /// The member has no protocol in common with the others.
     23 InconsistentGroupProtocol "inconsistent_group_protocol",
-    /// No group can be called that.
+    /// The group id is invalid.
     24 InvalidGroupId "invalid_group_id",
     /// The group has no such member.
     25 UnknownMemberId "unknown_member_id",
-    /// A member may not be silent for so short or so long.
+    /// The session timeout is out of range.
     26 InvalidSessionTimeout "invalid_session_timeout",
-    /// The members are to join again.
+    /// The group is rebalancing, so the member must join again.
     27 RebalanceInProgress "rebalance_in_progress",
-    /// The caller lacks a right to the stream.
+    /// The caller lacks a permission on the stream.
     29 TopicAuthorizationFailed "topic_authorization_failed",
-    /// The caller lacks a right to the group.
+    /// The caller lacks a permission on the group.
     30 GroupAuthorizationFailed "group_authorization_failed",
-    /// The caller lacks a right to the cluster.
+    /// The caller lacks a permission on the cluster.
     31 ClusterAuthorizationFailed "cluster_authorization_failed",
     /// A record's time is out of bounds.
     32 InvalidTimestamp "invalid_timestamp",
-    /// The call makes no sense.
+    /// The call is invalid.
     42 InvalidRequest "invalid_request",
     /// The stream's settings forbid it.
     44 PolicyViolation "policy_violation",
@@ -90,15 +90,15 @@ errors! {
     74 FencedLeaderEpoch "fenced_leader_epoch",
     /// The caller's generation is newer than the shard's.
     75 UnknownLeaderEpoch "unknown_leader_epoch",
-    /// The batch is compressed in a way that is not known.
+    /// The batch uses an unknown compression codec.
     76 UnsupportedCompression "unsupported_compression_type",
-    /// The member is to come back with the id it was given.
+    /// The member must join again with the id that it was given.
     79 MemberIdRequired "member_id_required",
-    /// The group has as many members as it may.
+    /// The group is full.
     81 GroupMaxSizeReached "group_max_size_reached",
-    /// Another member has taken the name over.
+    /// Another member has taken over the instance id.
     82 FencedInstanceId "fenced_instance_id",
-    /// A member reads the stream.
+    /// A member of the group still subscribes to the stream.
     86 GroupSubscribedToTopic "group_subscribed_to_topic",
     /// A record or batch breaks a rule.
     87 InvalidRecord "invalid_record",
@@ -106,13 +106,13 @@ errors! {
     89 ThrottlingQuotaExceeded "throttling_quota_exceeded",
     /// There is no stream of this incarnation.
     100 UnknownTopicId "unknown_topic_id",
-    /// The member's epoch is not the one it has.
+    /// The epoch in the request is not the member's current one.
     110 FencedMemberEpoch "fenced_member_epoch",
-    /// The name is in use by a member that has not left.
+    /// A member that has not left still uses the instance id.
     111 UnreleasedInstanceId "unreleased_instance_id",
-    /// Nobody shares out like that.
+    /// The broker has no such assignor.
     112 UnsupportedAssignor "unsupported_assignor",
-    /// The member's epoch is older than the one it has.
+    /// The epoch in the request is older than the member's current one.
     113 StaleMemberEpoch "stale_member_epoch",
 }
 
@@ -122,20 +122,19 @@ impl RawError {
         self as i16
     }
 
-    /// The error of a number; `None` for 0, which is none, and for one this library does not know.
+    /// The error with this number. `None` for 0 and for unknown numbers.
     pub fn from_number(number: i16) -> Option<Self> {
         let at = Self::ALL.binary_search_by_key(&number, |error| error.number());
         at.ok().and_then(|at| Self::ALL.get(at).copied())
     }
 
-    /// What a refusal of a whole call comes to. One that has no word of these is taken for what its
-    /// code is nearest to. The number is never one after which a producer may send its batch as a
-    /// new one although it could be in the log.
+    /// Maps a refusal to a Kafka error: by its reason if that names one, and otherwise by its code. If the batch may be
+    /// in the log, the result never lets a producer resend it as a new batch.
     pub fn of(refused: &Refused) -> Self {
         Self::of_code(refused.failure.code(), refused.failure.reason())
     }
 
-    /// The same for a refusal that has this code and this reason.
+    /// Like [`RawError::of`], given the refusal's code and reason.
     pub fn of_code(code: Option<Code>, reason: Option<&str>) -> Self {
         if let Some(error) = reason.and_then(Self::from_word) {
             return error;
@@ -173,7 +172,7 @@ mod tests {
     use crate::error::Failure;
 
     #[test]
-    fn every_error_is_found_by_its_number_and_by_its_word() {
+    fn every_error_is_found_by_its_number_and_by_its_name() {
         for &error in RawError::ALL {
             assert_eq!(RawError::from_number(error.number()), Some(error));
             let refused = Failure::new(Code::Internal, "m").with_reason(error.word());
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_without_a_word_of_ours_goes_by_its_code() {
+    fn a_refusal_with_an_unknown_reason_is_mapped_by_its_code() {
         for (code, error) in [
             (Code::NotLeader, RawError::NotLeader),
             (Code::NotFound, RawError::UnknownTopicOrPartition),

@@ -1,4 +1,4 @@
-//! Record batches of many shards, as they stand in the log.
+//! Fetches record batches from many shards, exactly as they are stored.
 
 use std::collections::VecDeque;
 
@@ -18,11 +18,11 @@ item! {
         shard: u32,
         /// The first offset wanted. The batch that holds it is sent whole.
         offset: u64,
-        /// At most this many bytes of batches, but for the first batch of the reply.
+        /// The most bytes of batches for this shard. The first batch of the reply may exceed it.
         max_bytes: u32,
-        /// The generation that the sender takes for the shard's.
+        /// The shard's generation as the sender knows it.
         generation: Option<u64>,
-        /// The generation of the last record it has, to see whether its log is a beginning of ours.
+        /// The generation of the sender's last record, used to detect that its log has diverged.
         last_generation: Option<u64>,
     }
 }
@@ -34,7 +34,7 @@ item! {
         namespace: Text,
         /// The stream.
         stream: Text,
-        /// The stream's incarnation; 0 for whichever there is.
+        /// The stream's incarnation; 0 for the current one.
         incarnation: u64,
         /// The shards, in the order in which they are served.
         shards: List<FetchShard>,
@@ -42,55 +42,53 @@ item! {
 }
 
 layout! {
-    /// Fetches whole batches. Waits until there are enough bytes, a shard has an error, or the time
-    /// is over.
+    /// Fetches whole batches. Waits until there are enough bytes, a shard has an error, or the time is up.
     RawFetch {
-        /// At most this many bytes of batches, but for the first.
+        /// The most bytes of batches in the reply. The first batch may exceed it.
         max_bytes: u32,
         /// How many bytes to wait for.
         min_bytes: u32,
         /// How long to wait, in milliseconds.
         max_wait_ms: u32,
-        /// Only what no open transaction may take back.
+        /// Only records below the last stable offset (Kafka's `read_committed`).
         committed: bool = 0x0001,
-        /// What is fetched.
+        /// The streams and shards to fetch.
         streams: List<FetchStream>,
     }
 }
 
 item! {
-    /// What became of one shard of a fetch.
+    /// The result of a fetch for one shard.
     FetchedShard {
-        /// 0, or what was wrong: there are no batches then.
+        /// A Kafka error code, or 0 for success. With an error there are no batches.
         error: i16,
         /// The offset after the last record that may be read.
         high_watermark: u64,
-        /// The same for who reads only what no open transaction may take back.
+        /// The last stable offset, below which no transaction is open.
         stable: u64,
         /// The oldest offset.
         start: u64,
-        /// The generation that the asker's log ends differently in, and where it ended here.
+        /// Set if the sender's log has diverged: the last generation that it may share with this log.
         diverging: Option<u64>,
-        /// Where `diverging` ended; meaningless without it.
+        /// The offset at which the generation `diverging` ends in this log. Meaningless without `diverging`.
         diverging_end: u64,
-        /// How many of the bytes of batches are this shard's.
+        /// The size of this shard's part of the reply's batches, in bytes.
         bytes: u32,
     }
 }
 
 layout! {
-    /// What was fetched.
+    /// The reply to a fetch.
     RawFetched {
-        /// One for every shard that was asked for, in the order of the call.
+        /// One result for each requested shard, in request order.
         shards: List<FetchedShard>,
-        /// The batches of the first shard, then those of the second, and so on. Stands last, so that
-        /// they can be sent from where they are.
+        /// The batches of all shards, in the same order. It is the last field, so that it can be sent without copying.
         batches: Pieces,
     }
 }
 
 impl RawFetched {
-    /// The shards with their batches, which stay where they are.
+    /// Pairs each shard with its batches, without copying them.
     pub fn iter(&self) -> impl Iterator<Item = (FetchedShard, Pieces)> + use<> {
         let mut rest = self.batches.clone();
         self.shards.iter().map(move |shard| {
@@ -100,7 +98,7 @@ impl RawFetched {
     }
 }
 
-/// Bytes that lie in one place or in several. On the wire they are one.
+/// Bytes held in one or more buffers. On the wire they are contiguous.
 #[derive(Clone, Debug, Default)]
 pub struct Pieces(VecDeque<Bytes>);
 
@@ -117,7 +115,7 @@ impl Pieces {
         self.0.iter().all(Bytes::is_empty)
     }
 
-    /// The bytes in one place; not copied if they are already.
+    /// Joins the pieces into one buffer. A single piece is not copied.
     #[must_use]
     pub fn joined(mut self) -> Bytes {
         if self.0.len() > 1 {
@@ -164,7 +162,7 @@ impl IntoIterator for Pieces {
     }
 }
 
-/// The same bytes are the same, however they lie.
+/// Compares the bytes, however they are split into pieces.
 impl PartialEq for Pieces {
     fn eq(&self, other: &Self) -> bool {
         let bytes = |pieces: &Self| pieces.0.clone().into_iter().flatten();
@@ -193,12 +191,12 @@ impl Field for Pieces {
 pub struct FetchHead {
     /// One for every shard that was asked for.
     pub shards: List<FetchedShard>,
-    /// How many bytes of batches the caller sends right behind the head.
+    /// The size of the batches that the caller sends after the head, in bytes.
     pub bytes: usize,
 }
 
 impl FetchHead {
-    /// The reply in one, with these batches.
+    /// Builds the complete reply with these batches.
     #[must_use]
     pub fn with(self, batches: Vec<Bytes>) -> Reply {
         Reply::RawFetch(RawFetched {
@@ -207,10 +205,10 @@ impl FetchHead {
         })
     }
 
-    /// Everything of the frame up to the batches.
+    /// Encodes the frame up to the batches.
     ///
     /// # Errors
-    /// When the frame is too long for a peer to take.
+    /// If the frame would exceed the size limit.
     pub fn encode(self, correlation: u64) -> Result<BytesMut, PublishTooLong> {
         let reply = Reply::RawFetch(RawFetched {
             shards: self.shards,
@@ -223,7 +221,7 @@ impl FetchHead {
     }
 }
 
-/// Puts the length of the bytes that follow into a frame whose last field holds none yet.
+/// Patches the lengths in a frame whose last field is still empty, so that `more` bytes can follow.
 pub(super) fn lengthen(frame: &mut BytesMut, more: usize) -> Result<(), PublishTooLong> {
     let length = frame.len() - HEADER_BYTES + more;
     let limit = PAYLOAD_BYTES_MAX;
@@ -256,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_and_its_batches_are_the_frame() {
+    fn a_head_followed_by_its_batches_equals_the_whole_frame() {
         let shards = List::build([shard(2), shard(0), shard(3)]).unwrap();
         let batches: Pieces = ["a", "abb", "b"].map(Bytes::from).into_iter().collect();
         let mut apart = FetchHead {

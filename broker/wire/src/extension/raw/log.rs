@@ -1,27 +1,27 @@
-//! What is asked about shards beside their batches.
+//! The `raw` calls for offsets, generations, record deletion, producer ids and stream metadata.
 
 use crate::extension::requests::field::{List, Text, item, layout};
 
 item! {
-    /// An offset that is looked for.
+    /// One offset lookup.
     OffsetAsk {
         /// The shard.
         shard: u32,
-        /// A time in Unix milliseconds: the first record at or after it. Or below 0, as the Kafka
-        /// protocol has it: -1 the end, -2 the oldest, -3 the record of the greatest time, -4 the
-        /// oldest on this broker's disk, -5 the end of what was moved to another store.
+        /// Finds the first record at or after this time, in Unix milliseconds. Negative values are Kafka's special
+        /// ones: -1 the end, -2 the start, -3 the record with the largest time, -4 the start on this broker's disk, -5
+        /// the end of tiered storage.
         at: i64,
-        /// The generation that the sender takes for the shard's.
+        /// The shard's generation as the sender knows it.
         generation: Option<u64>,
     }
 }
 
 layout! {
-    /// Looks for offsets.
+    /// Looks up offsets.
     RawOffsets {
-        /// What is looked for.
+        /// The lookups.
         asks: List<OffsetAsk>,
-        /// Only what no open transaction may take back.
+        /// Only records below the last stable offset (Kafka's `read_committed`).
         committed: bool = 0x0001,
     }
 }
@@ -29,11 +29,11 @@ layout! {
 item! {
     /// An offset that was found.
     OffsetFound {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// The offset; -1 when there is none.
         offset: i64,
-        /// The time of the record at it; -1 when it was not looked for by time.
+        /// The record's time; -1 unless the lookup was by time.
         timestamp_ms: i64,
         /// The generation in which it was appended; -1 when that is not known.
         generation: i64,
@@ -41,9 +41,9 @@ item! {
 }
 
 layout! {
-    /// What was found.
+    /// The results of offset lookups.
     RawOffsetsFound {
-        /// In the order of the call.
+        /// The results, in request order.
         found: List<OffsetFound>,
     }
 }
@@ -55,7 +55,7 @@ item! {
         shard: u32,
         /// The generation.
         of: u64,
-        /// The generation that the sender takes for the shard's.
+        /// The shard's generation as the sender knows it.
         generation: Option<u64>,
     }
 }
@@ -63,15 +63,15 @@ item! {
 layout! {
     /// Asks where generations ended.
     RawEpochEnd {
-        /// What is asked.
+        /// The generations to look up.
         asks: List<EpochAsk>,
     }
 }
 
 item! {
-    /// The greatest generation that is not above the one asked for, and its end.
+    /// The newest generation at or below the requested one, and its end.
     EpochEnd {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// The generation; -1 when there is none.
         generation: i64,
@@ -81,27 +81,27 @@ item! {
 }
 
 layout! {
-    /// Where they ended.
+    /// The ends of the requested generations.
     RawEpochEnded {
-        /// In the order of the call.
+        /// The results, in request order.
         ends: List<EpochEnd>,
     }
 }
 
 layout! {
-    /// Forgets the records below an offset.
+    /// Deletes the records below an offset.
     RawDeleteRecords {
         /// The shard.
         shard: u32,
-        /// The offset; absent for the end of what may be read.
+        /// The offset; absent for the committed mark.
         before: Option<u64> = 0x0001,
     }
 }
 
 layout! {
-    /// The records are forgotten.
+    /// The records were deleted.
     RawRecordsDeleted {
-        /// The oldest offset from here on.
+        /// The shard's new start.
         start: u64,
     }
 }
@@ -109,9 +109,9 @@ layout! {
 layout! {
     /// Asks for a producer id, or for the next epoch of one.
     RawProducerId {
-        /// The id that the producer has; it gets the next epoch of it.
+        /// The producer's current id, if it wants the next epoch for that id.
         id: Option<u64> = 0x0001,
-        /// The epoch it has; 0 without an id.
+        /// The producer's current epoch; 0 without an id.
         epoch: u16,
     }
 }
@@ -141,7 +141,7 @@ layout! {
     RawDescribe {
         /// Absent for every stream of the tenant that the caller may publish or subscribe to.
         streams: Option<List<StreamName>> = 0x0001,
-        /// Whether shards are to be looked at; one that was never used is reported as empty.
+        /// Whether to describe the shards too. A shard that was never used is reported as empty.
         want_shards: bool = 0x0002,
     }
 }
@@ -149,7 +149,7 @@ layout! {
 item! {
     /// A shard as it is now.
     DescribedShard {
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// The generation.
         generation: u64,
@@ -169,9 +169,9 @@ item! {
         namespace: Text,
         /// The stream.
         stream: Text,
-        /// 0, or what was wrong; everything behind is empty then.
+        /// A Kafka error code, or 0 for success. With an error, the following fields are empty.
         error: i16,
-        /// Tells it from earlier ones of the name; never 0.
+        /// Distinguishes the stream from earlier ones of the same name; never 0.
         incarnation: u64,
         /// How many shards it has.
         shard_count: u32,
@@ -180,11 +180,11 @@ item! {
         flags: u32,
         /// The largest record, in bytes.
         max_record_bytes: u32,
-        /// The oldest record kept, in milliseconds; -1 for no bound.
+        /// The retention time, in milliseconds; -1 for no bound.
         retention_ms: i64,
-        /// Bytes kept of every shard; -1 for no bound.
+        /// The retention size per shard, in bytes; -1 for no bound.
         retention_bytes: i64,
-        /// The shards, if they were asked for, from the first.
+        /// The shards in order, if they were requested.
         shards: List<DescribedShard>,
     }
 }
@@ -192,7 +192,7 @@ item! {
 layout! {
     /// The streams.
     RawDescribed {
-        /// Those asked for in the order of the call, or every one by name.
+        /// The requested streams in request order, or all streams sorted by name.
         streams: List<DescribedStream>,
     }
 }
@@ -200,7 +200,7 @@ layout! {
 impl DescribedStream {
     /// It is kept on disk.
     pub const DURABLE: u32 = 0x0001;
-    /// The newest record of every key stays, instead of retention.
+    /// The stream keeps each key's newest record instead of applying retention.
     pub const COMPACTED: u32 = 0x0002;
     /// Records get the broker's time.
     pub const APPEND_TIME: u32 = 0x0004;
@@ -217,7 +217,7 @@ impl DescribedStream {
     /// Set with [`Self::HAS_COMMITS`] unless those commits exempt a shard from retention.
     pub const RETENTION_COVERS_COMMITS: u32 = 0x0100;
 
-    /// Whether every bit is set.
+    /// Whether all of `bits` are set.
     pub const fn is(&self, bits: u32) -> bool {
         self.flags & bits == bits
     }

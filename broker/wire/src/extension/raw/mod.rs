@@ -1,11 +1,9 @@
-//! The `raw` extension: record batches appended and fetched as they stand in the log, and what else
-//! a listener of the Kafka protocol stands on: offsets by time, ends of generations, producer ids,
-//! deletion below an offset, and the groups whose members share out partitions among themselves.
+//! The `raw` extension, which has the calls that a Kafka listener needs. It appends and fetches record batches as they
+//! are stored, looks up offsets and generations, issues producer ids, deletes records, and serves Kafka groups.
 //!
-//! Its calls are laid out as those of `requests` and answered in the same way; their kinds are
-//! 0x03xx. A call that concerns several streams names the tenant and leaves the other two names
-//! empty. Where a reply answers for many things at once, each has an `error` of its own: the number
-//! that the Kafka protocol has for it, 0 for none.
+//! Its calls have the same layout as those of `requests`, with kinds 0x03xx. A call for several streams names only the
+//! tenant and leaves the other two names empty. In a reply with many results, each has its own `error`: a Kafka error
+//! code, or 0 for success.
 
 mod append;
 mod classic_group;

@@ -11,7 +11,7 @@ item! {
         offset: u64,
         /// The generation of the last record read; -1 when that is not known.
         generation: i64,
-        /// Whatever the group wants to keep beside it.
+        /// Optional metadata that the group stores with the position.
         metadata: Option<Text>,
     }
 }
@@ -33,11 +33,11 @@ layout! {
     KafkaCommit {
         /// The group.
         group: Text,
-        /// The generation, or the member's epoch; -1 from who is no member.
+        /// The generation, or the member's epoch; -1 if the sender is not a member.
         generation: i64,
-        /// The member; empty from who is none.
+        /// The member's id; empty if the sender is not a member.
         member: Text,
-        /// The member's own name across restarts.
+        /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
         /// The positions.
         streams: List<OffsetsOf>,
@@ -47,9 +47,9 @@ layout! {
 layout! {
     /// The positions are committed, durably.
     KafkaCommits {
-        /// 0, or what was wrong with the call as a whole.
+        /// A Kafka error code for the whole call, or 0 for success.
         error: i16,
-        /// One for every shard, in the order of the call.
+        /// A Kafka error code or 0 for each shard, in request order.
         errors: List<i16>,
     }
 }
@@ -73,11 +73,11 @@ layout! {
         group: Text,
         /// Absent for every position that the group has.
         streams: Option<List<ShardsOf>> = 0x0001,
-        /// Who asks, if it is a member of a group whose members have epochs.
+        /// The sender's member id, if it belongs to a KIP-848 group.
         member: Option<Text> = 0x0002,
-        /// That member's epoch; -1 from who is none.
+        /// That member's epoch; -1 if the sender is not a member.
         epoch: i64,
-        /// Positions of transactions that are open yet are refused.
+        /// Refuses positions that belong to an open transaction.
         stable: bool = 0x0004,
     }
 }
@@ -87,13 +87,13 @@ item! {
     CommittedShard {
         /// The shard.
         shard: u32,
-        /// 0, or what was wrong.
+        /// A Kafka error code, or 0 for success.
         error: i16,
         /// The next offset to read; -1 when none was committed.
         offset: i64,
         /// The generation of the last record read; -1 when that is not known.
         generation: i64,
-        /// What the group keeps beside it.
+        /// The metadata that the group stored with the position.
         metadata: Text,
     }
 }
@@ -113,15 +113,15 @@ item! {
 layout! {
     /// The positions of a group.
     KafkaCommitted {
-        /// 0, or what was wrong with the call as a whole.
+        /// A Kafka error code for the whole call, or 0 for success.
         error: i16,
-        /// Those asked for in the order of the call, or every one by name.
+        /// The requested streams in request order, or all streams sorted by name.
         streams: List<CommittedStream>,
     }
 }
 
 layout! {
-    /// Forgets positions of a group, where no member reads the stream.
+    /// Deletes a group's positions in streams to which no member subscribes.
     KafkaForget {
         /// The group.
         group: Text,
@@ -131,11 +131,11 @@ layout! {
 }
 
 layout! {
-    /// The positions are forgotten, durably.
+    /// The result of deleting positions. The deletions are durable.
     KafkaForgotten {
-        /// 0, or what was wrong with the call as a whole.
+        /// A Kafka error code for the whole call, or 0 for success.
         error: i16,
-        /// One for every shard, in the order of the call.
+        /// A Kafka error code or 0 for each shard, in request order.
         errors: List<i16>,
     }
 }

@@ -1,4 +1,4 @@
-//! Caches: entries of keys, conditional on versions, read one, many, or in order.
+//! Cache calls: gets, conditional writes, deletes and listings.
 
 use bytes::{Bytes, BytesMut};
 
@@ -43,7 +43,7 @@ layout! {
 }
 
 item! {
-    /// What one of many keys holds.
+    /// The result for one key of a multi-key read.
     Slot {
         /// Absent when the key has no live entry.
         entry: Option<Entry>,
@@ -51,15 +51,15 @@ item! {
 }
 
 layout! {
-    /// The entries of the first keys asked for, in their order. Fewer slots than keys means that
-    /// the frame is full: whoever wants the rest asks again for them.
+    /// The entries of the requested keys, in order. If the frame is full, there are fewer slots than keys, and the
+    /// client must ask again for the rest.
     CacheGotMany {
         /// One for each key, from the first.
         slots: List<Slot>,
     }
 }
 
-/// What must hold for a write to be applied.
+/// The condition for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The key has no live entry.
@@ -75,9 +75,9 @@ layout! {
         key: Text,
         /// The value.
         value: Bytes,
-        /// How long the entry lives from now on the broker's clock, in milliseconds; absent for ever.
+        /// The entry's time to live, in milliseconds on the broker's clock. Absent if it never expires.
         ttl_ms: Option<u64> = 0x0001,
-        /// Absent: whatever the key holds. Refused with `version_mismatch` when it does not hold.
+        /// An optional condition. If it fails, the put is refused with `version_mismatch`.
         condition: Option<Condition> = 0x0002,
     }
 }
@@ -95,9 +95,9 @@ layout! {
     CacheDelete {
         /// The key.
         key: Text,
-        /// Only this version; refused with `version_mismatch` when it is another.
+        /// Deletes only this version. Any other is refused with `version_mismatch`.
         version: Option<u64> = 0x0001,
-        /// Whether the answer shall carry the removed value.
+        /// Whether the answer should include the removed value.
         want_value: bool = 0x0002,
     }
 }
@@ -113,7 +113,7 @@ layout! {
 layout! {
     /// Lists live entries in the order of their keys.
     CacheList {
-        /// Keys that begin so; empty for all.
+        /// Only keys with this prefix; empty for all.
         prefix: Text,
         /// At most this many entries; 0 for as many as a page holds.
         limit: u32,
@@ -131,7 +131,7 @@ item! {
     Listed {
         /// The key.
         key: Text,
-        /// What it holds.
+        /// The key's entry.
         entry: Entry,
     }
 }
@@ -146,10 +146,10 @@ layout! {
     }
 }
 
-/// A byte that says whether an entry follows, and the entry.
+/// Encoded as a presence byte, followed by the entry if there is one.
 impl Field for Option<Entry> {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
-        // A version takes the place of the byte: an absent entry has none.
+        // The optional version supplies the presence byte.
         self.as_ref().map(|entry| entry.version).put(into, field)?;
         match self {
             Some(entry) => {
@@ -172,7 +172,7 @@ impl Field for Option<Entry> {
     }
 }
 
-/// A version that must stand, or that none must.
+/// Encoded as an optional version. No version means that the key must be absent.
 impl Field for Condition {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
         match *self {

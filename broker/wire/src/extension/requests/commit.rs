@@ -9,16 +9,15 @@ layout! {
     Commit {
         /// The entity; routes to a shard like a publish key.
         entity: Bytes,
-        /// What subscribers see.
+        /// The event that subscribers receive.
         event: Bytes,
         /// Applied in order.
         changes: List<Change>,
-        /// The offset the record must get; refused with `offset_mismatch` when it is another.
+        /// The offset that the record must get. Otherwise the commit is refused with `offset_mismatch`.
         expected_offset: Option<u64> = 0x0001,
-        /// What the entity's keys must hold; refused with `version_mismatch` for the first that
-        /// does not.
+        /// The versions that the entity's keys must have. The first mismatch is refused with `version_mismatch`.
         preconditions: Option<List<Precondition>> = 0x0002,
-        /// 1 to 128 bytes. A commit that landed under the same key before does not land again.
+        /// An idempotency key of 1 to 128 bytes. A repeated commit with the same key is not applied again.
         once: Option<Bytes> = 0x0004,
         /// Shard to write to instead of hashing the entity.
         shard: Option<u32> = 0x0008,
@@ -36,11 +35,11 @@ item! {
 }
 
 item! {
-    /// What a key of the entity must hold for a commit to be applied.
+    /// The version that a key must have for a commit to be applied.
     Precondition {
         /// The key.
         key: Text,
-        /// Offset of the commit that wrote it; absent when it must hold nothing.
+        /// The offset of the commit that wrote the key. Absent if the key must have no value.
         version: Option<u64>,
     }
 }
@@ -50,7 +49,7 @@ layout! {
     Committed {
         /// The record's offset, which is the version of what it wrote.
         offset: u64,
-        /// It had landed before.
+        /// The commit is a duplicate and was not applied again.
         repeated: bool = 0x0001,
     }
 }

@@ -1,4 +1,4 @@
-//! Counters of a cache: sums of what was added to a key.
+//! Calls for the counters of a cache.
 
 use bytes::Bytes;
 
@@ -7,11 +7,11 @@ use super::field::{List, Text, item, layout};
 layout! {
     /// Adds to a counter.
     CounterAdd {
-        /// The key. Counters and entries of the same name are two things.
+        /// The key. A counter is separate from an entry with the same key.
         key: Text,
-        /// What is added. A sum that does not fit is refused with `overflow`.
+        /// The amount to add. An add that would overflow the sum is refused with `overflow`.
         delta: i64,
-        /// 1 to 128 bytes. An add that was applied under the same key before is not applied again.
+        /// An idempotency key of 1 to 128 bytes. A repeated add with the same key is not applied again.
         once: Option<Bytes> = 0x0001,
     }
 }
@@ -25,11 +25,11 @@ layout! {
 }
 
 layout! {
-    /// What a counter stands at.
+    /// A counter's value.
     CounterValue {
         /// The sum; absent when nothing was ever added.
         value: Option<i64> = 0x0001,
-        /// The add had been applied before, and the value is what the counter stood at then.
+        /// The add is a duplicate, and the value is the result of the original add.
         repeated: bool = 0x0002,
     }
 }

@@ -1,4 +1,4 @@
-//! How a call's fields stand in a frame. One table per call says their order; this says the rest.
+//! Encodes and decodes the fields of calls and replies. Each call's `layout!` gives their order.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -9,7 +9,7 @@ use crate::cursor::{Cursor, Malformed, str};
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::publish::PublishTooLong;
 
-/// The length that stands for no bytes at all, which is not the same as none long.
+/// The length that marks absent bytes, as opposed to empty ones.
 const ABSENT: u32 = u32::MAX;
 
 /// Something that can be a field of a call or an item of a list.
@@ -19,10 +19,7 @@ pub(in crate::extension) trait Field: Sized {
 }
 
 /// Something that can be an item of a list.
-#[expect(
-    private_bounds,
-    reason = "what can be an item is decided in this module"
-)]
+#[expect(private_bounds, reason = "only this module may define list items")]
 pub trait Item: Field {}
 
 impl<T: Field> Item for T {}
@@ -65,7 +62,7 @@ impl Field for i16 {
     }
 }
 
-/// Bytes behind a four-byte length.
+/// Encoded as a four-byte length and the bytes.
 impl Field for Bytes {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
         into.put_u32(length(self.len(), field)?);
@@ -79,7 +76,7 @@ impl Field for Bytes {
     }
 }
 
-/// Bytes behind a four-byte length, of which the largest says that there are none.
+/// Encoded as a four-byte length and the bytes. The length `ABSENT` means `None`.
 impl Field for Option<Bytes> {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
         match self {
@@ -103,7 +100,7 @@ impl Field for Option<Bytes> {
 
 macro_rules! maybe {
     ($type:ty) => {
-        /// A byte that says whether there is one, and it.
+        /// Encoded as a presence byte, followed by the value if there is one.
         impl Field for Option<$type> {
             fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
                 into.put_u8(self.is_some().into());
@@ -155,17 +152,17 @@ impl<T: Field> Flagged for Option<T> {
     }
 }
 
-/// Text that shares the frame's memory. It stands behind a two-byte length.
+/// Text that shares the frame's memory. It is encoded with a two-byte length prefix.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text(Bytes);
 
 impl Text {
-    /// The text. It was seen to be one when it was read or made.
+    /// The text. Its UTF-8 was validated when it was decoded or created.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// The same as bytes.
+    /// The text as bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.0
     }
@@ -207,24 +204,20 @@ impl Field for Text {
     }
 }
 
-/// A list as it stands in the frame: a four-byte count, then the items one behind the other. It was
-/// walked once when it was read, so that its items can be taken off it without copying them into a
-/// list of their own, which for short items would cost many times the bytes received.
+/// A list in its encoded form: a four-byte count, then the items. It is validated once when it is read, and items are
+/// decoded on demand. A `Vec` of short items would take many times the bytes received.
 pub struct List<T> {
     raw: Bytes,
     count: u32,
     items: PhantomData<fn() -> T>,
 }
 
-#[expect(
-    private_bounds,
-    reason = "what can be an item is decided in this module"
-)]
+#[expect(private_bounds, reason = "only this module may define list items")]
 impl<T: Field> List<T> {
     /// A list of these items.
     ///
     /// # Errors
-    /// When an item is too long for its length, or the list for any frame.
+    /// If an item overflows its length prefix, or the list is too long for a frame.
     pub fn build(items: impl IntoIterator<Item = T>) -> Result<Self, PublishTooLong> {
         let mut raw = BytesMut::new();
         let mut count = 0;
@@ -317,7 +310,7 @@ impl<T: Field> Field for List<T> {
     fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
         let count = cursor.u32(field)?;
         let mut walk = cursor.clone();
-        // An item takes a byte at least, so the walk ends with the frame whatever the count says.
+        // Each item takes at least one byte, so a false count cannot make this loop outlast the frame.
         for _ in 0..count {
             T::read(&mut walk, field)?;
         }
@@ -330,8 +323,8 @@ impl<T: Field> Field for List<T> {
     }
 }
 
-/// Declares a struct whose fields stand in a frame in their order. One with `= flag` is there when
-/// the frame's flag is set; one that is a `bool` then is the flag and nothing else.
+/// Declares a struct whose fields are encoded in order. A field with `= flag` is present only when the frame has that
+/// flag. A `bool` with a flag is encoded as the flag alone.
 macro_rules! layout {
     (
         $(#[$meta:meta])*
@@ -394,7 +387,7 @@ macro_rules! layout {
     };
 }
 
-/// Declares a struct that is an item of lists: its fields stand in their order, all of them.
+/// Declares a struct that can be a list item. All its fields are encoded, in order.
 macro_rules! item {
     (
         $(#[$meta:meta])*

@@ -1,7 +1,7 @@
 //! Consumer groups: polling, settling in batches, dead letters and administration.
 //!
-//! Every call names a shard of the stream and a group. Claims are named by offset and attempt, so
-//! that a late answer for an earlier delivery settles nothing.
+//! Every call names a shard and a group. A claim is identified by offset and attempt, so that a late answer for an
+//! earlier delivery has no effect.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -19,15 +19,15 @@ layout! {
         group: Text,
         /// At most this many records.
         max_records: u32,
-        /// At most this many bytes of records, beyond the first; 0 for the broker's own bound.
+        /// The most bytes of records, not counting the first record; 0 for the broker's limit.
         max_bytes: u32,
         /// How long to wait for the first record, in milliseconds.
         wait_ms: u32,
         /// How long the claims last, in milliseconds; 0 for the broker's default.
         visibility_ms: u32,
-        /// Who asks. Claims of a named consumer can be settled by it alone.
+        /// The consumer's name. Only that consumer can then settle the claims.
         consumer: Option<Text> = 0x0001,
-        /// Hands over, first, the claims this consumer held on an older connection.
+        /// First takes over the claims that this consumer held on an older connection.
         reclaim: bool = 0x0002,
     }
 }
@@ -45,11 +45,11 @@ item! {
 item! {
     /// One claimed record.
     Claimed {
-        /// The record.
+        /// The record's offset.
         offset: u64,
-        /// How often it was handed out; 1 is the first time.
+        /// The number of deliveries, including this one.
         attempts: u32,
-        /// How many offsets directly below hold no event.
+        /// How many offsets directly below this record hold no event.
         skipped_before: u64,
         /// When it was appended, Unix milliseconds.
         timestamp_ms: i64,
@@ -63,9 +63,9 @@ item! {
 }
 
 layout! {
-    /// Records claimed by a poll; none when the wait was in vain.
+    /// The records that a poll claimed. Empty if the wait timed out.
     GroupPolled {
-        /// Owed ones first, then new ones, each lowest offset first.
+        /// Redeliveries first, then new records, each in offset order.
         records: List<Claimed>,
     }
 }
@@ -73,9 +73,9 @@ layout! {
 item! {
     /// One delivery of one record.
     Claim {
-        /// The record.
+        /// The record's offset.
         offset: u64,
-        /// Which of its deliveries; 0 for whichever stands.
+        /// The delivery's attempt number; 0 for the current delivery.
         attempts: u32,
     }
 }
@@ -89,7 +89,7 @@ layout! {
         group: Text,
         /// The deliveries.
         claims: List<Claim>,
-        /// Who holds them, if they were polled under a name.
+        /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
     }
 }
@@ -101,27 +101,27 @@ layout! {
         shard: u32,
         /// The group.
         group: Text,
-        /// How long they rest before they are owed again, in milliseconds.
+        /// The delay before redelivery, in milliseconds.
         delay_ms: u64,
         /// The deliveries.
         claims: List<Claim>,
-        /// Who holds them, if they were polled under a name.
+        /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
     }
 }
 
 layout! {
-    /// Sets records aside as ones that cannot be processed.
+    /// Moves records that cannot be processed to the dead letters.
     GroupSetAside {
         /// The shard.
         shard: u32,
         /// The group.
         group: Text,
-        /// Why, for whoever looks at the dead letters.
+        /// The reason, which is stored with the dead letters.
         reason: Text,
         /// The deliveries.
         claims: List<Claim>,
-        /// Who holds them, if they were polled under a name.
+        /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
     }
 }
@@ -129,35 +129,35 @@ layout! {
 item! {
     /// A delivery that was not settled, and why.
     Unsettled {
-        /// The record.
+        /// The record's offset.
         offset: u64,
         /// The delivery that was named.
         attempts: u32,
-        /// The number of a code; nothing was changed for this record.
+        /// The error code's number. The record's state was not changed.
         code: u16,
     }
 }
 
 layout! {
-    /// The deliveries are settled, durably, but for those listed.
+    /// The deliveries were settled durably, except for those listed.
     Settled {
-        /// Empty when all were.
+        /// The deliveries that were not settled.
         unsettled: List<Unsettled>,
     }
 }
 
 layout! {
-    /// Prolongs claims.
+    /// Extends claims.
     GroupExtend {
         /// The shard.
         shard: u32,
         /// The group.
         group: Text,
-        /// How long they shall last from now, in milliseconds. More than 0.
+        /// The new duration of the claims, in milliseconds from now. Must be above 0.
         extend_ms: u64,
         /// The deliveries.
         claims: List<Claim>,
-        /// Who holds them, if they were polled under a name.
+        /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
     }
 }
@@ -165,21 +165,21 @@ layout! {
 layout! {
     /// How long the claims last now.
     GroupExtended {
-        /// Granted, in milliseconds from now.
+        /// The granted duration, in milliseconds from now.
         visible_ms: u64,
-        /// Claims that no longer stand.
+        /// Claims that are no longer valid.
         unsettled: List<Unsettled>,
     }
 }
 
 layout! {
-    /// Lists what was set aside.
+    /// Lists dead letters.
     GroupDeadLetters {
         /// The shard.
         shard: u32,
         /// The group.
         group: Text,
-        /// At most this many; 0 for as many as a page holds.
+        /// The most items to return; 0 for a full page.
         limit: u32,
         /// Only offsets greater than this one.
         after: Option<u64> = 0x0001,
@@ -191,7 +191,7 @@ layout! {
 item! {
     /// A record that was set aside.
     DeadLetter {
-        /// The record.
+        /// The record's offset.
         offset: u64,
         /// How often it was handed out.
         attempts: u32,
@@ -221,35 +221,35 @@ layout! {
 }
 
 layout! {
-    /// Makes records that were set aside owed again.
+    /// Queues dead letters for redelivery.
     GroupRedrive {
         /// The shard.
         shard: u32,
         /// The group.
         group: Text,
-        /// Which; absent for all.
+        /// The offsets of the dead letters; absent for all.
         offsets: Option<List<u64>> = 0x0001,
     }
 }
 
 layout! {
-    /// Drops records that were set aside.
+    /// Discards dead letters.
     GroupDiscard {
         /// The shard.
         shard: u32,
         /// The group.
         group: Text,
-        /// Which; absent for all.
+        /// The offsets of the dead letters; absent for all.
         offsets: Option<List<u64>> = 0x0001,
     }
 }
 
 layout! {
-    /// What became of dead letters.
+    /// The result of a redrive or a discard.
     LettersMoved {
-        /// How many were made owed or dropped.
+        /// How many dead letters were queued or discarded.
         count: u64,
-        /// Offsets that are no dead letters of the group.
+        /// The offsets that are not dead letters of the group.
         missing: List<u64>,
     }
 }
@@ -261,17 +261,17 @@ layout! {
         shard: u32,
         /// The group.
         group: Text,
-        /// Where to.
+        /// The new position.
         start: Start,
-        /// Only if the group has no position yet and nothing was handed out.
+        /// Seek only if the group has no position and has delivered nothing yet.
         if_new: bool = 0x0001,
     }
 }
 
 layout! {
-    /// Where a group stands.
+    /// A group's position.
     GroupSought {
-        /// Everything below is finished.
+        /// All records below this offset are finished.
         offset: u64,
         /// Whether the seek moved it.
         moved: bool = 0x0001,
@@ -279,7 +279,7 @@ layout! {
 }
 
 layout! {
-    /// Asks how a group is doing.
+    /// Asks for a group's progress.
     GroupDescribe {
         /// The shard.
         shard: u32,
@@ -289,15 +289,15 @@ layout! {
 }
 
 item! {
-    /// How a group is doing on one shard.
+    /// A group's progress on one shard.
     GroupStanding {
-        /// Everything below is finished; absent before the first position was written.
+        /// All records below this offset are finished. Absent until the group has stored a position.
         committed: Option<u64>,
         /// The shard's next offset (exclusive end).
         tail: u64,
         /// Records that were never handed out.
         lag: u64,
-        /// Records out on a claim.
+        /// Records that workers have claimed.
         in_flight: u64,
         /// Records waiting to be handed out again.
         owed: u64,
@@ -307,15 +307,15 @@ item! {
 }
 
 layout! {
-    /// How a group is doing.
+    /// A group's progress.
     GroupDescribed {
-        /// On the shard that was asked for.
+        /// The progress on the requested shard.
         standing: GroupStanding,
     }
 }
 
 layout! {
-    /// Forgets a group: its position, claims and dead letters.
+    /// Deletes a group with its position, claims and dead letters.
     GroupDelete {
         /// The shard.
         shard: u32,
@@ -325,7 +325,7 @@ layout! {
 }
 
 layout! {
-    /// Whether there was something to forget.
+    /// The result of deleting a group.
     GroupDeleted {
         /// Whether the group existed.
         existed: bool = 0x0001,
@@ -337,7 +337,7 @@ layout! {
     GroupList {
         /// The shard.
         shard: u32,
-        /// At most this many; 0 for as many as a page holds.
+        /// The most items to return; 0 for a full page.
         limit: u32,
         /// Only names greater than this one.
         after: Option<Text> = 0x0001,
@@ -349,7 +349,7 @@ item! {
     GroupListing {
         /// Its name.
         group: Text,
-        /// How it is doing.
+        /// Its progress.
         standing: GroupStanding,
     }
 }
@@ -364,7 +364,7 @@ layout! {
     }
 }
 
-/// A byte, and for an offset the offset.
+/// Encoded as a tag byte. For an explicit offset, the offset follows.
 impl Field for Start {
     fn put(&self, into: &mut BytesMut, _field: &'static str) -> Result<(), PublishTooLong> {
         match *self {

@@ -1,7 +1,7 @@
 //! Members of a group, and which shards of the stream each may poll.
 //!
-//! A shard changes hands in two steps: it is first missing from what its member is assigned, and is
-//! assigned to another only when a heartbeat no longer lists it as held.
+//! A shard moves in two steps. The broker first removes it from its member's assignment. It assigns the shard to
+//! another member only after a heartbeat no longer lists it as held.
 
 use super::field::{List, Text, item, layout};
 
@@ -12,7 +12,7 @@ layout! {
         group: Text,
         /// Unique within the group.
         member: Text,
-        /// How long the member may be silent before its shards go to others, in milliseconds.
+        /// The session timeout in milliseconds. After that long without a heartbeat, the member's shards go to others.
         session_ms: u32,
         /// Shards the member still holds from before.
         held: List<u32>,
@@ -20,7 +20,7 @@ layout! {
 }
 
 layout! {
-    /// Says that a member is alive and which shards it holds.
+    /// Sends a member's heartbeat, with the shards that it holds.
     MemberHeartbeat {
         /// The group.
         group: Text,
@@ -34,15 +34,15 @@ layout! {
 }
 
 layout! {
-    /// What a member may poll.
+    /// The shards that a member may poll.
     MemberAssigned {
         /// Grows with every change of the group's assignment.
         generation: u64,
         /// How many shards the stream has.
         shards: u32,
-        /// How often to say that the member is alive, in milliseconds.
+        /// The heartbeat interval, in milliseconds.
         heartbeat_ms: u32,
-        /// Ascending. What a member holds and does not find here it finishes and gives back.
+        /// The assigned shards, ascending. The member must finish and give back any other shard that it holds.
         assigned: List<u32>,
     }
 }

@@ -1,18 +1,17 @@
-//! The `requests` extension: calls of caches, counters, state, commits, groups, their members and
-//! scheduled records, many of them unanswered on one stream.
+//! The `requests` extension: binary calls for caches, counters, state, commits, groups, members and schedules. Many
+//! calls may be pending on one stream.
 //!
 //! ```text
 //! call:  tenant_len u16, tenant, namespace_len u16, namespace, object_len u16, object, fields
 //! reply: fields
 //! ```
 //!
-//! The names stand first and as in a publish, so that a broker finds what it remembers of them by
-//! their bytes. Numbers are big-endian; text stands behind a length of two bytes, other bytes
-//! behind one of four; a list is a count of four bytes and its items. A field that need not be
-//! there has a bit of the frame's flags. Nothing may follow the last field. The kind of a reply is
-//! that of its call with 0x0080 set.
+//! The names come first, encoded as in a publish, so that the broker can use their bytes as a lookup key. Numbers are
+//! big-endian. Text has a two-byte length prefix, other bytes have a four-byte one, and a list has a four-byte count.
+//! Each optional field has a bit in the frame's flags. Nothing may follow the last field. A reply's kind is its call's
+//! kind with 0x0080 set.
 //!
-//! The calls of the `raw` extension are laid out in the same way and stand in the same table.
+//! The calls of the `raw` extension have the same layout, and are declared in the same table.
 
 mod cache;
 mod commit;
@@ -73,21 +72,21 @@ const REPLY: u16 = 0x0080;
 /// The fields of a call or a reply.
 pub(in crate::extension) trait Body: Sized {
     const FLAGS: u16;
-    /// Writes the fields and says which flags they have.
+    /// Writes the fields and returns the frame flags that they need.
     fn put(&self, into: &mut BytesMut) -> Result<u16, PublishTooLong>;
     fn read(flags: u16, cursor: &mut Cursor) -> Result<Self, Malformed>;
 }
 
-/// A call together with what answers it.
+/// A call, with the type of its reply.
 pub trait Asks: Into<Ask> + Send + 'static {
-    /// What answers it.
+    /// The type of the reply.
     type Reply: Send + 'static;
 
-    /// Takes the answer out; `None` when the reply is to another kind of call.
+    /// Extracts this call's reply. `None` if the reply belongs to another kind of call.
     fn reply(reply: Reply) -> Option<Self::Reply>;
 }
 
-/// One line per call: its number, what asks, what answers.
+/// Declares the calls, one per line: the number, the call type and the reply type.
 macro_rules! calls {
     ($( $(#[$meta:meta])* $number:literal $name:ident => $reply:ident, )*) => {
         /// A kind of call.
@@ -102,7 +101,7 @@ macro_rules! calls {
             pub const ALL: &[Self] = &[$( Self::$name, )*];
         }
 
-        /// What is asked.
+        /// The body of a call.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Ask {
             $( $(#[$meta])* $name($name), )*
@@ -129,7 +128,7 @@ macro_rules! calls {
             }
         }
 
-        /// What is answered.
+        /// The body of a reply.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Reply {
             $(
@@ -218,33 +217,33 @@ calls! {
     0x0242 GroupAck => Settled,
     /// Gives records back.
     0x0243 GroupNack => Settled,
-    /// Prolongs claims.
+    /// Extends claims.
     0x0244 GroupExtend => GroupExtended,
-    /// Sets records aside.
+    /// Moves records to the dead letters.
     0x0245 GroupSetAside => Settled,
-    /// Lists what was set aside.
+    /// Lists dead letters.
     0x0246 GroupDeadLetters => DeadLetters,
-    /// Makes what was set aside owed again.
+    /// Queues dead letters for redelivery.
     0x0247 GroupRedrive => LettersMoved,
-    /// Drops what was set aside.
+    /// Discards dead letters.
     0x0248 GroupDiscard => LettersMoved,
-    /// Moves a group.
+    /// Moves a group's position.
     0x0249 GroupSeek => GroupSought,
-    /// Asks how a group is doing.
+    /// Asks for a group's progress.
     0x024a GroupDescribe => GroupDescribed,
-    /// Forgets a group.
+    /// Deletes a group.
     0x024b GroupDelete => GroupDeleted,
     /// Lists groups.
     0x024c GroupList => GroupListed,
     /// Joins a group.
     0x0251 MemberJoin => MemberAssigned,
-    /// Says that a member is alive.
+    /// Sends a member's heartbeat.
     0x0252 MemberHeartbeat => MemberAssigned,
     /// Leaves a group.
     0x0253 MemberLeave => MemberLeft,
     /// Schedules a record.
     0x0261 ScheduleAdd => Scheduled,
-    /// Takes a scheduled record back.
+    /// Cancels a scheduled record.
     0x0262 ScheduleCancel => ScheduleCancelled,
     /// Lists scheduled records.
     0x0263 ScheduleList => ScheduleListed,
@@ -274,11 +273,11 @@ calls! {
     0x0301 RawAppend => RawAppended,
     /// Fetches record batches as they are.
     0x0302 RawFetch => RawFetched,
-    /// Looks for offsets.
+    /// Looks up offsets.
     0x0303 RawOffsets => RawOffsetsFound,
     /// Asks where generations ended.
     0x0304 RawEpochEnd => RawEpochEnded,
-    /// Forgets records below an offset.
+    /// Deletes records below an offset.
     0x0305 RawDeleteRecords => RawRecordsDeleted,
     /// Asks for a producer id.
     0x0306 RawProducerId => RawProducerGiven,
@@ -286,9 +285,9 @@ calls! {
     0x0307 RawDescribe => RawDescribed,
     /// Joins a Kafka group.
     0x0341 KafkaJoin => KafkaJoined,
-    /// Asks for a member's share.
+    /// Asks for a member's assignment.
     0x0342 KafkaSync => KafkaSynced,
-    /// Says that a member is alive.
+    /// Sends a member's heartbeat.
     0x0343 KafkaHeartbeat => KafkaHeartbeaten,
     /// Leaves a Kafka group.
     0x0344 KafkaLeave => KafkaLeft,
@@ -296,7 +295,7 @@ calls! {
     0x0345 KafkaCommit => KafkaCommits,
     /// Asks for positions of a Kafka group.
     0x0346 KafkaOffsets => KafkaCommitted,
-    /// Forgets positions of a Kafka group.
+    /// Deletes positions of a Kafka group.
     0x0347 KafkaForget => KafkaForgotten,
     /// Describes Kafka groups.
     0x0348 KafkaDescribe => KafkaDescribed,
@@ -304,9 +303,9 @@ calls! {
     0x0349 KafkaList => KafkaListed,
     /// Deletes Kafka groups.
     0x034a KafkaDelete => KafkaDeleted,
-    /// Says that a member is alive, of a group in which the broker shares out.
+    /// Sends the heartbeat of a member of a KIP-848 group.
     0x0351 ConsumerHeartbeat => ConsumerHeld,
-    /// Describes groups in which the broker shares out.
+    /// Describes KIP-848 groups.
     0x0352 ConsumerDescribe => ConsumerDescribed,
 }
 
@@ -343,12 +342,12 @@ impl CallKind {
     }
 }
 
-/// A call: whom it concerns, and what is asked.
+/// A call, with the stream or cache that it addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// Tenant, namespace, and the stream or cache.
     pub names: Names,
-    /// What is asked.
+    /// The body of the call.
     pub ask: Ask,
 }
 
@@ -356,8 +355,7 @@ impl Call {
     /// Appends the call as a frame to a buffer.
     ///
     /// # Errors
-    /// When a field is too long for its length, or the frame for a peer to take. The buffer is as
-    /// it was then.
+    /// If a field overflows its length prefix, or the frame would exceed the size limit. The buffer is then unchanged.
     pub fn encode_into(&self, correlation: u64, into: &mut BytesMut) -> Result<(), PublishTooLong> {
         frame_into(self.ask.kind().number(), correlation, into, |into| {
             into.put_slice(self.names.raw());
@@ -388,7 +386,7 @@ fn body<B: Body>(flags: u16, cursor: &mut Cursor) -> Result<B, Malformed> {
     B::read(flags, cursor)
 }
 
-/// Writes a frame in place: the header once with a length that is put right afterwards.
+/// Writes a frame in place, and patches the header's flags and length afterwards.
 fn frame_into(
     kind: u16,
     correlation: u64,
@@ -414,7 +412,7 @@ fn frame_into(
     Ok(())
 }
 
-/// Refuses what stands behind the last field.
+/// Fails if any bytes follow the last field.
 fn end(cursor: &Cursor) -> Result<(), Malformed> {
     match cursor.0.len() {
         0 => Ok(()),

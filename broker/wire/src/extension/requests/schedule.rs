@@ -19,7 +19,7 @@ layout! {
         headers: List<Header>,
         /// Its value.
         value: Bytes,
-        /// Names it, so that scheduling it again changes nothing; absent for a name of the broker's.
+        /// The schedule's id, which makes a repeated call harmless. If absent, the broker chooses one.
         id: Option<Text> = 0x0001,
         /// The shard instead of hashing the key.
         shard: Option<u32> = 0x0002,
@@ -35,17 +35,17 @@ layout! {
         shard: u32,
         /// When it is due, Unix milliseconds.
         due_ms: u64,
-        /// It had been scheduled before, as it stands.
+        /// The same record was already scheduled.
         repeated: bool = 0x0001,
     }
 }
 
 layout! {
-    /// Takes a scheduled record back.
+    /// Cancels a scheduled record.
     ScheduleCancel {
         /// Its name.
         id: Text,
-        /// The shard it would be on; absent to look on every one.
+        /// The record's shard; absent to search all shards.
         shard: Option<u32> = 0x0001,
     }
 }
@@ -53,19 +53,19 @@ layout! {
 layout! {
     /// The record will not be appended.
     ScheduleCancelled {
-        /// False when no such record waits: it was appended, taken back, or never there.
+        /// False if no such record is pending: it was appended, was cancelled, or never existed.
         existed: bool = 0x0001,
     }
 }
 
 layout! {
-    /// Lists records that wait for their time.
+    /// Lists pending scheduled records.
     ScheduleList {
-        /// At most this many; 0 for as many as a page holds.
+        /// The most items to return; 0 for a full page.
         limit: u32,
         /// The shard; absent for every one.
         shard: Option<u32> = 0x0001,
-        /// Where the page before ended, as its answer said.
+        /// The cursor from the previous page.
         cursor: Option<Bytes> = 0x0002,
         /// Whether to send headers and values too.
         want_values: bool = 0x0004,
@@ -73,7 +73,7 @@ layout! {
 }
 
 item! {
-    /// A record that waits for its time.
+    /// A pending scheduled record.
     Waiting {
         /// Its name.
         id: Text,
@@ -91,11 +91,11 @@ item! {
 }
 
 layout! {
-    /// One page of records that wait.
+    /// One page of scheduled records.
     ScheduleListed {
-        /// The soonest of a shard first, shard by shard.
+        /// Sorted by shard, then by due time.
         records: List<Waiting>,
-        /// Where the page ends; absent when nothing follows.
+        /// The cursor for the next page; absent on the last.
         cursor: Option<Bytes> = 0x0001,
     }
 }

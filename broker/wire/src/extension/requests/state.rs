@@ -27,9 +27,9 @@ item! {
 }
 
 layout! {
-    /// What the key holds.
+    /// The value of a key of an entity's state.
     StateGot {
-        /// Offset of the last commit reflected; absent before the shard's first.
+        /// The offset of the last commit that the result includes. Absent if the shard has no commits.
         as_of: Option<u64> = 0x0001,
         /// Absent when the key holds nothing.
         value: Option<Versioned> = 0x0002,
@@ -41,9 +41,9 @@ layout! {
     StateList {
         /// The entity.
         entity: Bytes,
-        /// Keys that begin so; empty for all.
+        /// Only keys with this prefix; empty for all.
         prefix: Text,
-        /// At most this many; 0 for as many as a page holds.
+        /// The most items to return; 0 for a full page.
         limit: u32,
         /// Only keys greater than this one.
         after: Option<Text> = 0x0001,
@@ -71,7 +71,7 @@ layout! {
         entries: List<StateEntry>,
         /// Whether there is more after the last key of the page.
         more: bool = 0x0001,
-        /// Offset of the last commit reflected; absent before the shard's first.
+        /// The offset of the last commit that the result includes. Absent if the shard has no commits.
         as_of: Option<u64> = 0x0002,
     }
 }

@@ -50,7 +50,7 @@ layout! {
         group: Text,
         /// The delivery.
         claim: Claim,
-        /// What went wrong. The dead letter carries it if this was the last attempt.
+        /// The error. It is stored with the dead letter if this was the last attempt.
         reason: Text,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
@@ -60,7 +60,7 @@ layout! {
 }
 
 layout! {
-    /// What follows a failed attempt.
+    /// The result of reporting a failed attempt.
     GroupFailed {
         /// Milliseconds until the next attempt; absent when the record is now a dead letter.
         retry_ms: Option<u64> = 0x0001,
@@ -106,7 +106,7 @@ layout! {
         group: Text,
         /// The worker's name.
         consumer: Text,
-        /// At most this many.
+        /// The most items to return.
         max_records: u32,
         /// How long the claims last; 0 for the default.
         visibility_ms: u32,
@@ -134,7 +134,7 @@ layout! {
         shard: u32,
         /// The group.
         group: Text,
-        /// The limits are those of the whole group.
+        /// The new settings. Their limits apply to the whole group.
         settings: GroupSettings,
     }
 }
