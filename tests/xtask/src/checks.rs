@@ -1,4 +1,4 @@
-//! The rules, by what they look at.
+//! The rules, grouped by the kind of file that they check.
 
 pub(crate) mod crates;
 pub(crate) mod documents;

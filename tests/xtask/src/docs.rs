@@ -1,6 +1,6 @@
-//! The tables of reference/configuration.md that are made from the code: configuration keys and metrics.
+//! Generates the tables of configuration keys and metrics in reference/configuration.md.
 //!
-//! A table stands between `<!-- generated:KIND FILE -->` and `<!-- end -->`, where KIND is `config` or `metrics`.
+//! A table goes between `<!-- generated:KIND FILE -->` and `<!-- end -->`, where KIND is `config` or `metrics`.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::tree::{Complaint, Tree};
 const OPERATING: &str = "docs/reference/configuration.md";
 const END: &str = "<!-- end -->";
 
-/// Documents whose tables are not what the code says, with the text they should have.
+/// Returns the documents whose tables are out of date, each with its regenerated text.
 ///
 /// # Errors
-/// A marker without its end, or one that names a file that is not there.
+/// Fails if a marker has no end or names a missing file.
 pub(crate) fn stale(tree: &Tree) -> Result<Vec<(&'static str, String)>, String> {
     let text = tree.text(OPERATING);
     let fresh = regenerate(tree, text)?;
@@ -24,7 +24,7 @@ pub(crate) fn stale(tree: &Tree) -> Result<Vec<(&'static str, String)>, String> 
     })
 }
 
-/// The same as complaints.
+/// Reports each out-of-date document as a complaint.
 pub(crate) fn complaints(tree: &Tree) -> Vec<Complaint> {
     match stale(tree) {
         Ok(stale) => stale
@@ -33,7 +33,7 @@ pub(crate) fn complaints(tree: &Tree) -> Vec<Complaint> {
                 Complaint::new(
                     path,
                     0,
-                    "a generated table is not what the code says; run `cargo xtask docs`",
+                    "a generated table is out of date; run `cargo xtask docs`",
                 )
             })
             .collect(),
@@ -41,7 +41,7 @@ pub(crate) fn complaints(tree: &Tree) -> Vec<Complaint> {
     }
 }
 
-/// Whether a text is named as our variables are.
+/// Whether `text` has the prefix of one of our environment variables.
 fn is_variable(text: &str) -> bool {
     text.starts_with("FELIX_") || text.starts_with("GATEWAY_")
 }
@@ -51,16 +51,16 @@ fn regenerate(tree: &Tree, text: &str) -> Result<String, String> {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("<!-- generated:") {
         let Some((marker, after)) = after.split_once(" -->") else {
-            return Err("a generated marker does not close".to_owned());
+            return Err("a `generated` marker is not closed".to_owned());
         };
         let Some((_, after)) = after.split_once(END) else {
             return Err(format!("the table `{marker}` has no `{END}`"));
         };
         let table = match marker.split_once(' ') {
-            Some((_, path)) if !tree.has(path) => return Err(format!("{path} is not there")),
+            Some((_, path)) if !tree.has(path) => return Err(format!("{path} does not exist")),
             Some(("config", path)) => config_table(tree, path),
             Some(("metrics", path)) => metrics_table(tree.text(path)),
-            _ => return Err(format!("no table is called `{marker}`")),
+            _ => return Err(format!("unknown table `{marker}`")),
         };
         out.push_str(&format!(
             "{before}<!-- generated:{marker} -->\n\n{table}\n{END}"
@@ -147,8 +147,8 @@ impl Keys<'_> {
         }
     }
 
-    /// The environment variable of a key: the one it is paired with in a table; else, where variables are found by
-    /// a prefix, the short prefix for keys that are listed by name and the long one for the others.
+    /// Finds a key's environment variable. A table that pairs the two takes precedence. Otherwise the name is built
+    /// from a prefix: the short one for keys that the file lists by name, and the long one for the rest.
     fn variable(&self, key: &str) -> Option<String> {
         let paired = self.strings.windows(2).find_map(|two| match two {
             [variable, paired] if *paired == key && is_variable(variable) => Some(*variable),
@@ -171,8 +171,8 @@ impl Keys<'_> {
         prefix.map(|prefix| format!("{prefix}{}", key.to_uppercase()))
     }
 
-    /// A default that a function of the file makes is what that function says: its first literal.
-    fn said_by<'e>(&'e self, expression: &'e str) -> &'e str {
+    /// If the default calls a function in the same file, returns that function's first string literal.
+    fn resolve_call<'e>(&'e self, expression: &'e str) -> &'e str {
         let body = expression
             .strip_suffix("()")
             .and_then(|name| self.text.split_once(&format!("fn {name}()")))
@@ -187,7 +187,7 @@ impl Keys<'_> {
     fn default(&self, of: &str, field: &Field) -> String {
         let written = self.defaults.get(&(of.to_owned(), field.name.clone()));
         match written.map(String::as_str) {
-            Some(expression) => humane(self.said_by(expression), self.limits),
+            Some(expression) => format_default(self.resolve_call(expression), self.limits),
             None if field.kind.starts_with("Option<") => "unset".to_owned(),
             None if field.kind == "bool" => "`false`".to_owned(),
             None if field.kind.starts_with('u') => "`0`".to_owned(),
@@ -229,7 +229,7 @@ fn structs(text: &str) -> BTreeMap<String, Vec<Field>> {
     found
 }
 
-/// What `impl Default` says for each field of each struct, as written.
+/// The source expression that `impl Default` gives each field of each struct.
 fn defaults(text: &str) -> BTreeMap<(String, String), String> {
     let mut found = BTreeMap::new();
     for block in text.split("impl Default for ").skip(1) {
@@ -249,13 +249,13 @@ fn defaults(text: &str) -> BTreeMap<(String, String), String> {
 }
 
 /// A default as an operator would write it.
-fn humane(expression: &str, limits: &str) -> String {
+fn format_default(expression: &str, limits: &str) -> String {
     let name = expression.rsplit("::").next().unwrap_or(expression);
     let constant = limits
         .lines()
         .find(|line| line.contains(&format!("const {name}:")));
     if let Some(value) = constant.and_then(|line| line.split(" = ").nth(1)) {
-        return humane(value.trim_end_matches(';'), "");
+        return format_default(value.trim_end_matches(';'), "");
     }
     let inside = |before: &str| {
         expression
@@ -396,7 +396,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[("FELIX_BIND", "listen"), ("FELIX_RATE", 
             ("5000", "`5000`"),
             ("true", "`true`"),
         ] {
-            assert_eq!(humane(code, limits), shown, "{code}");
+            assert_eq!(format_default(code, limits), shown, "{code}");
         }
     }
 
@@ -414,7 +414,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[("FELIX_BIND", "listen"), ("FELIX_RATE", 
     }
 
     #[test]
-    fn a_marker_that_cannot_be_followed_is_refused() {
+    fn an_invalid_marker_is_refused() {
         for marker in ["config gone.rs", "other b.rs", "config"] {
             let text = operating(marker);
             let tree = Tree::of(&[("b.rs", ""), (OPERATING, &text)]);

@@ -1,11 +1,11 @@
-//! `cargo xtask tidy` keeps the house rules; `cargo xtask docs` writes the tables that are made from the code.
+//! `cargo xtask tidy` checks the house rules, and `cargo xtask docs` generates tables from the code.
 //!
-//! What lives here: each rule of docs/internals/style.md that a program can keep, as a function from the repository's text to
-//! complaints, with a small bad example that it must catch.
+//! Each rule of docs/internals/style.md that a program can check is a function from the repository's text to a list
+//! of complaints. Each has a test with a small bad example.
 //!
-//! What never does: rules that need judgement, and anything the product needs at run time.
+//! Rules that need judgement do not belong here, nor does anything that the product needs at run time.
 //!
-//! Begin with [`tidy::complaints`], the list of rules; [`tree::Tree`] is what they read.
+//! Start with [`tidy::complaints`], which lists the rules. They read a [`tree::Tree`].
 
 mod checks;
 mod docs;
@@ -67,7 +67,7 @@ fn docs(only_check: bool) -> Result<(), String> {
     let stale = docs::stale(&tree)?;
     for (path, text) in &stale {
         if only_check {
-            println!("{path}: a table is not what the code says; run `cargo xtask docs`");
+            println!("{path}: a table is out of date; run `cargo xtask docs`");
         } else {
             std::fs::write(root.join(path), text).map_err(|error| format!("{path}: {error}"))?;
             println!("{path}: written");

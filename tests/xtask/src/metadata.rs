@@ -1,4 +1,4 @@
-//! What `cargo metadata` says about the workspace.
+//! Reads the workspace's layout from `cargo metadata`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,13 +6,13 @@ use std::process::Command;
 
 use serde::Deserialize;
 
-/// The members of the workspace and what each names.
+/// The workspace's crates and their dependencies.
 #[derive(Debug, Default)]
 pub(crate) struct Workspace {
     pub(crate) members: Vec<Member>,
 }
 
-/// One crate of ours.
+/// One crate of the workspace.
 #[derive(Debug, Default)]
 pub(crate) struct Member {
     pub(crate) name: String,
@@ -20,11 +20,11 @@ pub(crate) struct Member {
     pub(crate) manifest: String,
     /// Names of cargo features it declares.
     pub(crate) features: BTreeSet<String>,
-    /// Every dependency it names, build scripts included, but those of its tests.
+    /// Its normal and build dependencies.
     pub(crate) dependencies: BTreeSet<String>,
-    /// What only its tests name.
+    /// Its dev-dependencies.
     pub(crate) test_dependencies: BTreeSet<String>,
-    /// Root source files of its targets, from the root, with the kind of target.
+    /// Each target's root file, relative to the repository, and the target's kind.
     pub(crate) roots: Vec<(String, String)>,
 }
 
@@ -67,10 +67,10 @@ struct Target {
 }
 
 impl Workspace {
-    /// Asks cargo, without network.
+    /// Runs `cargo metadata` offline.
     ///
     /// # Errors
-    /// What cargo printed, or what is odd about its answer.
+    /// Fails if cargo fails or its output cannot be parsed.
     pub(crate) fn read(root: &Path) -> Result<Self, String> {
         let output = Command::new(option_env!("CARGO").unwrap_or("cargo"))
             .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_of_cargo_is_read() {
+    fn the_output_of_cargo_metadata_is_parsed() {
         let json = br#"{"workspace_root":"/x","packages":[{"name":"felix-model","manifest_path":"/x/m/Cargo.toml",
             "features":{"fast":[]},"dependencies":[{"name":"bytes","kind":null},{"name":"insta","kind":"dev"}],
             "targets":[{"kind":["lib"],"src_path":"/x/m/src/lib.rs"}]}]}"#;

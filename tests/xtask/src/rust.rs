@@ -1,11 +1,11 @@
 //! Enough of a Rust lexer to tell code from strings and comments, and product code from tests.
 
-/// One source file, taken apart.
+/// A scanned source file.
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// The text with comments and the insides of literals blanked, byte for byte as long as the original.
+    /// The text with comments and the contents of literals blanked out. Byte positions match the original.
     pub(crate) code: String,
-    /// String literals: where the text inside begins, and the text.
+    /// The position and contents of each string literal.
     pub(crate) strings: Vec<(usize, String)>,
 }
 
@@ -45,7 +45,7 @@ impl Source {
             .map(|(_, text)| text.as_str())
     }
 
-    /// Names declared as `mod name;`, with the `#[path]` that stands before, if any.
+    /// The names declared as `mod name;`, each with its `#[path]` attribute, if any.
     pub(crate) fn modules(&self) -> Vec<(String, Option<String>)> {
         let mut found = Vec::new();
         let mut path = None;
@@ -135,7 +135,7 @@ impl Source {
     }
 }
 
-/// The line, from 1, that a byte position is on.
+/// The line number of a byte position, counting from 1.
 pub(crate) fn line_of(text: &str, at: usize) -> usize {
     text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1
 }
@@ -165,7 +165,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Whether the byte before belongs to a longer word, as the `r` of `for` does; the `b` of `br"…"` does not.
+    /// Whether the current `r` is part of a longer word, as in `for`. The `b` of `br"…"` does not count as a word.
     fn after_word(&self) -> bool {
         let before = |back: usize| self.at.checked_sub(back).and_then(|at| self.text.get(at));
         let word = |byte: Option<&u8>| {
@@ -224,8 +224,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A string that opens here and closes with a quote and `hashes` hashes; escapes count when there are none
-    /// and the literal is not raw.
+    /// Scans a string that ends with a quote and `hashes` hashes. Escapes apply unless the literal is raw.
     fn string(&mut self, hashes: usize) {
         let raw = self
             .code
@@ -295,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_of_tests_are_told_apart() {
+    fn strings_in_tests_are_not_product_strings() {
         let source = Source::scan(
             "const A: &str = \"one\";\n#[cfg(test)]\nmod tests { const B: &str = \"two\"; }\n",
         );

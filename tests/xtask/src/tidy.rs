@@ -5,7 +5,7 @@ use crate::docs;
 use crate::metadata::Workspace;
 use crate::tree::{Complaint, Tree};
 
-/// Everything that must be put right before a change is whole, in order of place.
+/// Returns every violation that must be fixed, sorted by location.
 pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let mut found = [
         crates::arrows(tree, workspace),
@@ -36,7 +36,7 @@ pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     found
 }
 
-/// What is worth a look and fails nothing.
+/// Returns the findings that do not fail the check.
 pub(crate) fn warnings(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let mut found = sources::long(tree);
     found.extend(crates::many_dependencies(tree, workspace));

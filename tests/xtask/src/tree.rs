@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     files: BTreeMap<String, String>,
-    /// Files that are no text: pictures that documents show.
+    /// Binary files, such as the documents' images.
     others: BTreeSet<String>,
 }
 
-/// One broken rule: where, and what to do about it.
+/// One violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Complaint {
-    /// File, or the name of what is at fault.
+    /// The file or other item at fault.
     pub(crate) place: String,
-    /// Line from 1; 0 when the whole file is meant.
+    /// The line, counting from 1, or 0 for the whole file.
     pub(crate) line: usize,
-    /// What is wrong, and the way out where there is one.
+    /// The problem and, if possible, how to fix it.
     pub(crate) what: String,
 }
 
@@ -43,14 +43,14 @@ impl fmt::Display for Complaint {
     }
 }
 
-/// Directories that hold nothing we wrote.
+/// Directories of generated or third-party files.
 const SKIPPED: [&str; 5] = [".git", "target", "node_modules", "__pycache__", "corpus"];
 
 impl Tree {
-    /// Reads every UTF-8 file below `root` but those in build and tool directories.
+    /// Reads every UTF-8 file below `root`, skipping build and tool directories.
     ///
     /// # Errors
-    /// Whatever the system says about a directory or file that cannot be read.
+    /// Fails if a directory or file cannot be read.
     pub(crate) fn read(root: &Path) -> std::io::Result<Self> {
         let mut tree = Self::default();
         tree.read_directory(root, "")?;
@@ -119,8 +119,7 @@ pub(crate) fn repository_root() -> PathBuf {
     here.ancestors().nth(2).unwrap_or(here).to_path_buf()
 }
 
-/// The rows of the first table after `<!-- marker -->`, header and rule left out, each cell trimmed of blanks and
-/// backquotes.
+/// Returns the body rows of the first table after `<!-- marker -->`, with spaces and backticks trimmed from each cell.
 pub(crate) fn table_after(text: &str, marker: &str) -> Vec<Vec<String>> {
     let Some((_, after)) = text.split_once(&format!("<!-- {marker} -->")) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Rules about crates: who may name whom, what may be depended on, how a manifest looks.
+//! Rules for crates: their dependencies and their manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use crate::tree::{Complaint, Tree, table_after};
 const ARCHITECTURE: &str = "docs/internals/architecture.md";
 const DEPENDENCIES: &str = "docs/internals/dependencies.md";
 
-/// Every arrow between our crates stands in the table of architecture.md, and every crate has a row there: what it may
-/// name, and what its tests may name besides.
+/// Checks the dependencies between our crates against the table in architecture.md. Every crate needs a row, which
+/// lists its allowed dependencies and the extra ones of its tests.
 pub(crate) fn arrows(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let rows = table_after(tree.text(ARCHITECTURE), "arrows");
     let rows: BTreeMap<&str, &[String]> = rows
@@ -20,12 +20,12 @@ pub(crate) fn arrows(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let ours = workspace.names();
     let mut found = Vec::new();
     for name in rows.keys().filter(|name| !ours.contains(*name)) {
-        let what = format!("the arrows table has a row for {name}, which is no crate");
+        let what = format!("the dependency table has a row for {name}, which is not a crate");
         found.push(Complaint::new(ARCHITECTURE, 0, what));
     }
     for member in &workspace.members {
         let Some(row) = rows.get(member.name.as_str()) else {
-            let what = format!("the arrows table has no row for {}", member.name);
+            let what = format!("the dependency table has no row for {}", member.name);
             found.push(Complaint::new(ARCHITECTURE, 0, what));
             continue;
         };
@@ -41,7 +41,7 @@ pub(crate) fn arrows(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
         for (named, may) in arrows.filter(|(name, _)| ours.contains(name.as_str())) {
             if !may.contains("everything") && !may.contains(named.as_str()) {
                 let what = format!(
-                    "{} may not name {named}; a new arrow is a decision for the table in {ARCHITECTURE}",
+                    "{} may not depend on {named}; to allow it, change the table in {ARCHITECTURE}",
                     member.name
                 );
                 found.push(Complaint::new(&member.manifest, 0, what));
@@ -58,7 +58,7 @@ fn names_in<'a>(cells: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str> {
         .collect()
 }
 
-/// No cargo features in the workspace: every build is the same build.
+/// Refuses cargo features, so that there is only one way to build the workspace.
 pub(crate) fn no_features(workspace: &Workspace) -> Vec<Complaint> {
     let with = workspace
         .members
@@ -74,23 +74,23 @@ pub(crate) fn no_features(workspace: &Workspace) -> Vec<Complaint> {
         Complaint::new(
             &member.manifest,
             0,
-            format!("declares cargo features ({features}); there are none here"),
+            format!("declares cargo features ({features}); this workspace does not allow them"),
         )
     })
     .collect()
 }
 
-/// Every manifest takes its lints and its versions from the root.
+/// Checks that every manifest inherits its lints and dependency versions from the root.
 pub(crate) fn manifests(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let mut found = Vec::new();
     for member in &workspace.members {
         let text = tree.text(&member.manifest);
-        // The Node.js addon says in its manifest why it cannot.
+        // The Node.js addon cannot inherit the lints. Its manifest explains why.
         if member.name != "felix-node" && !text.contains("[lints]\nworkspace = true") {
             found.push(Complaint::new(
                 &member.manifest,
                 0,
-                "does not take the workspace's lints",
+                "does not inherit the workspace's lints",
             ));
         }
         let mut in_dependencies = false;
@@ -105,7 +105,7 @@ pub(crate) fn manifests(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
                 found.push(Complaint::new(
                     &member.manifest,
                     index + 1,
-                    "versions are said in the root manifest only: use `name.workspace = true`",
+                    "versions belong in the root manifest: use `name.workspace = true`",
                 ));
             }
         }
@@ -113,7 +113,7 @@ pub(crate) fn manifests(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     found
 }
 
-/// Every direct dependency has a line in dependencies.md with its use and the way to leave it, and no line is stale.
+/// Checks that dependencies.md lists exactly the direct dependencies, each with its purpose and how to replace it.
 pub(crate) fn dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let rows = table_after(tree.text(DEPENDENCIES), "dependencies");
     let ours = workspace.names();
@@ -139,14 +139,14 @@ pub(crate) fn dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Complaint>
         found.push(Complaint::new(
             DEPENDENCIES,
             0,
-            format!("no line for {name}: what for, and what it takes to leave"),
+            format!("no line for {name}; add its purpose and how to replace it"),
         ));
     }
     for name in listed.difference(&used) {
         found.push(Complaint::new(
             DEPENDENCIES,
             0,
-            format!("{name} has a line, but no crate names it"),
+            format!("{name} has a line, but no crate depends on it"),
         ));
     }
     for row in rows
@@ -163,7 +163,7 @@ pub(crate) fn dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Complaint>
     found
 }
 
-/// A version that is said in the root manifest is used by some crate.
+/// Checks that some crate uses each dependency in the root manifest.
 pub(crate) fn unused_versions(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let root = tree.text("Cargo.toml");
     let versions = root.split("[workspace.dependencies]").nth(1).unwrap_or("");
@@ -188,16 +188,16 @@ pub(crate) fn unused_versions(tree: &Tree, workspace: &Workspace) -> Vec<Complai
             Complaint::new(
                 "Cargo.toml",
                 0,
-                format!("{name} has a version, but no crate names it"),
+                format!("{name} has a version, but no crate depends on it"),
             )
         })
         .collect()
 }
 
-/// Direct dependencies of the whole workspace before it is worth asking which could go.
+/// The number of direct dependencies in the workspace that triggers a warning.
 const DEPENDENCIES_MENTIONED: usize = 40;
 
-/// How far the budget of dependencies is spent.
+/// Warns if the workspace has too many direct dependencies.
 pub(crate) fn many_dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let ours = workspace.names();
     let rows = table_after(tree.text(DEPENDENCIES), "dependencies");
@@ -213,9 +213,7 @@ pub(crate) fn many_dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Compl
             Complaint::new(
                 DEPENDENCIES,
                 0,
-                format!(
-                    "{count} direct dependencies; fewer than {DEPENDENCIES_MENTIONED} is the aim"
-                ),
+                format!("{count} direct dependencies; aim for fewer than {DEPENDENCIES_MENTIONED}"),
             )
         })
         .into_iter()
@@ -251,7 +249,7 @@ mod tests {
                           | `wire` | `model` | `tests` |\n| `tests` | everything | |\n";
 
     #[test]
-    fn an_arrow_outside_the_table_is_refused() {
+    fn a_dependency_missing_from_the_table_is_refused() {
         let tree = Tree::of(&[(ARCHITECTURE, ARROWS)]);
         let good = workspace(&[
             ("model", &["bytes"]),
@@ -267,20 +265,20 @@ mod tests {
         tested.members[0]
             .test_dependencies
             .insert("wire".to_owned());
-        assert!(whats(&arrows(&tree, &tested)).contains("model may not name wire"));
+        assert!(whats(&arrows(&tree, &tested)).contains("model may not depend on wire"));
         let bad = workspace(&[("model", &["wire"]), ("wire", &[]), ("tests", &[])]);
-        assert!(whats(&arrows(&tree, &bad)).contains("model may not name wire"));
+        assert!(whats(&arrows(&tree, &bad)).contains("model may not depend on wire"));
     }
 
     #[test]
-    fn rows_and_crates_go_together() {
+    fn the_table_must_list_exactly_our_crates() {
         let tree = Tree::of(&[(ARCHITECTURE, ARROWS)]);
         let found = whats(&arrows(
             &tree,
             &workspace(&[("model", &[]), ("wire", &[]), ("journal", &[])]),
         ));
         assert!(found.contains("no row for journal"), "{found}");
-        assert!(found.contains("tests, which is no crate"), "{found}");
+        assert!(found.contains("tests, which is not a crate"), "{found}");
     }
 
     #[test]
@@ -303,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_nobody_uses_is_refused() {
+    fn an_unused_workspace_dependency_is_refused() {
         let root = "[workspace.dependencies]\nbytes = \"1\"\nanyhow = { version = \"1\" }\n\n[profile.dev]\nopt = \"1\"\n";
         let tree = Tree::of(&[("Cargo.toml", root)]);
         let found = whats(&unused_versions(
@@ -312,12 +310,12 @@ mod tests {
         ));
         assert_eq!(
             found,
-            "Cargo.toml: anyhow has a version, but no crate names it"
+            "Cargo.toml: anyhow has a version, but no crate depends on it"
         );
     }
 
     #[test]
-    fn a_spent_budget_of_dependencies_is_mentioned() {
+    fn too_many_dependencies_cause_a_warning() {
         let rows: String = (0..DEPENDENCIES_MENTIONED)
             .map(|name| format!("| c{name} | a | b |\n"))
             .collect();
@@ -333,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn dependencies_and_their_lines_go_together() {
+    fn the_list_of_dependencies_must_match_the_manifests() {
         let text = "<!-- dependencies -->\n| crate | what for | to leave |\n|---|---|---|\n| `bytes` | slices | a week |\n\
                     | `serde` | | |\n";
         let tree = Tree::of(&[(DEPENDENCIES, text)]);
@@ -343,7 +341,7 @@ mod tests {
         ));
         assert!(found.contains("no line for tokio"), "{found}");
         assert!(
-            found.contains("serde has a line, but no crate names it"),
+            found.contains("serde has a line, but no crate depends on it"),
             "{found}"
         );
         assert!(found.contains("line of serde has an empty cell"), "{found}");

@@ -1,4 +1,4 @@
-//! Rules about documents: their shape, and that they name what the code has.
+//! Rules for documents: their structure, and that they cover the code's settings, metrics and error codes.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::tree::{Complaint, Tree};
 
 const OPERATING: &str = "docs/reference/configuration.md";
 const PROTOCOL: &str = "docs/reference/protocol.md";
-/// The map stays short enough to be read in one sitting.
+/// Keeps architecture.md short enough to read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 250;
 
 /// Every document has one title.
@@ -22,14 +22,14 @@ pub(crate) fn one_title(tree: &Tree) -> Vec<Complaint> {
             found.push(Complaint::new(
                 path,
                 1,
-                format!("has {titles} titles (`# `); a document has one"),
+                format!("has {titles} titles (`# `); a document needs exactly one"),
             ));
         }
     }
     found
 }
 
-/// Links to files of the repository lead somewhere.
+/// Checks that links to files in the repository resolve.
 pub(crate) fn links(tree: &Tree) -> Vec<Complaint> {
     let mut found = Vec::new();
     for (path, text) in tree.ending(".md") {
@@ -52,7 +52,7 @@ pub(crate) fn links(tree: &Tree) -> Vec<Complaint> {
                     found.push(Complaint::new(
                         path,
                         line_number,
-                        format!("links to {target}, which is not there"),
+                        format!("links to {target}, which does not exist"),
                     ));
                 }
             }
@@ -88,17 +88,17 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// The map is short.
+/// Checks the length of architecture.md.
 pub(crate) fn short_map(tree: &Tree) -> Vec<Complaint> {
     let lines = tree.text("docs/internals/architecture.md").lines().count();
-    let what = || format!("{lines} lines; the map stays under {ARCHITECTURE_LINES_MAX}");
+    let what = || format!("{lines} lines; shorten it to at most {ARCHITECTURE_LINES_MAX}");
     (lines > ARCHITECTURE_LINES_MAX)
         .then(|| Complaint::new("docs/internals/architecture.md", 0, what()))
         .into_iter()
         .collect()
 }
 
-/// Decisions are numbered without gaps and answer the questions that a decision is read for.
+/// Checks that decision records are numbered without gaps and have all the required sections.
 pub(crate) fn decisions(tree: &Tree) -> Vec<Complaint> {
     const PARTS: [&str; 5] = [
         "## Question",
@@ -116,20 +116,20 @@ pub(crate) fn decisions(tree: &Tree) -> Vec<Complaint> {
             found.push(Complaint::new(
                 path,
                 0,
-                format!("the number {:04} comes here", index + 1),
+                format!("this decision record should be number {:04}", index + 1),
             ));
         }
         for part in PARTS
             .iter()
             .filter(|part| !text.lines().any(|line| line == **part))
         {
-            found.push(Complaint::new(path, 0, format!("has no part `{part}`")));
+            found.push(Complaint::new(path, 0, format!("has no section `{part}`")));
         }
     }
     found
 }
 
-/// Every environment variable and every configuration key stands in reference/configuration.md.
+/// Checks that reference/configuration.md lists every environment variable and configuration key.
 pub(crate) fn knobs(tree: &Tree) -> Vec<Complaint> {
     let operating = tree.text(OPERATING);
     let mut found = Vec::new();
@@ -187,7 +187,7 @@ fn config_keys(code: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Every metric stands in reference/configuration.md. They are named in the `metrics.rs` or `stats.rs` of each process.
+/// Checks that reference/configuration.md lists every metric in a `metrics.rs` or `stats.rs`.
 pub(crate) fn metrics(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let crates: BTreeSet<String> = workspace
         .names()
@@ -228,7 +228,7 @@ pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Every error code stands in protocol.md.
+/// Checks that protocol.md lists every error code.
 pub(crate) fn error_codes(tree: &Tree) -> Vec<Complaint> {
     let path = "broker/wire/src/error.rs";
     code_names(tree.text(path))
@@ -244,7 +244,7 @@ pub(crate) fn error_codes(tree: &Tree) -> Vec<Complaint> {
         .collect()
 }
 
-/// The names that a `Code` maps its variants to: every arm or row that pairs a variant with a snake-case string.
+/// Finds the error codes: every snake-case string that shares a line with a variant of `Code`.
 fn code_names(text: &str) -> BTreeSet<String> {
     let source = Source::scan(text);
     let tests = source.test_ranges();
@@ -271,7 +271,7 @@ fn code_names(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Sources of what we ship: everything but tests.
+/// The Rust files that we ship, which is all but the tests.
 fn products(tree: &Tree) -> impl Iterator<Item = (&str, &str)> {
     tree.ending(".rs").filter(|(path, _)| {
         !path.starts_with("tests/") && !path.contains("/tests/") && !path.ends_with("/tests.rs")
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_to_nowhere_is_refused() {
+    fn a_broken_link_is_refused() {
         let tree = Tree::of(&[
             (
                 "docs/a.md",
@@ -316,13 +316,13 @@ mod tests {
             [Complaint::new(
                 "docs/a.md",
                 1,
-                "links to gone.md, which is not there"
+                "links to gone.md, which does not exist"
             )]
         );
     }
 
     #[test]
-    fn a_long_map_is_refused() {
+    fn a_long_architecture_document_is_refused() {
         let long = "x\n".repeat(ARCHITECTURE_LINES_MAX + 1);
         assert_eq!(
             short_map(&Tree::of(&[("docs/internals/architecture.md", &long)])).len(),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_numbered_and_whole() {
+    fn decision_records_need_consecutive_numbers_and_all_sections() {
         let whole =
             "## Question\n## Options\n## Choice\n## Price\n## How we would notice we were wrong\n";
         let tree = Tree::of(&[
@@ -343,13 +343,13 @@ mod tests {
             ("docs/adr/0003-b.md", "## Question\n"),
         ]);
         let found = whats(&decisions(&tree));
-        assert!(found.contains("the number 0002 comes here"), "{found}");
-        assert!(found.contains("has no part `## Price`"), "{found}");
+        assert!(found.contains("should be number 0002"), "{found}");
+        assert!(found.contains("has no section `## Price`"), "{found}");
         assert!(!found.contains("0001-a"), "{found}");
     }
 
     #[test]
-    fn an_undocumented_knob_is_refused() {
+    fn an_undocumented_setting_is_refused() {
         let code = "pub struct Config {\n    /// Where.\n    pub listen: u16,\n    pub rate_max: u32,\n}\n\
                     const A: &str = \"FELIX_LISTEN\"; const B: &str = \"FELIX_RATE\";\n";
         let tree = Tree::of(&[

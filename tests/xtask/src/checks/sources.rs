@@ -6,11 +6,11 @@ use crate::metadata::Workspace;
 use crate::rust::{Source, line_of};
 use crate::tree::{Complaint, Tree};
 
-/// A file longer than this is mentioned; one that is far longer is refused.
+/// A longer file causes a warning. A file over [`LINES_MAX`] is refused.
 const LINES_MENTIONED: usize = 500;
 const LINES_MAX: usize = 900;
 
-/// Every crate's root begins with what lives here, what never does, and where to begin.
+/// Checks that each crate's root comment says what the crate contains, what it leaves out and where to start reading.
 pub(crate) fn heads(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let mut found = Vec::new();
     for member in &workspace.members {
@@ -30,7 +30,7 @@ pub(crate) fn heads(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
                 found.push(Complaint::new(
                     path,
                     1,
-                    "the head needs three paragraphs: what lives here, what never does, where to begin",
+                    "the crate comment needs three paragraphs: contents, what is left out, and where to start",
                 ));
             }
         }
@@ -78,13 +78,13 @@ pub(crate) fn dead_files(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
             Complaint::new(
                 path,
                 0,
-                "no target reaches this file: declare it or remove it",
+                "no target includes this file; declare it as a module or remove it",
             )
         })
         .collect()
 }
 
-/// Roots of crates that stand outside the workspace, as fuzz targets do: every `path = "…"` of their manifests.
+/// The roots of crates outside the workspace, such as fuzz targets: every `path = "…"` in their manifests.
 fn roots_outside(tree: &Tree) -> Vec<(String, bool)> {
     let mut roots = Vec::new();
     for (manifest, text) in tree.ending("/Cargo.toml") {
@@ -104,8 +104,8 @@ fn roots_outside(tree: &Tree) -> Vec<(String, bool)> {
     roots
 }
 
-/// A test without an assertion proves nothing. It may leave asserting to a function of the same file, to a helper of
-/// the same crate's tests, to the entry of a fuzz target, which panics at what must not be, or to the compiler.
+/// Checks that every test asserts something. The assertion may be in a function of the same file, in a test helper
+/// of the same crate, or in a fuzz target's entry point. A compile-time check also counts.
 pub(crate) fn tests_assert(tree: &Tree) -> Vec<Complaint> {
     let mut helpers: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (path, text) in tree
@@ -113,7 +113,7 @@ pub(crate) fn tests_assert(tree: &Tree) -> Vec<Complaint> {
         .filter(|(path, _)| path.contains("/tests/"))
     {
         let own = asserting_functions(&Source::scan(text), &BTreeSet::new());
-        // Nearly everything has a `new`; that one of them may panic says nothing about a test.
+        // Almost every type has a `new`, so calling one does not count as an assertion.
         let own = own.into_iter().filter(|call| call != "new(");
         helpers.entry(crate_of(path)).or_default().extend(own);
     }
@@ -144,8 +144,8 @@ fn crate_of(path: &str) -> &str {
     path.get(..end).unwrap_or("")
 }
 
-/// Functions that assert, by themselves or through each other, with the bracket that a call of them has; to begin
-/// with those that are known to.
+/// Extends `known` with the functions that assert, directly or through one another. Each name ends in `(`, as in a
+/// call.
 fn asserting_functions(source: &Source, known: &BTreeSet<String>) -> BTreeSet<String> {
     let functions = source.functions();
     let mut asserting = known.clone();
@@ -178,7 +178,7 @@ fn asserts(body: &str, asserting: &BTreeSet<String>) -> bool {
         || asserting.iter().any(|call| body.contains(call.as_str()))
 }
 
-/// No test is switched off.
+/// Refuses ignored tests.
 pub(crate) fn no_ignored_tests(tree: &Tree) -> Vec<Complaint> {
     let mut found = Vec::new();
     for (path, text) in tree.ending(".rs") {
@@ -194,7 +194,7 @@ pub(crate) fn no_ignored_tests(tree: &Tree) -> Vec<Complaint> {
     found
 }
 
-/// What is left to do has an issue number.
+/// Checks that every to-do note has an issue number.
 pub(crate) fn numbered_todos(tree: &Tree) -> Vec<Complaint> {
     let words = [
         concat!("TO", "DO"),
@@ -215,7 +215,7 @@ pub(crate) fn numbered_todos(tree: &Tree) -> Vec<Complaint> {
                 found.push(Complaint::new(
                     path,
                     index + 1,
-                    "what is left to do needs an issue number (#12)",
+                    "a to-do note needs an issue number, such as #12",
                 ));
             }
         }
@@ -228,7 +228,7 @@ pub(crate) fn too_long(tree: &Tree) -> Vec<Complaint> {
     longer_than(tree, LINES_MAX)
 }
 
-/// Files that are asking to be two.
+/// Files that are long enough to split.
 pub(crate) fn long(tree: &Tree) -> Vec<Complaint> {
     longer_than(tree, LINES_MENTIONED)
 }
@@ -241,7 +241,7 @@ fn longer_than(tree: &Tree, lines: usize) -> Vec<Complaint> {
             Complaint::new(
                 path,
                 0,
-                format!("{count} lines; over {lines} a file is asking to be two"),
+                format!("{count} lines; split files that have more than {lines}"),
             )
         })
         .collect()
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_of_fewer_than_three_paragraphs_is_refused() {
+    fn a_crate_comment_of_fewer_than_three_paragraphs_is_refused() {
         let good = Tree::of(&[(
             "a/src/lib.rs",
             "//! One.\n//!\n//! Two,\n//! still.\n//!\n//! Three.\nmod b;\n",
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_to_do_needs_a_number() {
+    fn a_to_do_note_needs_an_issue_number() {
         let word = concat!("TO", "DO");
         let tree = Tree::of(&[("a.rs", &format!("// {word}: later\n// {word}(#7): later\n"))]);
         assert_eq!(
@@ -345,13 +345,13 @@ mod tests {
             [Complaint::new(
                 "a.rs",
                 1,
-                "what is left to do needs an issue number (#12)"
+                "a to-do note needs an issue number, such as #12"
             )]
         );
     }
 
     #[test]
-    fn long_files_are_mentioned_and_very_long_ones_refused() {
+    fn long_files_cause_a_warning_and_very_long_ones_are_refused() {
         let (long_file, longest) = ("\n".repeat(LINES_MENTIONED + 1), "\n".repeat(LINES_MAX + 1));
         let tree = Tree::of(&[("a.rs", &long_file), ("b.rs", &longest), ("c.rs", "\n")]);
         assert_eq!(long(&tree).len(), 2);

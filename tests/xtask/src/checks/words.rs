@@ -1,9 +1,9 @@
-//! Words and files that have no place in a published repository.
+//! Finds words and files that must not be published.
 
 use crate::tree::{Complaint, Tree};
 
-/// Names of private tools and of directories that exist on one machine only, as FNV-1a hashes of the lower-cased
-/// word, so that this list does not itself hold them. A directory is written with its leading slash.
+/// Names of private tools and of machine-specific directories. Each is the FNV-1a hash of the lower-case word, so
+/// that this list does not reveal it. A directory includes its leading slash.
 const REFUSED: &[u64] = &[
     0x04dc_2554_6038_2976,
     0x125b_6919_1db9_4ab8,
@@ -21,18 +21,22 @@ const REFUSED: &[u64] = &[
     0xa113_d274_5d70_6ce3,
 ];
 
-/// No file names a private tool or a place on somebody's machine.
+/// Refuses names of private tools and machine-specific paths.
 pub(crate) fn private(tree: &Tree) -> Vec<Complaint> {
     refused_words(tree, REFUSED)
 }
 
-/// No file is one that a tool left behind for somebody to look at.
+/// Refuses temporary files from editors, merges and snapshot tests.
 pub(crate) fn leftovers(tree: &Tree) -> Vec<Complaint> {
     const ENDINGS: [&str; 6] = [".pending-snap", ".snap.new", ".orig", ".rej", ".swp", "~"];
     tree.all()
         .filter(|(path, _)| ENDINGS.iter().any(|ending| path.ends_with(ending)))
         .map(|(path, _)| {
-            Complaint::new(path, 0, "a tool left this behind: settle it and remove it")
+            Complaint::new(
+                path,
+                0,
+                "this is a tool's temporary file; review it and remove it",
+            )
         })
         .collect()
 }
@@ -47,9 +51,7 @@ fn refused_words(tree: &Tree, refused: &[u64]) -> Vec<Complaint> {
             if let Some(word) =
                 words(line).find(|word| refused.contains(&hash(&word.to_lowercase())))
             {
-                let what = format!(
-                    "{word:?} belongs to somebody's machine or tools, not into the repository"
-                );
+                let what = format!("{word:?} names a private tool or a local path; remove it");
                 found.push(Complaint::new(path, index + 1, what));
             }
         }
@@ -57,7 +59,7 @@ fn refused_words(tree: &Tree, refused: &[u64]) -> Vec<Complaint> {
     found
 }
 
-/// Runs of letters and digits; one that opens an absolute path keeps its slash.
+/// Splits a line into runs of letters and digits. The first word of an absolute path keeps its slash.
 fn words(line: &str) -> impl Iterator<Item = &str> {
     let mut rest = line;
     let mut before = ' ';
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_tool_left_behind_is_refused() {
+    fn temporary_files_are_refused() {
         let tree = Tree::of(&[
             ("a/x.snap", ""),
             ("a/.x.rs.pending-snap", ""),
