@@ -1,4 +1,4 @@
-//! Many runs, and the sum of them.
+//! Runs many seeds and sums up the results.
 
 use std::fmt;
 use std::io::Write;
@@ -9,25 +9,25 @@ use crate::tally::Tally;
 use crate::transcript::Transcript;
 use crate::world::{run, run_twice};
 
-/// How much is run.
+/// The settings of a campaign.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// Crashes to reach, in all modes together.
+    /// The number of crashes to reach, summed over all modes.
     pub crashes: u64,
     /// The first seed; the others follow it.
     pub seed: u64,
-    /// The modes that take turns.
+    /// The sync modes in which each seed runs.
     pub modes: Vec<Mode>,
 }
 
-/// What came of it.
+/// The results of a campaign.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// The first seed.
     pub seed: u64,
     /// How many seeds were used.
     pub seeds: u64,
-    /// By mode.
+    /// The counts for each mode.
     pub tallies: Vec<(Mode, Tally)>,
     /// The hash over the transcripts of all runs.
     pub hash: u64,
@@ -42,14 +42,14 @@ pub struct Broken {
     pub seed: u64,
     /// Its mode.
     pub mode: Mode,
-    /// What was found.
+    /// The violations that the run found.
     pub violations: Vec<Violation>,
 }
 
-/// Every so many runs one is run twice, to see that its seed is all there is to it.
+/// One seed in this many runs twice, to check that runs are deterministic.
 const TWICE_EVERY: u64 = 16;
 
-/// A line of progress is written after so many seeds.
+/// The number of seeds between progress lines.
 const PROGRESS_EVERY: u64 = 500;
 
 impl Campaign {
@@ -85,7 +85,7 @@ impl Campaign {
             }
             seeds += 1;
             if seeds % PROGRESS_EVERY == 0 {
-                // Whoever does not look misses nothing.
+                // Progress output is optional, so a failed write is ignored.
                 let _ = writeln!(progress, "{seeds} seeds, {} crashes", crashes(&tallies));
             }
         }
@@ -104,7 +104,7 @@ fn crashes(tallies: &[(Mode, Tally)]) -> u64 {
 }
 
 impl Summary {
-    /// All modes together.
+    /// Sums the counts of all modes.
     pub fn total(&self) -> Tally {
         let mut total = Tally::default();
         self.tallies.iter().for_each(|(_, tally)| total.add(tally));
@@ -158,7 +158,7 @@ impl fmt::Display for Summary {
         }
         writeln!(
             f,
-            "recoveries         {}, none refused unless said below",
+            "recoveries         {}, none refused unless listed below",
             total.recoveries
         )?;
         writeln!(
@@ -185,7 +185,7 @@ impl fmt::Display for Summary {
         }
         writeln!(
             f,
-            "batches answered   {} as sent before, {} refused",
+            "batches answered   {} as duplicates, {} refused",
             total.duplicates, total.refused
         )?;
         writeln!(
@@ -200,7 +200,7 @@ impl fmt::Display for Summary {
         )?;
         writeln!(
             f,
-            "faults             {} fillings of the disk, {} files unreadable",
+            "faults             {} full disks, {} unreadable files",
             total.fillings, total.read_faults
         )?;
         for ((call, fault), count) in &total.faults {

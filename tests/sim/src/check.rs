@@ -1,39 +1,39 @@
-//! What must hold, and what was found not to.
+//! The promises that the simulator checks, and their violations.
 
 use std::fmt;
 
 use felix_model::TimeMs;
 
-/// One promise, as it is checked in every run.
+/// A promise that every run checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// What was acknowledged, or read, is there after a crash, as far as the sync mode promises.
+    /// Records that were acknowledged or read survive a crash, as far as the sync mode promises.
     Durable,
-    /// Offsets are dense, and one offset of one generation never has two contents.
+    /// Offsets have no gaps, and an offset never holds two different records in one generation.
     Offsets,
-    /// A batch of an idempotent producer is in the log once, and is known to be.
+    /// An idempotent producer's batch is in the log once, and the broker remembers it.
     Idempotent,
     /// A reader gets every record once and in order, from history to live.
     Cursor,
-    /// What is read is what was published.
+    /// Readers get exactly the bytes that were published.
     Bytes,
-    /// Recovery after a crash needs nobody.
+    /// Recovery after a crash needs no operator.
     Start,
-    /// One seed has one transcript.
+    /// The same seed always gives the same transcript.
     Determinism,
-    /// A conditional append is where its condition says.
+    /// A conditional append lands at its expected offset.
     Conditional,
-    /// What was refused for good is not in the log.
+    /// A batch that was definitely refused is not in the log.
     Refused,
-    /// Everything asked is answered once, and everything settles when the faults are over.
+    /// Every request is answered once, and all work finishes after the faults stop.
     Liveness,
-    /// What clients of a key or a counter were told could have happened one call at a time.
+    /// The calls on each cache key and counter are linearizable.
     Linear,
     /// The rules of consumer groups.
     Group,
-    /// A commit is there as a whole or not at all, for every reader, and once.
+    /// A commit is applied once, and every reader sees all of it or none of it.
     Atomic,
-    /// The rules of groups of the Kafka protocol.
+    /// The rules of Kafka groups.
     Team,
     /// A scheduled record, and each run of a recurring schedule, is appended exactly once unless it was cancelled.
     Schedule,
@@ -46,11 +46,11 @@ pub enum Check {
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The check that failed.
     pub check: Check,
-    /// When, by the clock of the run.
+    /// The simulated time of the failure.
     pub at: TimeMs,
-    /// How.
+    /// A description of the failure.
     pub what: String,
 }
 
@@ -64,18 +64,17 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What was found in one run.
+/// The violations of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     found: Vec<Violation>,
     pub(crate) now: TimeMs,
 }
 
-/// After so many violations a run is over: what follows is only their echo.
+/// A run ends after this many violations. Later ones usually follow from the first.
 const VIOLATIONS_MAX: usize = 32;
 
 impl Findings {
-    /// Takes note of a violation.
     pub(crate) fn report(&mut self, check: Check, what: String) {
         if self.found.len() < VIOLATIONS_MAX {
             self.found.push(Violation {
@@ -86,7 +85,7 @@ impl Findings {
         }
     }
 
-    /// Takes note of a violation unless `holds`.
+    /// Reports a violation unless `holds` is true.
     pub(crate) fn expect(&mut self, holds: bool, check: Check, what: impl FnOnce() -> String) {
         if !holds {
             self.report(check, what());

@@ -1,4 +1,4 @@
-//! Making the disk fail where it hurts: at a call of some kind, some calls from now.
+//! Injects disk faults at a chosen kind of call, a chosen number of calls from now.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::random::Random;
 
-/// Waits at the disk and makes calls fail.
+/// Hooks into the disk and makes calls fail.
 #[derive(Clone)]
 pub(crate) struct Injector {
     disk: SimDisk,
@@ -24,7 +24,7 @@ struct State {
     done: BTreeMap<(CallKind, FaultName), u64>,
 }
 
-/// The name of a fault, to be counted by.
+/// The kind of a fault, for counting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultName {
     /// An input/output error.
@@ -35,12 +35,12 @@ pub enum FaultName {
     Stop,
 }
 
-/// A fault that waits for its call.
+/// A pending fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arm {
-    /// At calls of this kind; at any that changes something when none is given.
+    /// The kind of call that fails. `None` means any call that changes the disk.
     pub(crate) kind: Option<CallKind>,
-    /// How many such calls are let through.
+    /// The number of matching calls that succeed first.
     pub(crate) skip: u64,
     pub(crate) fault: Fault,
 }
@@ -62,7 +62,7 @@ impl Injector {
         injector
     }
 
-    /// The disk holds the hook and the hook the disk: this lets both go.
+    /// Removes the hook, which breaks the reference cycle between the hook and the disk.
     pub(crate) fn leave(&self) {
         self.disk.set_hook(None);
     }
@@ -71,7 +71,7 @@ impl Injector {
         self.lock().arms.push(arm);
     }
 
-    /// The machine will stop in the middle of a call, not many from now.
+    /// Schedules a crash in the middle of an upcoming disk call.
     pub(crate) fn arm_stop(&self, random: &mut Random, calls_max: u64) {
         let kind = random.pick([
             None,
@@ -91,7 +91,7 @@ impl Injector {
         });
     }
 
-    /// Forgets the faults that did not happen yet.
+    /// Cancels the pending faults.
     pub(crate) fn heal(&self) {
         self.lock().arms.clear();
         self.disk.heal();
@@ -102,7 +102,7 @@ impl Injector {
         self.lock().has_stopped
     }
 
-    /// The machine runs again, without any fault that was waiting to stop it.
+    /// Marks the machine as running again, and cancels any pending crash.
     pub(crate) fn restart(&self) {
         let mut state = self.lock();
         state.has_stopped = false;

@@ -14,7 +14,7 @@ use crate::random::Random;
 
 const BROKERS: usize = 3;
 const TICK_MS: u64 = 50;
-/// The rules allow for half a second.
+/// The lease rules tolerate a delay of half a second.
 const DELAY_MS_MAX: u64 = 400;
 const FAULTS_MS: u64 = 60_000;
 
@@ -47,13 +47,13 @@ struct Catalogue {
 
 struct Broker {
     catalogue: Catalogue,
-    /// When it got that catalogue.
+    /// When the broker received that catalogue.
     since: u64,
     lease_ends: u64,
     heard: [Option<Announcement>; BROKERS],
     /// Announcements on their way from each peer, with their time of arrival.
     incoming: [VecDeque<Announcement>; BROKERS],
-    /// Whether each peer's messages are lost. Its own place stands for the control plane.
+    /// Whether each peer's messages are lost. The broker's own index stands for the control plane.
     is_cut: [bool; BROKERS],
 }
 
@@ -117,7 +117,7 @@ pub fn run(seed: u64, twin: Option<Twin>) -> Result<u32, Broken> {
 }
 
 impl Broker {
-    /// Returns whether it serves the shard. `answer` is what the control plane said in this tick.
+    /// Runs one tick and returns whether the broker serves the shard. `answer` is the control plane's reply, if any.
     fn step(&mut self, me: usize, now: u64, answer: Option<Catalogue>, twin: Option<Twin>) -> bool {
         let at = TimeMs(now);
         for (heard, incoming) in self.heard.iter_mut().zip(&mut self.incoming) {

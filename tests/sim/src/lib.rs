@@ -1,16 +1,16 @@
-//! One broker with one shard, its disk and its clients, simulated in one thread from one seed.
+//! Simulates a broker with one shard, its disk and its clients, in one thread and from one seed.
 //!
-//! What lives here: the real engine and the real journal's log over a disk that fails, forgets and stops as the
-//! seed says; publishers and subscribers; a virtual clock; and the checkers that hold everything the broker says and
-//! does against what was promised. A run is repeated exactly by its seed and its sync mode.
+//! The real engine and the real journal log run on a simulated disk that fails, loses data and crashes as the seed
+//! decides. The crate adds publishers, subscribers, a virtual clock, and checkers that compare the broker's
+//! behaviour with its promises. The seed and the sync mode reproduce a run exactly.
 //!
-//! What never lives here: a second implementation of anything that is checked, a real clock, a thread, a socket, or
-//! chance that does not come from the seed. Networks are simulated for the replicas of a log, in [`cluster`], and for the
-//! members of a raft ledger, in [`ledger`]. [`moves`] runs the control plane's planner.
+//! The crate never reimplements the code under test, and uses no real clock, thread, socket or unseeded randomness.
+//! [`cluster`] simulates a network for the replicas of a log, and [`ledger`] for the members of a raft ledger.
+//! [`moves`] runs the control plane's planner.
 //!
-//! Where to begin: [`Plan`] says what a seed stands for and [`run`] runs it; `world/steps.rs` lists what can happen,
-//! `world/lives.rs` how a broker ends and starts again, `oracle.rs` what is then checked. [`Twin`] lists the brokers
-//! that are broken on purpose, of which every checker must catch its own. [`campaign`] runs many.
+//! Start with [`Plan`], which holds a seed's settings, and [`run`], which runs it. `world/steps.rs` lists the
+//! events, `world/lives.rs` stops and restarts the broker, and `oracle.rs` checks the results. [`Twin`] lists the
+//! deliberate defects that the checkers must catch. [`campaign`] runs many seeds.
 
 pub mod campaign;
 mod check;

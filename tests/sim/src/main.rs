@@ -1,4 +1,4 @@
-//! Runs the simulator: many seeds, or one again.
+//! The simulator's command line: runs many seeds, or replays one.
 
 use std::process::ExitCode;
 
@@ -24,7 +24,7 @@ enum Command {
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// The sync modes that take turns.
+        /// The sync modes in which each seed runs.
         #[arg(long, value_enum, default_value_t = Modes::All)]
         mode: Modes,
     },
@@ -36,15 +36,15 @@ enum Command {
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// What is simulated.
+        /// The kind of data to simulate.
         #[arg(long, value_enum, default_value_t = Kinds::All)]
         kind: Kinds,
         /// Run the first seed only, in this mode, and print what happens.
         #[arg(long, value_enum)]
         print: Option<Modes>,
     },
-    /// Runs seeds with three members of a raft ledger, and holds what their clients were told against the one history.
-    /// Fails at the first promise that is broken.
+    /// Runs seeds with three members of a raft ledger, and checks their clients' answers against one history. Fails
+    /// at the first broken promise.
     Ledger {
         /// How many seeds.
         #[arg(long, default_value_t = 500)]
@@ -88,7 +88,7 @@ enum Command {
         /// The sync mode.
         #[arg(long, value_enum)]
         mode: Modes,
-        /// Print only what was found.
+        /// Print only the violations.
         #[arg(long)]
         quiet: bool,
     },

@@ -1,5 +1,4 @@
-//! What the outside world knows: what was sent, what it was told, and what it read. Everything a broker says is held
-//! against this.
+//! Records what clients sent, were told and read, and checks everything that the broker says against it.
 
 use std::collections::BTreeMap;
 
@@ -16,38 +15,38 @@ mod recovery;
 pub use recovery::Ending;
 pub(crate) use recovery::Found;
 
-/// Which batch, in the order in which they were made. It is written into the first payload.
+/// A batch's id, in order of creation. It is written into the first payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Uid(pub(crate) u64);
 
-/// Where a batch stands among those of its producer.
+/// A batch's producer and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sequence {
     pub(crate) producer: u64,
     pub(crate) number: u64,
 }
 
-/// What is known of a batch that was made.
+/// The contents and conditions of a created batch.
 #[derive(Debug)]
 struct Facts {
     payloads: Payloads,
     sequence: Option<Sequence>,
     expected: Option<Offset>,
-    /// It was sent once and refused in a way that says it is not in the log.
+    /// The batch was sent once and definitely refused.
     is_refused: bool,
 }
 
-/// Somebody was told, or has read, that this batch is at some offset.
+/// An ack or a read that places a batch at an offset.
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     uid: Uid,
     end: u64,
-    /// None as long as only the answer to a repeated sending told of it.
+    /// `None` while the only evidence is the answer to a duplicate.
     generation: Option<Generation>,
     acked: bool,
 }
 
-/// A claim that a power cut was allowed to take back.
+/// A claim whose batch a power cut was allowed to lose.
 #[derive(Clone, Copy, Debug)]
 struct Revoked {
     uid: Uid,
@@ -65,11 +64,11 @@ pub(crate) struct Oracle {
     claims: BTreeMap<u64, Claim>,
     sequences: BTreeMap<Sequence, u64>,
     revoked: BTreeMap<u64, Vec<Revoked>>,
-    /// When what lies below these offsets was written, oldest first, as far as it is not known to be durable.
+    /// The end offset and time of each write that may not be durable yet, oldest first.
     written: Vec<(Offset, TimeMs)>,
     /// Everything below was reported to be durable.
     flushed: Offset,
-    /// The furthest start that retention may have made.
+    /// The highest start offset that retention may have set.
     retained: Offset,
     /// Oldest offset the log holds.
     start: Offset,
@@ -97,7 +96,7 @@ impl Oracle {
         Uid(self.batches.len() as u64)
     }
 
-    /// A batch was made.
+    /// Records a new batch and returns its id.
     pub(crate) fn made(
         &mut self,
         payloads: Payloads,
@@ -158,7 +157,7 @@ impl Oracle {
             Check::Conditional,
             || {
                 format!(
-                    "batch {} was to be at {expected:?} and was acknowledged at {base}",
+                    "batch {} expected offset {expected:?}, but was acknowledged at {base}",
                     uid.0
                 )
             },
@@ -204,7 +203,7 @@ impl Oracle {
             }
             AppendRefused::SequenceGap { expected } => known(expected),
             AppendRefused::SequenceExpired { .. } => own,
-            // Publishers here are native ones: a Kafka producer's refusal is never theirs.
+            // These publishers are native, so a refusal meant for Kafka producers is always wrong.
             AppendRefused::SequenceReused { .. }
             | AppendRefused::KafkaSequence { .. }
             | AppendRefused::ProducerFenced { .. } => true,
@@ -226,7 +225,7 @@ impl Oracle {
         });
     }
 
-    /// Whether somebody knows this batch to be in the log.
+    /// Whether a client has seen this batch in the log, and retention has not removed it.
     fn is_live(&self, sequence: Sequence) -> bool {
         let Some(base) = self.sequences.get(&sequence) else {
             return false;
@@ -238,7 +237,7 @@ impl Oracle {
         Offset(*base) >= self.start && facts.is_some_and(|facts| facts.sequence == Some(sequence))
     }
 
-    /// A reader was given a batch; what it read begins at `from`.
+    /// Checks a batch that was delivered to a reader, starting at `from`.
     pub(crate) fn delivered(&mut self, batch: &Batch, from: Offset) {
         let from = from.max(batch.base);
         let list = match (batch.native(), batch.log()) {
@@ -268,7 +267,7 @@ impl Oracle {
         }
     }
 
-    /// A whole batch was seen in the log, where everybody can read it.
+    /// Checks a whole batch that readers can see in the log.
     fn in_log(&mut self, log: &Bytes) -> Option<(Uid, Offset)> {
         let batch = Batch::from_log(log.clone()).ok()?;
         let place = Place {
@@ -287,19 +286,19 @@ impl Oracle {
         Some((uid, batch.end))
     }
 
-    /// Payloads were read from `from` on.
+    /// Checks the payloads that were read, starting at `from`.
     fn read(&mut self, list: &Payloads, place: Place, from: Offset) -> Option<Uid> {
         let skipped = from.since(place.base);
         let uid = match skipped {
             0 => uid_of(list),
-            // What is left of a batch does not say which it is; the whole batch does, where it was seen.
+            // Only the first payload holds the id, so look up a partial batch by its offset.
             _ => self.claims.get(&place.base.0).map(|claim| claim.uid),
         };
         let Some(uid) = uid else {
             if skipped == 0 {
                 self.findings.report(
                     Check::Bytes,
-                    format!("nobody published what is at {}", place.base),
+                    format!("the batch at {} was never published", place.base),
                 );
             }
             return None;
@@ -307,7 +306,7 @@ impl Oracle {
         let Some(facts) = self.facts(uid) else {
             self.findings.report(
                 Check::Bytes,
-                format!("nobody published what is at {}", place.base),
+                format!("the batch at {} was never published", place.base),
             );
             return None;
         };
@@ -319,12 +318,12 @@ impl Oracle {
         let is_refused = facts.is_refused;
         self.findings.expect(is_same, Check::Bytes, || {
             format!(
-                "what is read at {from} is not what batch {} was published with",
+                "the payloads read at {from} differ from those published in batch {}",
                 uid.0
             )
         });
         self.findings.expect(!is_refused, Check::Refused, || {
-            format!("batch {} was refused and is at {}", uid.0, place.base)
+            format!("batch {} was refused, but is at {}", uid.0, place.base)
         });
         self.claim(
             place.base,
@@ -338,20 +337,20 @@ impl Oracle {
         Some(uid)
     }
 
-    /// Somebody knows that a batch is at `base`.
+    /// Records that a client has seen a batch at `base`, and checks that against earlier claims.
     fn claim(&mut self, base: Offset, new: Claim) {
         if base < self.start {
             return;
         }
-        self.hold_against_neighbours(base, new);
-        self.hold_against_revoked(base, new);
-        self.hold_against_sequences(base, new.uid);
+        self.check_neighbours(base, new);
+        self.check_revoked(base, new);
+        self.check_sequences(base, new.uid);
         let claim = self.claims.entry(base.0).or_insert(new);
         claim.acked |= new.acked;
         claim.generation = claim.generation.or(new.generation);
     }
 
-    fn hold_against_neighbours(&mut self, base: Offset, new: Claim) {
+    fn check_neighbours(&mut self, base: Offset, new: Claim) {
         let before = self
             .claims
             .range(..base.0)
@@ -388,8 +387,8 @@ impl Oracle {
         });
     }
 
-    /// An offset may be given away again after a power cut has taken what it held, under another generation.
-    fn hold_against_revoked(&mut self, base: Offset, new: Claim) {
+    /// An offset may be reused after a power cut has lost its record, but only in a later generation.
+    fn check_revoked(&mut self, base: Offset, new: Claim) {
         let Some(generation) = new.generation else {
             return;
         };
@@ -408,7 +407,7 @@ impl Oracle {
         }
     }
 
-    fn hold_against_sequences(&mut self, base: Offset, uid: Uid) {
+    fn check_sequences(&mut self, base: Offset, uid: Uid) {
         let Some(sequence) = self.facts(uid).and_then(|facts| facts.sequence) else {
             return;
         };
@@ -433,7 +432,7 @@ impl Oracle {
     }
 }
 
-/// Where a batch was found.
+/// A batch's offsets and generation.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     base: Offset,

@@ -1,4 +1,4 @@
-//! What a seed stands for: the settings of one run.
+//! Derives the settings of one run from a seed.
 
 use std::fmt;
 
@@ -8,14 +8,14 @@ use felix_journal::{LogOptions, RetentionPolicy};
 use crate::random::Random;
 use crate::twin::Twin;
 
-/// When written bytes are made durable: the property of a stream that says what an acknowledgement means.
+/// A stream's sync mode: when written bytes become durable, and so what an ack guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
     /// Before they are acknowledged.
     OnCommit,
-    /// Every so many milliseconds.
+    /// At a fixed interval.
     Periodic,
-    /// When a segment is finished, and when the log rests.
+    /// When a segment is sealed, and when the log is idle.
     None,
 }
 
@@ -23,7 +23,7 @@ impl Mode {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::OnCommit, Self::Periodic, Self::None];
 
-    /// As it is written in commands and settings.
+    /// The name used in commands and settings.
     pub fn name(self) -> &'static str {
         match self {
             Self::OnCommit => "on_commit",
@@ -42,23 +42,23 @@ impl fmt::Display for Mode {
 /// The settings of one run. They follow from the seed and the mode, so that these two replay it.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where every choice of the run comes from.
+    /// The source of every random choice.
     pub seed: u64,
     /// The sync mode of the stream.
     pub mode: Mode,
-    /// How the broker is broken, if it is.
+    /// The deliberate defect, if any.
     pub twin: Option<Twin>,
-    /// How often the broker is started, before the last time.
+    /// How many times the broker starts, not counting the final start.
     pub lives: u64,
-    /// Steps of a life, at most.
+    /// The most steps between a start and the next stop.
     pub steps_max: u64,
     /// The interval of [`Mode::Periodic`].
     pub interval_ms: u64,
-    /// Small segments, and a bound on what is checked at open.
+    /// Small segments, and a limit on the bytes verified at open.
     pub log: LogOptions,
-    /// Small bounds, so that they are reached.
+    /// Limits that are small enough to be reached.
     pub limits: Limits,
-    /// What may be forgotten.
+    /// The retention policy.
     pub retention: RetentionPolicy,
     /// How many sealed segments are kept open.
     pub open_files: usize,
@@ -66,14 +66,14 @@ pub struct Plan {
     pub publishers: u64,
     /// How many subscribers there are.
     pub subscribers: u64,
-    /// How often in a hundred lives the disk fails calls.
+    /// The percentage of fault steps that take effect.
     pub faulty_percent: u64,
     /// Print every line of the transcript.
     pub is_printed: bool,
 }
 
 impl Plan {
-    /// What the seed stands for.
+    /// Derives the settings from a seed.
     pub fn of(seed: u64, mode: Mode) -> Self {
         let mut random = Random::new(seed ^ 0x5EED);
         let retains = random.percent(60);
@@ -105,14 +105,14 @@ impl Plan {
         }
     }
 
-    /// The same, broken.
+    /// Returns the plan with a deliberate defect.
     #[must_use]
     pub fn broken(mut self, twin: Twin) -> Self {
         self.twin = Some(twin);
         self
     }
 
-    /// The same, printing what happens.
+    /// Returns the plan with printing turned on.
     #[must_use]
     pub fn printed(mut self) -> Self {
         self.is_printed = true;

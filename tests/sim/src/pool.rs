@@ -1,8 +1,8 @@
-//! What the journal's threads do to one log, in steps that a scheduler can put in any order.
+//! Does the work of the journal's threads for one log, in steps that the simulator can reorder.
 //!
-//! The batches of several appends go out in one write; syncs, seals, prepared segments and the removal of forgotten
-//! ones are begun while the log is held, run without it, and finished while it is held again. What there is to say
-//! about the log is said in order, and heard later.
+//! Several batches go out in one write. Syncs, seals, segment preparation and segment removal begin while the log
+//! is held, run without it, and finish while it is held again. Reports are queued in order, and the shard receives
+//! them later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use felix_model::{BatchHeader, Offset, TimeMs};
 use crate::plan::Mode;
 use crate::random::Random;
 
-/// How long a sync that is due may take until it is done, in milliseconds.
+/// The longest that a due sync may take, in milliseconds.
 pub(crate) const SYNC_MS_MAX: u64 = 20;
 
 /// Batches in one write, at most.
 const GROUP_MAX: usize = 8;
 
-/// What the journal says about the log.
+/// A report from the journal to the shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Report {
     Written(Offset),
@@ -61,7 +61,7 @@ pub(crate) struct Pool {
 #[derive(Debug)]
 struct Job {
     work: Work,
-    /// By when it has run; a sync has a deadline, the others take the time they take.
+    /// The deadline for running the job. Only syncs have one.
     due: Option<TimeMs>,
 }
 
@@ -76,7 +76,7 @@ enum Work {
     Retain(RetainJob),
 }
 
-/// What a write came to.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wrote {
     pub(crate) batches: usize,
@@ -118,7 +118,7 @@ impl Pool {
         !self.inbox.is_empty() || !self.reports.is_empty() || !self.jobs.is_empty()
     }
 
-    /// Writes one group. `leave_out_last` is a twin's.
+    /// Writes one group of batches. Only a broken twin sets `leave_out_last`.
     pub(crate) fn write(
         &mut self,
         random: &mut Random,
@@ -160,7 +160,7 @@ impl Pool {
         }
     }
 
-    /// Drops what was queued before the shard heard of a failure.
+    /// Drops the batches that were queued before the shard learned of a failure.
     fn drop_stale(&mut self, group: &mut Vec<Bytes>) {
         if !self.rewinding {
             return;
@@ -228,7 +228,7 @@ impl Pool {
         }
     }
 
-    /// When the next thing with a time is due.
+    /// The time of the next sync or job deadline.
     pub(crate) fn next_due(&self) -> Option<TimeMs> {
         self.jobs
             .iter()
@@ -237,10 +237,10 @@ impl Pool {
             .min()
     }
 
-    /// Does what is due.
+    /// Runs the syncs and jobs that are due.
     pub(crate) fn run_due(&mut self, random: &mut Random, now: TimeMs) {
         if self.flush_due.is_some_and(|due| due <= now) {
-            // Before the capture: a write that comes after it plans the next sync.
+            // Clear this before the sync begins, so that a later write schedules the next one.
             self.flush_due = None;
             if let Ok(Some(job)) = self.log.begin_sync() {
                 let due = Some(now.plus(random.below(SYNC_MS_MAX + 1)));
@@ -259,7 +259,7 @@ impl Pool {
         }
     }
 
-    /// Takes one piece of background work a step further; whether there was one.
+    /// Advances a random background job by one step. Returns whether there was one.
     pub(crate) fn run_any(&mut self, random: &mut Random) -> bool {
         if self.jobs.is_empty() {
             return false;
@@ -294,7 +294,7 @@ impl Pool {
                 None
             }
             Work::Retain(job) => {
-                // What was not removed is removed by a later pass or at the next open.
+                // If this fails, a later pass or the next open removes the files.
                 let _ = job.run();
                 None
             }
@@ -313,7 +313,7 @@ impl Pool {
         }
     }
 
-    /// Forgets what may be forgotten; answers the new start. The files go later.
+    /// Applies retention and returns the new start. A background job removes the files later.
     pub(crate) fn retain(
         &mut self,
         policy: RetentionPolicy,
@@ -329,8 +329,8 @@ impl Pool {
         self.log.start()
     }
 
-    /// Writes closed segments again without what nobody needs, below this offset; if `rolls`, after closing the one that
-    /// is written to. How many records are gone.
+    /// Compacts the closed segments below an offset, and returns the number of records removed. If `rolls` is set,
+    /// it closes the active segment first.
     pub(crate) fn compact(&mut self, below: Offset, rolls: bool, keep: &mut dyn Keep) -> u64 {
         // The journal syncs a log in one place at a time.
         if rolls && self.jobs.is_empty() {
@@ -352,7 +352,7 @@ impl Pool {
         done.map_or(0, |done| done.records_dropped)
     }
 
-    /// Lets go of what an idle log need not hold; whether the log is well.
+    /// Releases an idle log's resources. Returns whether the log is healthy.
     pub(crate) fn rest(&mut self) -> bool {
         let before = self.log.durable_end();
         let result = self.log.rest();
@@ -365,8 +365,8 @@ impl Pool {
         !self.poison_told
     }
 
-    /// Writes what is queued, makes it durable and lets the files go; whether all of that went well. Background work
-    /// that has run is finished first, and what has not begun to is left: the log may be opened again.
+    /// Writes and syncs the queued batches, closes the files, and returns whether that succeeded. Background jobs
+    /// that have already run are finished first. The others are dropped, because the log may be opened again.
     pub(crate) fn close(mut self, random: &mut Random, now: TimeMs) -> bool {
         self.jobs.retain(|job| {
             matches!(

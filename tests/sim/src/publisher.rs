@@ -1,4 +1,4 @@
-//! Those who publish: plain, idempotent with repeated sendings, conditional.
+//! Simulated publishers: plain, idempotent with retries, and conditional.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use crate::check::Check;
 use crate::oracle::{Oracle, Sequence, Uid};
 use crate::random::Random;
 
-/// What an idempotent publisher leaves unanswered.
+/// The most unanswered batches that an idempotent publisher keeps.
 const WINDOW: usize = 8;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ enum Kind {
 struct Idempotent {
     producer: u64,
     next: u64,
-    /// Sent and not known to be in the log, in order, and lately known ones that are sent again on a whim.
+    /// The batches without a confirmed ack, in order. Some acks are ignored on purpose, to cause retries.
     window: VecDeque<Unanswered>,
 }
 
@@ -39,7 +39,7 @@ struct Idempotent {
 struct Unanswered {
     number: u64,
     uid: Uid,
-    /// How many sendings wait for an answer.
+    /// The number of attempts that await an answer.
     waiting: u32,
 }
 
@@ -67,7 +67,7 @@ impl Publisher {
         matches!(self.kind, Kind::Idempotent(_))
     }
 
-    /// What it sends next, if anything. `tail` is what it may know of the log's end.
+    /// Returns the publisher's next append, if any. `tail` is the end of the log.
     pub(crate) fn send(
         &mut self,
         random: &mut Random,
@@ -114,7 +114,7 @@ impl Publisher {
         }
     }
 
-    /// An answer. `fresh` is an id for a new producer.
+    /// Handles an answer. `fresh` is the id to use if the publisher needs a new producer.
     pub(crate) fn answered(
         &mut self,
         random: &mut Random,
@@ -129,7 +129,7 @@ impl Publisher {
         }
     }
 
-    /// The connection is gone, and with it every answer.
+    /// Handles a lost connection, which also loses all pending answers.
     pub(crate) fn disconnected(&mut self) {
         match &mut self.kind {
             Kind::Plain => {}
@@ -143,7 +143,7 @@ impl Publisher {
         }
     }
 
-    /// Whether it still has to hear of something.
+    /// Whether the publisher still awaits an answer.
     pub(crate) fn is_unsettled(&self) -> bool {
         match &self.kind {
             Kind::Plain => false,
@@ -152,7 +152,7 @@ impl Publisher {
         }
     }
 
-    /// Sends again what was not answered, and nothing new.
+    /// Resends an unanswered batch. Never sends a new one.
     pub(crate) fn resend(
         &mut self,
         random: &mut Random,
@@ -195,7 +195,7 @@ impl Idempotent {
         self.sending(random, oracle, now, self.window.len() - 1)
     }
 
-    /// The oldest without an answer; now and then any, answered or not.
+    /// Resends the oldest batch with no attempt in flight, or occasionally a random one.
     fn resend(&mut self, random: &mut Random, oracle: &mut Oracle, now: TimeMs) -> Option<Sending> {
         let oldest = self
             .window
@@ -259,7 +259,7 @@ impl Idempotent {
             unanswered.waiting = unanswered.waiting.saturating_sub(1);
         }
         match outcome {
-            // The answer is lost on its way, now and then.
+            // Some answers are lost in transit.
             Ok(_) if random.percent(20) => {}
             Ok(_)
             | Err(AppendRefused::SequenceExpired { .. } | AppendRefused::SequenceReused { .. }) => {
@@ -274,7 +274,7 @@ impl Idempotent {
                     *self = Self::new(fresh);
                 }
             }
-            // Retention, or a loss that was allowed, took what came before.
+            // Retention or an allowed loss removed the producer's earlier batches.
             Err(AppendRefused::UnknownProducer) => {
                 let is_first = self.window.front().is_some_and(|first| first.number == 0);
                 if !is_first {
@@ -286,7 +286,7 @@ impl Idempotent {
     }
 }
 
-/// Makes the payloads of a batch: the first one says which batch it is.
+/// Creates the payloads of a batch. The first payload holds the batch's id.
 fn compose(
     random: &mut Random,
     oracle: &mut Oracle,
@@ -320,9 +320,10 @@ fn compose(
     match Payloads::build(payloads.iter().map(Vec::as_slice)) {
         Ok(list) => oracle.made(list, sequence, expected),
         Err(refused) => {
-            oracle
-                .findings
-                .report(Check::Bytes, format!("a list cannot be built: {refused}"));
+            oracle.findings.report(
+                Check::Bytes,
+                format!("cannot build the payload list: {refused}"),
+            );
             uid
         }
     }
@@ -337,7 +338,8 @@ fn draft(random: &mut Random, oracle: &Oracle, uid: Uid, now: TimeMs) -> Option<
     )
 }
 
-/// As the server makes them, with and without the list that spares readers at the tail a conversion.
+/// Builds a draft as the server does. Most drafts also carry the native payload list, which saves live readers a
+/// conversion.
 fn draft_with(
     random: &mut Random,
     payloads: &Payloads,

@@ -1,11 +1,11 @@
-//! The one source of choice.
+//! The simulator's only source of randomness.
 
 /// A repeatable sequence of numbers (splitmix64): small, fast, and the same on every machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// The sequence of this seed. Neighbouring seeds have nothing in common.
+    /// Creates the sequence for a seed. Neighbouring seeds give unrelated sequences.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -19,7 +19,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`; 0 when the bound is.
+    /// A number below `bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }
@@ -39,13 +39,13 @@ impl Random {
         usize::try_from(self.below(length as u64)).unwrap_or(0)
     }
 
-    /// One of several, which are at least one.
+    /// Picks an element of a non-empty array.
     #[expect(
         clippy::indexing_slicing,
         reason = "an index is below the length, which is not 0"
     )]
     pub(crate) fn pick<T: Copy, const N: usize>(&mut self, from: [T; N]) -> T {
-        const { assert!(N > 0, "there is something to pick") };
+        const { assert!(N > 0, "the array must not be empty") };
         from[self.index(N)]
     }
 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_one_sequence_and_its_neighbour_another() {
+    fn a_seed_repeats_its_sequence_and_the_next_seed_differs() {
         let numbers = |seed| {
             let mut random = Random::new(seed);
             [(); 4].map(|()| random.next())

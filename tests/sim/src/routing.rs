@@ -1,4 +1,4 @@
-//! One client's requests to one shard, through brokers that hold and forward them while its leader changes.
+//! Simulates one client's requests to a shard whose leader changes, through brokers that hold and forward them.
 //!
 //! Every broker decides with [`felix_engine::routing`]. Catalogues lag, and each tunnel has its own delay.
 
@@ -20,7 +20,7 @@ const HOLD_MS: u64 = 5_000;
 /// Requests are sent and leaders change until then.
 const LOAD_MS: u64 = 8_000;
 
-/// What happens to the cluster.
+/// The changes that the cluster goes through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changes {
     /// The shard is only handed over.
@@ -32,7 +32,7 @@ pub enum Changes {
 /// A broker that is broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Twin {
-    /// It takes a new way while requests are still on the old one.
+    /// It takes a new route while requests are still on the old one.
     ForgetsForwarded,
     /// It lets a new request pass those that it holds.
     SkipsHeld,
@@ -49,24 +49,24 @@ pub enum Broken {
     Order,
     /// A planned change fails no request.
     Refused,
-    /// Every request is answered once the hold has run out.
+    /// Every request is answered, at the latest when its hold times out.
     Unanswered,
 }
 
-/// How many requests took each way.
+/// Counts of how requests were handled.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// By the shard.
+    /// Requests that the shard served.
     pub served: u64,
-    /// Counted for each hop.
+    /// Forwarded requests, counted at each hop.
     pub forwarded: u64,
-    /// Counted for each hop.
+    /// Held requests, counted at each hop.
     pub held: u64,
-    /// After the hold ran out.
+    /// Requests that were refused after the hold timed out.
     pub refused: u64,
 }
 
-/// The client's stream, or a tunnel's, at the broker that reads it.
+/// The client's stream or a tunnel's stream, at the broker that reads it.
 #[derive(Default)]
 struct Stream {
     broker: usize,

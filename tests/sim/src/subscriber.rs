@@ -1,4 +1,5 @@
-//! Those who read: from the start, from now, from where they stopped; eager and slow.
+//! Simulated subscribers, fast and slow. They start at the earliest or the latest offset, and resume where they
+//! stopped.
 
 use felix_engine::{Batch, ReaderEnd, ReaderId, Run, Start, SubscribeRefused};
 use felix_model::Offset;
@@ -10,15 +11,15 @@ use crate::random::Random;
 pub(crate) struct Subscriber {
     pub(crate) id: ReaderId,
     state: State,
-    /// The next offset it is to get; none until its first subscription.
+    /// The next offset that it expects. `None` until its first subscription.
     next: Option<Offset>,
     first: Start,
-    /// How often in a hundred turns it asks for more.
+    /// The percentage of turns in which it pulls.
     eagerness: u64,
     max_bytes: u32,
-    /// It was given what was read from the log, and nothing since.
+    /// Whether its next delivery is a page that was read from the log.
     pub(crate) is_in_history: bool,
-    /// Power cuts that may have taken what it has read.
+    /// The number of power cuts already used to explain a position past the end of the log.
     cuts_seen: u64,
 }
 
@@ -29,7 +30,7 @@ enum State {
     Pulled,
 }
 
-/// What it does next.
+/// A subscriber's next request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wish {
     Subscribe(Start),
@@ -70,7 +71,7 @@ impl Subscriber {
         }
     }
 
-    /// Its subscription begins. `marks` are the start and the committed mark of the shard.
+    /// Checks where the subscription starts. `marks` holds the shard's start and committed mark.
     pub(crate) fn subscribed(
         &mut self,
         start: Offset,
@@ -85,7 +86,7 @@ impl Subscriber {
         };
         findings.expect(start == asked, Check::Cursor, || {
             format!(
-                "reader {} was to begin at {asked} and begins at {start}",
+                "reader {} asked to start at {asked}, but starts at {start}",
                 self.id
             )
         });
@@ -94,7 +95,7 @@ impl Subscriber {
         self.is_in_history = false;
     }
 
-    /// Its subscription does not begin. `cuts` counts the power cuts that were allowed to take something.
+    /// Checks why the subscription was refused. `cuts` counts the power cuts that were allowed to lose records.
     pub(crate) fn refused(&mut self, why: SubscribeRefused, cuts: u64, findings: &mut Findings) {
         self.state = State::Off;
         let next = self.next;
@@ -113,13 +114,13 @@ impl Subscriber {
         };
         findings.expect(is_right, Check::Cursor, || {
             format!(
-                "reader {} stands at {next:?} and was refused: {why}",
+                "reader {} is at {next:?} and was wrongly refused: {why}",
                 self.id
             )
         });
     }
 
-    /// It is given batches from `from` on.
+    /// Checks a delivery that starts at `from`.
     pub(crate) fn delivered(
         &mut self,
         from: Offset,
@@ -129,11 +130,11 @@ impl Subscriber {
     ) {
         let is_asked = std::mem::replace(&mut self.state, State::Idle) == State::Pulled;
         findings.expect(is_asked, Check::Cursor, || {
-            format!("reader {} did not ask", self.id)
+            format!("reader {} got batches without pulling", self.id)
         });
         let next = self.next.unwrap_or(from);
         findings.expect(from == next, Check::Cursor, || {
-            format!("reader {} stands at {next} and is given {from}", self.id)
+            format!("reader {} expected offset {next}, but got {from}", self.id)
         });
         let mut at = from;
         for (index, batch) in batches.iter().enumerate() {
@@ -144,7 +145,7 @@ impl Subscriber {
             };
             findings.expect(follows, Check::Cursor, || {
                 format!(
-                    "reader {} stands at {at} and is given {}..{}",
+                    "reader {} expected offset {at}, but got {}..{}",
                     self.id, batch.base, batch.end
                 )
             });
@@ -152,14 +153,14 @@ impl Subscriber {
         }
         findings.expect(at <= committed, Check::Cursor, || {
             format!(
-                "reader {} is given {at}, and only {committed} is committed",
+                "reader {} got records up to {at}, but the committed mark is {committed}",
                 self.id
             )
         });
         self.next = Some(at);
     }
 
-    /// Its subscription is over. `has_trouble` says that reads may fail.
+    /// Checks why the subscription ended. `has_trouble` means that reads may fail.
     pub(crate) fn ended(&mut self, why: ReaderEnd, has_trouble: bool, findings: &mut Findings) {
         self.state = State::Off;
         let (position, is_right) = match why {
@@ -170,7 +171,7 @@ impl Subscriber {
         let next = self.next;
         findings.expect(is_right && next == Some(position), Check::Cursor, || {
             format!(
-                "reader {} stands at {next:?} and was ended: {why:?}",
+                "reader {} is at {next:?} and was wrongly ended: {why:?}",
                 self.id
             )
         });
@@ -190,7 +191,7 @@ impl Subscriber {
     }
 }
 
-/// A run without its first batch; none when that was the only one.
+/// Returns the run without its first batch, or `None` if nothing would remain.
 pub(crate) fn without_first(run: &Run) -> Option<(Offset, Run)> {
     let (first, rest) = run.split_first()?;
     (!rest.is_empty()).then(|| (first.end, Run::from(rest.to_vec())))

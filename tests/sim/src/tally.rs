@@ -1,4 +1,4 @@
-//! What happened in runs, counted.
+//! Counts the events of simulated runs.
 
 use std::collections::BTreeMap;
 
@@ -12,29 +12,29 @@ use crate::oracle::Ending;
 pub struct Tally {
     /// Runs.
     pub runs: u64,
-    /// Ends of lives at a step between two disk calls.
+    /// Stops between two disk calls.
     pub endings: BTreeMap<Ending, u64>,
-    /// Ends of lives in the middle of a disk call while serving.
+    /// Crashes in the middle of a disk call while serving.
     pub inside: BTreeMap<Ending, u64>,
-    /// Ends of lives in the middle of a disk call of recovery.
+    /// Crashes in the middle of a disk call during recovery.
     pub in_recovery: BTreeMap<Ending, u64>,
     /// Recoveries.
     pub recoveries: u64,
-    /// Recoveries that cut a torn end off, and the bytes.
+    /// The number of recoveries that cut off a torn tail, and the bytes that they cut.
     pub torn: (u64, u64),
-    /// Logs that were closed in order and cost their next start a new generation all the same.
+    /// Clean shutdowns after which recovery still needed a new generation.
     pub unclean: u64,
     /// Records sent.
     pub sent: u64,
     /// Records acknowledged.
     pub acked: u64,
-    /// Batches answered as sent before.
+    /// Batches answered as duplicates.
     pub duplicates: u64,
     /// Appends refused.
     pub refused: u64,
     /// Acknowledged records lost, all allowed by the mode.
     pub lost_acked: u64,
-    /// Records lost that were only read.
+    /// Lost records that had been read but not acknowledged.
     pub lost_read: u64,
     /// Batches delivered to readers.
     pub delivered: u64,
@@ -42,7 +42,7 @@ pub struct Tally {
     pub pages: u64,
     /// Retention passes that moved the start.
     pub trimmed: u64,
-    /// Offsets held when a recovery had finished, the largest.
+    /// The highest end offset after any recovery.
     pub end_max: u64,
     /// Faults that happened.
     pub faults: BTreeMap<(CallKind, FaultName), u64>,
@@ -57,7 +57,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Crashes: lives that a kill or a power cut ended.
+    /// The number of kills and power cuts.
     pub fn crashes(&self) -> u64 {
         [&self.endings, &self.inside, &self.in_recovery]
             .into_iter()
@@ -67,7 +67,7 @@ impl Tally {
             .sum()
     }
 
-    /// Adds what happened in another run.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.runs += other.runs;
         add(&mut self.endings, &other.endings);

@@ -1,8 +1,8 @@
-//! Everything that happened in a run, as one number, and as text for whoever replays it.
+//! Hashes the events of a run, and prints them during a replay.
 
 use std::fmt::{self, Write};
 
-/// A running hash over the lines of a run (FNV-1a, 64 bits): two runs with one hash did the same.
+/// A running 64-bit FNV-1a hash of a run's lines. Two runs with the same hash behaved the same.
 #[derive(Debug)]
 pub(crate) struct Transcript {
     hash: u64,
@@ -14,7 +14,7 @@ const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
 impl Transcript {
-    /// Nothing happened yet. Lines are also printed if `is_printed`.
+    /// Creates an empty transcript, which also prints its lines if `is_printed` is set.
     pub(crate) fn new(is_printed: bool) -> Self {
         Self {
             hash: OFFSET_BASIS,
@@ -23,25 +23,24 @@ impl Transcript {
         }
     }
 
-    /// Takes note of a line.
+    /// Adds a line.
     pub(crate) fn say(&mut self, line: fmt::Arguments<'_>) {
         self.lines += 1;
         if self.is_printed {
             println!("{line}");
         }
-        // Hashing cannot fail; a `Display` that does is left out of the hash where it stopped, every time.
+        // Hashing cannot fail. If a `Display` fails, it cuts the line at the same point in every run.
         let _ = self.write_fmt(line);
         let _ = self.write_str("\n");
     }
 
-    /// Takes note of bytes.
+    /// Adds raw bytes.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.hash = (self.hash ^ u64::from(*byte)).wrapping_mul(PRIME);
         }
     }
 
-    /// The hash of all that was noted.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }

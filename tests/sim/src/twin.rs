@@ -1,4 +1,4 @@
-//! Brokers that are broken on purpose. A checker that does not catch its twin proves nothing when it is silent.
+//! Deliberate defects. A checker's silence means something only if it catches its broken twin.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use felix_journal::disk::Boot;
 use felix_journal::{Disk, DiskFile, Entry, SimDisk, Space};
 
-/// One way to be broken.
+/// A deliberate defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Twin {
     /// Reports a batch as written and flushed when it is only queued.
     AckBeforeWrite,
     /// Reports a group as written and leaves its last batch out.
     DropWrite,
-    /// Gives the offsets of an acknowledged batch away again after a write failed.
+    /// Reuses the offsets of an acknowledged batch after a failed write.
     ReuseOffset,
     /// Leaves out the first batch after a reader has caught up with history.
     JoinSkipsOne,
@@ -22,7 +22,7 @@ pub enum Twin {
     RepeatOne,
     /// Starts with an empty producer table.
     ForgetProducers,
-    /// Runs on a disk that says it has synced and has not.
+    /// Runs on a disk that only pretends to sync.
     LyingDisk,
     /// Changes a byte on its way to a reader.
     FlipByte,
@@ -34,11 +34,11 @@ pub enum Twin {
     IgnoreCondition,
     /// Refuses a batch and writes it all the same.
     WriteRefused,
-    /// Is not raised to a new generation after a crash.
+    /// Keeps its generation after a crash.
     KeepGeneration,
     /// Never wakes a reader that waits.
     ForgetReader,
-    /// Lets something outside of the seed decide.
+    /// Makes a choice that does not come from the seed.
     OutsideChoice,
 }
 

@@ -28,27 +28,27 @@ mod steps;
 pub(crate) use lives::observed;
 pub(crate) use steps::{batches, read_all};
 
-/// What the seed of a run does not know: how many runs there were before (see [`Twin::OutsideChoice`]).
+/// Counts earlier runs, as a source of nondeterminism for [`Twin::OutsideChoice`].
 static OUTSIDE: AtomicU64 = AtomicU64::new(0);
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What was found, in order.
+    /// The violations, in the order found.
     pub violations: Vec<Violation>,
-    /// What happened, counted.
+    /// The run's counts.
     pub tally: Tally,
-    /// All of it, as one number.
+    /// The hash of the transcript.
     pub hash: u64,
 }
 
-/// Everything there is.
+/// The whole state of a run.
 pub(crate) struct World {
     plan: Plan,
     random: Random,
     now: TimeMs,
     disk: SimDisk,
-    /// The disk as the broker has it: the same, or one that lies.
+    /// The disk that the broker uses: `disk` itself, or a wrapper that skips syncs.
     driver: Arc<dyn Disk>,
     injector: Injector,
     oracle: Oracle,
@@ -60,11 +60,11 @@ pub(crate) struct World {
     next_ticket: u64,
     tickets: BTreeMap<Ticket, Asked>,
     broker: Option<Broker>,
-    /// When the first write or sync of this life failed.
+    /// When a write or sync first failed since the last recovery.
     failed_at: Option<TimeMs>,
-    /// Power cuts that were allowed to take acknowledged records.
+    /// The number of power cuts that were allowed to lose acknowledged records.
     cuts: u64,
-    /// Reads of files fail now, or failed in this life.
+    /// Whether file reads are being made to fail.
     reads_fail: bool,
 }
 
@@ -84,7 +84,7 @@ struct Broker {
     generation: Generation,
     /// Pages to be read.
     reads: Vec<PageWanted>,
-    /// Producers were marked on disk, as far as this process knows.
+    /// Whether this process has created the producers' marker file.
     is_marked: bool,
     /// The shard must be opened again.
     has_failed: bool,
@@ -99,18 +99,18 @@ struct PageWanted {
     until: Offset,
 }
 
-/// Runs what the plan says.
+/// Runs a plan.
 pub fn run(plan: Plan) -> Outcome {
     World::new(plan).live_through()
 }
 
-/// Runs what the plan says twice; what is found says whether both runs were one.
+/// Runs a plan twice, and reports a violation if the runs differ.
 pub fn run_twice(plan: Plan) -> Outcome {
     let first = run(plan.clone());
     let mut second = run(plan);
     if first.hash != second.hash {
         let what = format!(
-            "one seed, two transcripts: {:016x} and {:016x}",
+            "two runs of one seed differ: {:016x} and {:016x}",
             first.hash, second.hash
         );
         second.violations.push(Violation {
@@ -189,7 +189,7 @@ impl World {
         }
     }
 
-    /// Something was found. A broken broker goes on for a while, so that every checker has its chance.
+    /// Whether a violation has ended the run. A broken twin runs on for a while, so that every checker gets a chance.
     fn is_over(&self) -> bool {
         let findings = &self.oracle.findings;
         if self.plan.twin.is_some() {

@@ -1,4 +1,4 @@
-//! Replication under a sample of seeds, with deliberate defects, and in the cases that shaped its rules.
+//! Tests replication with a sample of seeds, with broken twins, and with scripted edge cases.
 
 use std::collections::BTreeMap;
 
@@ -144,14 +144,13 @@ fn a_member_is_not_removed_while_the_brokers_that_hold_a_write_are_down() {
 
 /// Figure 8 of the Raft paper.
 #[test]
-fn an_inherited_record_on_a_majority_is_not_acknowledged_while_a_later_leader_can_still_replace_it()
-{
+fn an_inherited_record_is_not_acknowledged_while_a_later_leader_can_replace_it() {
     let mut cluster = led_by_a(3);
     cluster.isolate(A);
-    // More than fits the window, so that they reach a follower before the next start record does.
+    // Write more than fits in the window, so that these records reach a follower before the next start record.
     (0..30).for_each(|_| cluster.write(A));
     cluster.run_for(100);
-    // C starts generation 2 at the same offset, and its start record reaches nobody.
+    // C starts generation 2 at the same offset, and its start record reaches no other replica.
     cluster.assign(|next| next.leader = C);
     run_until(&mut cluster, |cluster| cluster.status(C).end == Offset(2));
     cluster.kill(C);
@@ -215,7 +214,7 @@ fn an_operator_can_accept_the_loss_and_the_old_leader_then_follows() {
 }
 
 #[test]
-fn an_accepted_loss_keeps_the_survivors_log_and_goes_on_above_every_lost_offset() {
+fn after_an_accepted_loss_the_log_continues_above_every_lost_offset() {
     let mut cluster = led_by_a(3);
     write(&mut cluster, A);
     cluster.isolate(C);
@@ -251,7 +250,7 @@ fn a_reader_is_reset_when_an_accepted_loss_keeps_the_writes_of_a_deposed_leader(
 }
 
 #[test]
-fn a_survivor_that_missed_two_losses_goes_on_above_the_offsets_that_they_skipped() {
+fn a_survivor_that_missed_two_losses_continues_above_their_skipped_offsets() {
     let mut cluster = led_by_a(3);
     // Each loss replaces the other brokers by new members, so the last survivor is empty.
     for (survivor, end) in [
@@ -290,7 +289,7 @@ fn a_majority_that_is_frozen_five_times_acknowledges_nothing_and_loses_nothing()
 }
 
 #[test]
-fn a_record_of_an_old_generation_on_a_majority_is_not_committed_by_counting() {
+fn an_old_generations_record_is_committed_only_with_the_new_start_record() {
     let mut cluster = led_by_a(3);
     cluster.cut(A, C);
     cluster.cut(B, A);
@@ -313,7 +312,7 @@ fn a_record_of_an_old_generation_on_a_majority_is_not_committed_by_counting() {
 }
 
 #[test]
-fn a_seated_that_arrives_after_a_change_of_leader_changes_nothing() {
+fn a_seated_event_that_arrives_after_a_change_of_leader_changes_nothing() {
     let mut cluster = led_by_a(5);
     cluster.assign(|next| next.joining = vec![A, D, E]);
     cluster.run_for(100);
@@ -324,7 +323,7 @@ fn a_seated_that_arrives_after_a_change_of_leader_changes_nothing() {
     assert_eq!(
         cluster.tally().committed,
         4,
-        "newcomers that are down block nobody"
+        "new members that are down do not block writes"
     );
     cluster.answer_requests();
     assert_eq!(cluster.assignment().replicas, [A, B, C]);
@@ -332,7 +331,7 @@ fn a_seated_that_arrives_after_a_change_of_leader_changes_nothing() {
 }
 
 #[test]
-fn a_seated_that_arrives_twice_does_not_complete_the_next_change() {
+fn a_repeated_seated_event_does_not_complete_the_next_change() {
     let mut cluster = led_by_a(5);
     cluster.assign(|next| next.joining = vec![A, B, D]);
     cluster.run_for(100);
@@ -362,7 +361,7 @@ fn once_seated_is_reported_both_sets_must_hold_a_write() {
 }
 
 #[test]
-fn a_control_plane_restored_to_an_older_generation_is_led_above_the_promises() {
+fn a_restored_control_plane_catches_up_with_the_promised_generation() {
     let mut cluster = led_by_a(3);
     for leader in [B, C, A] {
         elect(&mut cluster, leader);
@@ -402,7 +401,7 @@ fn two_replicas_that_take_each_other_for_the_leader_keep_their_records() {
     write(&mut cluster, A);
     cluster.kill(A);
     cluster.kill(C);
-    // A restored control plane gives one generation out twice, and each broker hears of the other as its leader.
+    // A restored control plane issues one generation twice, and each broker is told that the other one leads.
     for (leader, follower) in [(B, A), (A, B)] {
         cluster.kill(leader);
         cluster.assign(|next| (next.generation, next.leader) = (Generation(2), leader));
@@ -428,7 +427,7 @@ fn a_paused_leader_that_wakes_during_a_read_does_not_answer_it() {
 }
 
 #[test]
-fn a_leader_that_hears_nobody_steps_down_at_the_deadline_of_a_write_or_read() {
+fn a_leader_that_gets_no_replies_steps_down_at_the_request_deadline() {
     for request in [Cluster::write, Cluster::read] {
         let mut cluster = led_by_a(3);
         cluster.cut(B, A);

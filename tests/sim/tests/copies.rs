@@ -1,4 +1,4 @@
-//! No copy is dropped, trusted or cut when that could lose an acknowledged record.
+//! Checks that no copy is dropped, trusted or truncated when that could lose an acknowledged record.
 
 use felix_engine::replica::Phase;
 use felix_sim::cluster::{Check, Cluster, Plan, Twin};
@@ -70,7 +70,7 @@ fn one_of_two_copies_goes_on_alone_only_if_it_has_lost_nothing() {
 }
 
 #[test]
-fn a_disk_that_went_back_in_time_does_not_outvote_an_acknowledged_record() {
+fn a_rolled_back_disk_does_not_outvote_an_acknowledged_record() {
     let broken = |twin| {
         let mut cluster = with_a_rolled_back_follower(twin);
         cluster.restart(B);
@@ -120,7 +120,7 @@ fn a_quiet_log_survives_a_power_cut_of_all_brokers_and_the_loss_of_one() {
     assert_eq!(after_the_cut(Some(Twin::SkipsFlush)).1, [Check::Durable]);
 }
 
-/// Only A and B had three committed records. A is down, and B has gone back to before them.
+/// Only A and B had three committed records. A is down, and B was rolled back to before those records.
 fn with_a_rolled_back_follower(twin: Option<Twin>) -> Cluster {
     let mut cluster = Cluster::new(Plan {
         twin,

@@ -13,7 +13,7 @@ fn three_members_keep_every_promise_under_a_sample_of_seeds() {
     };
     let summary = campaign.run(&mut std::io::sink());
     assert!(summary.broken.is_none(), "{summary}");
-    // A sample in which nothing went wrong shows nothing.
+    // The sample proves nothing unless it contains faults.
     let tally = summary.tally;
     assert!(
         tally.power_cuts > 10 && tally.wipes > 0 && tally.cuts > 10 && tally.done > 500,
@@ -22,7 +22,7 @@ fn three_members_keep_every_promise_under_a_sample_of_seeds() {
 }
 
 #[test]
-fn one_seed_is_one_run_to_the_last_byte() {
+fn the_same_seed_gives_an_identical_run() {
     for seed in [3, 9, 14] {
         let outcome = run_twice(Plan::of(seed));
         assert_eq!(outcome.violations, []);
@@ -30,8 +30,8 @@ fn one_seed_is_one_run_to_the_last_byte() {
 }
 
 #[test]
-fn a_leader_that_was_restarted_confirms_nothing_older_than_what_it_acknowledged() {
-    // The seed with which it was found that openraft resumes leadership with an older read index.
+fn a_restarted_leader_never_confirms_a_revision_older_than_its_acks() {
+    // With this seed, openraft resumes leadership with an older read index.
     assert_eq!(run(Plan::of(9)).violations, []);
 }
 
@@ -57,11 +57,11 @@ fn a_wiped_voter_that_votes_and_counts_at_once_is_caught() {
 }
 
 #[test]
-fn a_confirmed_read_from_what_a_follower_has_is_caught() {
+fn a_confirmed_read_answered_from_local_state_is_caught() {
     is_caught(Twin::ConfirmFromLocal, &[Check::Confirmed]);
 }
 
-/// Whether some seed shows the twin for what it is, by one of these checks.
+/// Panics unless one of these checks catches the twin with some seed.
 fn is_caught(twin: Twin, by: &[Check]) {
     let mut fired = BTreeSet::new();
     for seed in 1..200 {

@@ -1,4 +1,4 @@
-//! A group whose position lies above a lost tail, on two replicated logs and through two failures.
+//! Tests a group whose position is past the end of a log that lost its tail, through two failures.
 //!
 //! The test plays the server's part: it opens the groups on a new leader and decides when publishes are admitted.
 
@@ -21,12 +21,12 @@ const B: MemberId = MemberId(2);
 const C: MemberId = MemberId(3);
 
 #[test]
-fn a_group_skips_nothing_after_two_failures_if_publishes_wait_for_its_cut() {
+fn a_group_skips_nothing_if_publishes_wait_until_its_position_is_rewound() {
     assert_eq!(skipped(Admit::AfterTheCut), 0);
 }
 
 #[test]
-fn a_leader_that_admits_publishes_before_the_cut_is_committed_makes_the_group_skip_them() {
+fn a_group_skips_publishes_admitted_before_its_rewind_is_committed() {
     assert_eq!(skipped(Admit::AtOnce), 10);
 }
 
@@ -36,7 +36,7 @@ enum Admit {
     AtOnce,
 }
 
-/// How many records the group takes for finished that it never got.
+/// Returns the number of records that the group treats as finished without having received them.
 fn skipped(admit: Admit) -> u64 {
     let mut shard = Shard::new();
     shard.publish(10);
@@ -48,7 +48,7 @@ fn skipped(admit: Admit) -> u64 {
     let ticket = Ticket(0);
     assert!(shard.open_groups(Input::Ask { ticket, ask }));
 
-    // The first failure takes the unflushed records and leaves the group's position.
+    // The first failure loses the unflushed records but keeps the group's position.
     [A, B, C]
         .into_iter()
         .for_each(|id| shard.data.cut_power(id));
@@ -57,7 +57,7 @@ fn skipped(admit: Admit) -> u64 {
     let cut = shard.tail();
     assert!(cut < shard.position());
 
-    // The second takes the next leader before its group log has reached anybody.
+    // The second failure kills the next leader before its group log reaches another replica.
     shard.group_log.isolate(B);
     if shard.open_groups(Input::Timeout) || admit == Admit::AtOnce {
         shard.publish(20);
@@ -120,7 +120,7 @@ impl Shard {
         self.data.status(self.leader).committed
     }
 
-    /// Opens the groups and gives them one input. Returns whether a majority holds what they wrote.
+    /// Opens the groups and gives them one input. Returns whether their writes reached a majority.
     fn open_groups(&mut self, input: Input) -> bool {
         let (mut groups, mut effects) = (self.replay(self.tail()), Vec::new());
         groups.handle(moment(self.tail()), input, &mut effects);

@@ -25,7 +25,7 @@ fn no_rule_is_broken_in_a_sample_of_seeds() {
     assert!(torn(Mode::OnCommit) > 0, "{summary}");
 }
 
-/// Which reading a twin is of, and which check has to catch it.
+/// The kind of data that a twin affects, and the check that must catch it.
 fn caught_by(twin: Twin) -> (Kind, Check) {
     match twin {
         Twin::StaleRead
@@ -51,7 +51,7 @@ fn caught_by(twin: Twin) -> (Kind, Check) {
     }
 }
 
-/// What is said of a twin must name what is wrong with it.
+/// Words that the violation must contain, to show that it describes this twin's defect.
 fn words(twin: Twin) -> &'static [&'static str] {
     match twin {
         Twin::StaleRead | Twin::ForgetLast | Twin::IgnoreCondition | Twin::IgnoreExpiry => {
@@ -80,7 +80,7 @@ fn words(twin: Twin) -> &'static [&'static str] {
 }
 
 #[test]
-fn every_broken_broker_is_caught_by_its_checker_and_for_what_it_does() {
+fn every_broken_twin_is_caught_by_the_right_check_for_the_right_reason() {
     for twin in Twin::ALL {
         assert_caught(twin, |plan| run(plan).violations);
     }

@@ -11,7 +11,7 @@ const RUN: u64 = 7;
 const END: Offset = Offset(10);
 
 #[test]
-fn a_skip_that_a_crash_cut_short_is_completed_once() {
+fn an_offset_skip_interrupted_by_a_crash_is_completed_once() {
     const BILLION: u64 = 1_000_000_000;
     // The third loss was accepted in generation 5.
     for (history, end, expected) in [
@@ -48,7 +48,7 @@ fn a_skip_that_a_crash_cut_short_is_completed_once() {
 }
 
 #[test]
-fn an_offer_from_before_a_power_cut_does_not_end_the_doubt() {
+fn an_offer_from_before_a_power_cut_does_not_clear_the_forgotten_mark() {
     let (mut follower, _) = opened(2, Forgotten::Suffix, &[1, 2, 3], &[]);
     step(&mut follower, offer(RUN - 1));
     assert!(follower.status().may_have_forgotten);
@@ -88,14 +88,14 @@ fn a_leader_restored_from_a_backup_does_not_trust_that_its_generation_is_unused(
 }
 
 #[test]
-fn no_promise_without_the_mark_is_saved_after_a_restore_was_noticed() {
+fn every_promise_saved_after_a_restore_has_the_forgotten_mark() {
     let (mut follower, _) = opened(2, Forgotten::Nothing, &[1, 2, 3], &[]);
     let fence = Message {
         generation: Generation(3),
         body: Body::Down(Downstream::Fence),
     };
     follower.handle(TimeMs::ZERO, Input::Message(MemberId(3), fence.clone()));
-    // Its refusal of this second leader comes between the two saves.
+    // The follower refuses this second leader between the two saves.
     follower.handle(TimeMs::ZERO, Input::Message(MemberId(1), fence));
     let effects = step(&mut follower, Input::Failed(Fault::Restored));
     let marks = effects.iter().filter_map(|effect| {
@@ -119,7 +119,7 @@ fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
 }
 
 #[test]
-fn the_next_set_is_seated_only_when_it_holds_all_that_the_old_set_committed() {
+fn the_next_set_is_seated_only_when_it_holds_every_committed_record() {
     let mut leader = growing_leader();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(0, None, None, &[]).unwrap();

@@ -26,7 +26,7 @@ fn no_promise_is_broken_in_a_sample_of_seeds() {
     assert_eq!(lost(Mode::OnCommit), 0);
     assert!(
         lost(Mode::None) > 0,
-        "power cuts take nothing, so the disk forgets nothing: {summary}"
+        "power cuts lost nothing, so the simulated disk is too reliable: {summary}"
     );
 }
 

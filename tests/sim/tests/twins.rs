@@ -1,10 +1,10 @@
-//! Every checker catches the broker that is broken on purpose for it.
+//! Tests that every checker catches its broken twin.
 
 use std::collections::BTreeSet;
 
 use felix_sim::{Check, Mode, Plan, Twin, run, run_twice};
 
-/// Whether some seed shows `check` to fire for a broker that is broken like this, in this mode.
+/// Returns true if `check` catches the twin in this mode with some seed, and panics otherwise.
 fn is_caught(twin: Twin, mode: Mode, check: Check) -> bool {
     let mut fired = BTreeSet::new();
     for seed in 0..150 {
@@ -37,7 +37,7 @@ fn a_write_that_is_left_out_is_caught() {
 }
 
 #[test]
-fn an_offset_that_is_given_away_twice_is_caught() {
+fn a_reused_offset_is_caught() {
     for mode in Mode::ALL {
         assert!(is_caught(Twin::ReuseOffset, mode, Check::Offsets));
     }

@@ -27,19 +27,19 @@ pub(super) struct Broker {
     pub(super) backup: Disk,
     pub(super) is_up: bool,
     pub(super) paused_until: TimeMs,
-    /// It is killed after this many more effects.
+    /// The broker is killed after this many more effects.
     pub(super) effects_left: Option<u64>,
     pub(super) replica: Option<Replica>,
     /// The disk has refused a write, and takes none until the log is opened again.
     is_refusing: bool,
     wakes_at: Option<TimeMs>,
-    /// It takes no more writes in this generation, because another is planned.
+    /// The generation in which the broker takes no more writes, because a handover is planned.
     closed: Generation,
-    /// How far it has acknowledged in its current generation.
+    /// The number of batches that the broker has acknowledged in its current generation.
     pub(super) committed: usize,
     /// Each read's round, and whether its value was out of date when it began.
     reads: Vec<(u64, bool)>,
-    /// Where each copy ends.
+    /// The number of batches in each copy that is being sent, by ticket.
     copies: BTreeMap<u64, usize>,
 }
 
@@ -118,7 +118,7 @@ impl Broker {
             return None;
         }
         if let Some(replica) = &self.replica {
-            // A restore of the control plane can take back a planned change.
+            // Restoring the control plane from a backup can undo a planned change.
             if assignment.generation <= self.closed {
                 self.closed = Generation::ZERO;
             }
@@ -151,7 +151,7 @@ impl Broker {
         is_restored.then_some(Input::Failed(Fault::Restored))
     }
 
-    /// Whether the others remember a progress that this disk has lost.
+    /// Returns whether the disk has less progress than the peers remember, which means that it was rolled back.
     fn check_progress(&mut self, world: &World) -> bool {
         let remembered = world.progress.get(&self.id).copied().unwrap_or(0);
         let disk = &mut self.disk;

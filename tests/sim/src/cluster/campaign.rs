@@ -13,12 +13,12 @@ const ROUNDS: usize = 1_200;
 /// The rounds after which most disks may be lost.
 const LOSS_ROUNDS: [usize; 2] = [700, 950];
 
-/// What a run found.
+/// The results of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The first violation of each rule.
     pub violations: Vec<Violation>,
-    /// What happened.
+    /// The run's counts.
     pub tally: Tally,
 }
 
@@ -31,11 +31,11 @@ pub struct Tally {
     pub reads: u64,
     /// Generations that served.
     pub takeovers: u64,
-    /// Forks cut.
+    /// Logs truncated at a fork.
     pub truncations: u64,
     /// Logs replaced by a copy.
     pub copies: u64,
-    /// Changes of the set completed.
+    /// Completed changes of the replica set.
     pub set_changes: u64,
     /// Planned changes of the leader or the set that were begun under faults.
     pub moves: u64,
@@ -47,7 +47,7 @@ pub struct Tally {
     pub full_disks: u64,
     /// Damaged batches that a peer supplied.
     pub repairs: u64,
-    /// Disks that went back in time.
+    /// Disks rolled back to a backup.
     pub rollbacks: u64,
     /// Batches that were set aside.
     pub set_aside: u64,
@@ -161,7 +161,7 @@ impl Cluster {
         self.assign(|first| (first.replicas, first.joining) = (vec![MemberId(1)], all));
     }
 
-    /// Some load, some time, and perhaps a fault or a repair.
+    /// Sends some load, advances the clock, and may inject a fault or a repair.
     pub(crate) fn round(&mut self) {
         use Action::*;
         for id in self.ids() {
@@ -201,7 +201,7 @@ impl Cluster {
         self.act(id, action);
     }
 
-    /// Members that have lost records or their disk, and have not caught up.
+    /// Counts the members that have lost records or their disk, and have not caught up.
     pub(super) fn forgetful(&self) -> usize {
         let members = self.assignment().members().into_iter();
         members
@@ -213,7 +213,7 @@ impl Cluster {
             .count()
     }
 
-    /// Whether one more member can lose records while those that have lost some stay a minority of each set.
+    /// Whether another member can lose records and still leave an intact majority in each set.
     fn can_lose(&self) -> bool {
         let sets = [&self.assignment().replicas, &self.assignment().joining];
         let is_minority = |set: &&Vec<_>| set.is_empty() || 2 * (self.forgetful() + 1) < set.len();
@@ -302,7 +302,7 @@ impl Cluster {
         }
     }
 
-    /// Names any replica as leader, and gives up an open change that would leave it out.
+    /// Makes a random replica the leader, and cancels a pending set change that would remove it.
     fn elect(&mut self) {
         let mut candidates = self.ids();
         candidates.retain(|id| self.assignment().replicas.contains(id));
@@ -344,7 +344,7 @@ impl Cluster {
         });
     }
 
-    /// The control plane forgets the last generations. The brokers' shell recalls the sets, so those stay.
+    /// Makes the control plane forget the latest generations. The replica sets stay, because real brokers recall them.
     fn restore_ledger(&mut self) {
         if self.assignment().joining.is_empty() {
             let assignment = &mut self.world.assignment;
@@ -362,7 +362,7 @@ impl Cluster {
             for _ in 0..60 {
                 self.ids().into_iter().for_each(|id| self.write(id));
                 self.run_for(1);
-                // A restored control plane may give out a generation for the second time.
+                // A restored control plane may issue the same generation twice.
                 self.answer_requests();
             }
             if self.serving().map(|(_, leader)| leader) != Some(id) {
@@ -414,9 +414,10 @@ impl Cluster {
         self.check_resets();
         let world = &mut self.world;
         if after.committed <= before.committed || !world.assignment.joining.is_empty() {
-            return world
-                .checker
-                .fail(Check::Live, format!("stuck under {:?}", world.assignment));
+            return world.checker.fail(
+                Check::Live,
+                format!("the log makes no progress under {:?}", world.assignment),
+            );
         }
         if world.tally.messages > after.messages {
             world

@@ -28,13 +28,15 @@ pub enum Check {
     NoReuse,
     /// After an accepted loss, a reader resumes at its offset and is told how many offsets it skips.
     GapReported,
-    /// A reader whose records were lost or replaced is reset to the first of them or earlier. No other take-over resets it.
+    /// A reader whose records were lost or replaced is reset to the first such record or earlier. No other change
+    /// of leader resets a reader.
     ReaderReset,
     /// With full disks the log is still served, and retention frees every copy.
     Space,
     /// No copy is dropped before its replacement holds the log.
     Copies,
-    /// A replica sets aside the records that it knows were committed, and no others unless some were lost.
+    /// When a replica must remove records that it knows were committed, it sets them aside. It sets records aside
+    /// only after a loss.
     Kept,
 }
 
@@ -44,7 +46,7 @@ pub enum Check {
 pub struct Violation {
     /// The rule.
     pub check: Check,
-    /// What was found.
+    /// A description of the violation.
     pub detail: String,
 }
 
@@ -57,15 +59,15 @@ pub enum Twin {
     IgnoresLoss,
     /// Loses its promised generation in a restart.
     ForgetsPromise,
-    /// Answers reads without a round.
+    /// Answers reads without confirming that it still leads.
     ReadsAlone,
     /// The control plane changes the set without waiting for the leader.
     SeatsEarly,
     /// The control plane ignores requests for a generation.
     KeepsGeneration,
-    /// A follower stores other bytes than it was sent.
+    /// A follower stores different bytes from those it received.
     AltersRecords,
-    /// A leader confirms itself all the time.
+    /// A leader keeps confirming its leadership while the log is idle.
     Chatters,
     /// The next leader does not wait for the previous one.
     HandsOverAtOnce,
@@ -81,7 +83,7 @@ pub enum Twin {
     TrimsOnlyWhatItHolds,
     /// A copy with one damaged batch is thrown away.
     DiscardsDamagedCopy,
-    /// A broker does not compare its progress with what others remember.
+    /// A broker does not compare its disk's progress with the progress that its peers remember.
     MissesRollback,
     /// The control plane changes the set as soon as its leader serves.
     SeatsWithoutNewcomers,
@@ -101,12 +103,12 @@ pub(super) struct PendingLoss {
 
 #[derive(Debug, Default)]
 pub(super) struct Checker {
-    /// In order: each batch, and the generation that first committed it.
+    /// Each committed batch in order, with the generation that first committed it.
     pub(super) committed: Vec<(Bytes, Generation)>,
     pub(super) pending_loss: Option<PendingLoss>,
     /// The generation of the latest loss, and the end of the offsets that were committed before it.
     pub(super) lost: Option<(Generation, Offset)>,
-    /// What was committed before each loss.
+    /// The committed log as it was before each loss.
     pub(super) before_losses: Vec<Vec<(Bytes, Generation)>>,
     /// Committed records may be gone without an accepted loss: all disks lost power, or a rollback went unnoticed.
     pub(super) may_have_lost: bool,
@@ -174,7 +176,7 @@ impl Checker {
         }
     }
 
-    /// How much of a log is committed, up to a record that its own generation committed.
+    /// The length of the log's committed prefix, up to the last record that was committed in its own generation.
     pub(super) fn committed_prefix(&self, log: &[Bytes]) -> usize {
         let equal = self
             .committed

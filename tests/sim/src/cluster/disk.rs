@@ -12,7 +12,7 @@ use felix_model::{BatchHeader, Generation, Offset};
 const READ_BATCHES: usize = 5;
 const CHUNK_BATCHES: usize = 100;
 
-/// Batches beyond its capacity that a disk takes from a leader, which admitted them before the disk was full.
+/// The extra batches that a full disk still accepts, because the leader admitted them before the disk filled.
 const RESERVE_BATCHES: usize = 20;
 
 #[derive(Clone, Debug, Default)]
@@ -21,18 +21,18 @@ pub(super) struct Disk {
     pub(super) progress: Progress,
     /// The committed mark as it was last saved.
     pub(super) committed: Offset,
-    /// It is full when it holds this many batches.
+    /// The disk is full when it holds this many batches.
     pub(super) capacity: Option<usize>,
     /// The index of a damaged batch. The log does not open until a peer has supplied it.
     pub(super) flipped: Option<usize>,
-    /// It is an older copy, and its broker has not found that out yet.
+    /// The disk was restored from a backup, and its broker has not noticed yet.
     pub(super) is_rolled_back: bool,
     /// Includes queued writes. Trimmed and compacted batches stay for the checks, but only a copy carries them.
     pub(super) log: Vec<Bytes>,
     pub(super) written: usize,
     pub(super) flushed: usize,
     pub(super) extent: Extent,
-    /// What the next open finds.
+    /// The fault that the next open reports.
     pub(super) fault: Option<Fault>,
     pub(super) single_copy_generation: Generation,
     staged: Vec<Bytes>,
@@ -43,7 +43,7 @@ impl Disk {
         self.promise.forgotten != Forgotten::Nothing || self.fault.is_some() || self.is_rolled_back
     }
 
-    /// The batches that take space.
+    /// The number of batches that take up space.
     pub(super) fn used(&self) -> usize {
         self.log
             .len()
@@ -86,7 +86,7 @@ impl Disk {
         self.log.partition_point(|batch| end_of(batch) <= offset)
     }
 
-    /// This many batches cannot be read one by one.
+    /// The number of leading batches that were trimmed or compacted, and so cannot be read individually.
     pub(super) fn dense_from(&self) -> usize {
         self.length(self.extent.start.max(self.extent.cleaned_to))
     }

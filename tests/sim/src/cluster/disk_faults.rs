@@ -1,7 +1,7 @@
-//! Fills disks, damages them, rolls them back and cuts newcomers off, and checks what must hold then.
+//! Fills, damages and rolls back disks, isolates joining members, and checks the rules for those cases.
 //!
-//! The broker's shell refuses records on full disks and fetches damaged batches from its peers. This file stands in for
-//! both, so the simulator checks the replicas' part of them.
+//! A real broker refuses records on full disks and fetches damaged batches from its peers. This file imitates both,
+//! so that the simulator can check the replica's part.
 
 use felix_engine::replica::{Fault, Input, MemberId};
 use felix_model::Offset;
@@ -19,7 +19,7 @@ impl Cluster {
         }
     }
 
-    /// Kills a broker and puts that copy back. Nothing on the disk shows it.
+    /// Kills a broker and restores its disk from the backup. The disk shows no sign of the restore.
     pub fn roll_back(&mut self, id: MemberId) {
         if let Some(broker) = self.brokers.get_mut(&id) {
             broker.disk = broker.backup.clone();
@@ -29,7 +29,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the peers and the control plane forget how far a disk had come, so that a rollback goes unnoticed.
+    /// Makes the peers and the control plane forget a disk's progress, so that a rollback goes unnoticed.
     pub fn forget_progress(&mut self, id: MemberId) {
         self.world.progress.remove(&id);
         self.world.checker.may_have_lost = true;
@@ -91,7 +91,7 @@ impl Cluster {
         })
     }
 
-    /// Tells leaders whether a majority has room, and mends the damaged batches that a reachable peer holds.
+    /// Tells leaders whether a majority has free space, and repairs damaged batches from reachable peers.
     pub(super) fn share_disks(&mut self) {
         let replicas = &self.assignment().replicas;
         let is_full = |id: &&MemberId| self.brokers.get(id).is_some_and(|it| it.disk.is_full());
@@ -107,7 +107,7 @@ impl Cluster {
             let is_reached = |(other, peer): (&MemberId, &Broker)| {
                 peer.is_up && !self.world.is_cut(id, *other) && !self.world.is_cut(*other, id)
             };
-            // Damage can lie for a while before a read finds it.
+            // Damage can go unnoticed for a while before a read finds it.
             if self.sources(id, index).any(is_reached)
                 && (!self.world.is_faulty || self.world.random.percent(3))
                 && let Some(broker) = self.brokers.get_mut(&id)
@@ -131,7 +131,8 @@ impl Cluster {
         }
     }
 
-    /// When a change of the set drops a copy, each newcomer holds the start of this generation, unless it lost it since.
+    /// Checks that a set change drops a copy only when each new member holds this generation's start record. A
+    /// member that has since lost records is exempt.
     pub(super) fn check_copies(&mut self) {
         let sets = &self.world.assignment;
         if sets.replicas.iter().all(|id| sets.joining.contains(id)) {

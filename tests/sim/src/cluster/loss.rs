@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    /// A reader that had seen lost records resumes at its offset. It must be told of each offset that it does not get.
+    /// Resumes a reader that had seen lost records, and checks that it is told of every skipped offset.
     pub(super) fn check_readers(&mut self) {
         let is_hidden = self.world.is(Twin::HidesGap);
         let checker = &mut self.world.checker;
@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// A reader of each generation returns, and the start records decide how much of what it read it may keep.
+    /// Checks, for a reader from each generation, that the start records reset it exactly when they should.
     pub(super) fn check_resets(&mut self) {
         let misses_fork = self.world.is(Twin::MissesFork);
         let checker = &mut self.world.checker;

@@ -12,10 +12,10 @@ use super::campaign::Tally;
 use super::check::{Checker, Twin, Violation};
 use crate::random::Random;
 
-/// What a run is made from.
+/// The settings of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Decides every choice.
+    /// The source of every random choice.
     pub seed: u64,
     /// How many brokers there are, numbered from 1.
     pub brokers: u32,
@@ -45,9 +45,9 @@ impl Plan {
 #[derive(Debug)]
 pub(super) enum Step {
     Input(Input),
-    /// It reads the current assignment.
+    /// The broker reads the current assignment.
     Learn,
-    /// Its disk finishes one write.
+    /// The broker's disk finishes one write.
     Written,
     /// A client writes this value, or a random one.
     Write(Option<Bytes>),
@@ -64,7 +64,7 @@ pub(super) struct World {
     /// While set, messages are lost, repeated and reordered, and disks are sometimes slow.
     pub(super) is_faulty: bool,
     pub(super) assignment: Assignment,
-    /// The highest generation that was given out, even if the control plane has forgotten it.
+    /// The highest generation ever issued, even if the control plane has forgotten it.
     pub(super) highest: Generation,
     /// The latest generation that began while the previous leader was thought to be alive.
     pub(super) planned: Generation,
@@ -72,7 +72,7 @@ pub(super) struct World {
     pub(super) progress: BTreeMap<MemberId, u64>,
     /// Whether a majority of the replicas has room. Leaders refuse new records otherwise.
     pub(super) has_room: bool,
-    /// The furthest that retention has come on any broker.
+    /// The highest start offset that retention has reached on any broker.
     pub(super) start: Offset,
     /// Events on their way to the control plane.
     pub(super) requests: Vec<(MemberId, Event)>,
@@ -125,7 +125,7 @@ impl Cluster {
         Self { world, brokers }
     }
 
-    /// Lets time pass.
+    /// Advances the clock and runs the steps that fall due.
     pub fn run_for(&mut self, ms: u64) {
         self.share_disks();
         let world = &mut self.world;
@@ -159,7 +159,7 @@ impl Cluster {
         self.announce();
     }
 
-    /// Like [`Cluster::assign`], while the leader is thought to be alive. It finishes its writes first.
+    /// Like [`Cluster::assign`], but as a planned handover: the current leader first finishes its writes.
     pub fn plan(&mut self, change: impl FnOnce(&mut Assignment)) {
         self.world.planned = Generation(self.world.assignment.generation.0 + 1);
         self.assign(change);
@@ -184,7 +184,7 @@ impl Cluster {
         self.world.requests.push((from, event));
     }
 
-    /// Lets the control plane answer what brokers have asked so far.
+    /// Makes the control plane answer the pending requests.
     pub fn answer_requests(&mut self) {
         for (from, event) in std::mem::take(&mut self.world.requests) {
             let is_deaf = self.world.is(Twin::KeepsGeneration);
@@ -229,7 +229,7 @@ impl Cluster {
             .max()
     }
 
-    /// Writes a value at once, and returns how long the log is with it. `None` if the broker takes no write now.
+    /// Writes a value immediately and returns the log's new length, or `None` if the broker takes no writes now.
     pub fn propose(&mut self, id: MemberId, value: Bytes) -> Option<usize> {
         let broker = self.brokers.get_mut(&id)?;
         if !broker.takes_writes() || !self.world.has_room || broker.paused_until > self.world.now {
@@ -254,12 +254,12 @@ impl Cluster {
         self.world.schedule(0, id, Step::Read);
     }
 
-    /// Kills a broker's process. What it has written stays.
+    /// Kills a broker's process. Its written data survives.
     pub fn kill(&mut self, id: MemberId) {
         self.brokers.entry(id).and_modify(Broker::kill);
     }
 
-    /// Kills a broker and drops what it has not flushed.
+    /// Kills a broker and drops its unflushed data.
     pub fn cut_power(&mut self, id: MemberId) {
         self.brokers.entry(id).and_modify(|broker| {
             broker.kill();
@@ -307,7 +307,7 @@ impl Cluster {
         );
     }
 
-    /// Ends all cuts.
+    /// Restores all network links.
     pub fn heal(&mut self) {
         for (from, to) in std::mem::take(&mut self.world.cuts) {
             self.world.soon(from, Step::Input(Input::Connected(to)));
@@ -325,13 +325,13 @@ impl Cluster {
         replica.map(Replica::status).unwrap_or_default()
     }
 
-    /// What the control plane says now.
+    /// The control plane's current assignment.
     #[must_use]
     pub fn assignment(&self) -> &Assignment {
         &self.world.assignment
     }
 
-    /// What has happened so far.
+    /// The counts so far.
     #[must_use]
     pub fn tally(&self) -> Tally {
         Tally {

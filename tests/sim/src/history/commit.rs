@@ -1,67 +1,67 @@
-//! Commits: an event and changes of state together, or neither, for every reader.
+//! Checks that every reader sees a commit's event and its state changes together, or neither.
 //!
-//! Every commit has a number that is its event and the value of everything it sets. What event readers and state
-//! readers saw is held against the log in the end: the state of a key is what the events up to some place make of it,
-//! and that place is not before what the reader had seen already.
+//! Every commit has a number, which is both its event and the value that it sets. At the end, all reads are
+//! compared with the log. A key's state must match the events up to some offset, and that offset must not be before
+//! any event that was already seen.
 
 use std::collections::BTreeMap;
 
 /// A rule that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// It was answered as done and is not where it was said to be.
+    /// An acknowledged commit is not at its offset.
     #[error("commit {commit} was answered with offset {offset}, where the log has {found:?}")]
     Lost {
-        /// Which.
+        /// The commit.
         commit: u64,
-        /// Where.
+        /// The acknowledged offset.
         offset: u64,
-        /// The commit that is there.
+        /// The commit that the log has at that offset.
         found: Option<u64>,
     },
-    /// It is there more than once.
+    /// A commit is in the log more than once.
     #[error("commit {commit} is at offset {first} and again at {second}")]
     Twice {
-        /// Which.
+        /// The commit.
         commit: u64,
-        /// Where.
+        /// Its first offset.
         first: u64,
-        /// Where, too.
+        /// Its second offset.
         second: u64,
     },
-    /// It was refused and is there.
+    /// A refused commit is in the log.
     #[error("commit {commit} was refused and is at offset {offset}")]
     Refused {
-        /// Which.
+        /// The commit.
         commit: u64,
-        /// Where.
+        /// Its offset.
         offset: u64,
     },
-    /// A reader of events saw something else than the log has.
+    /// A reader saw an event that differs from the log.
     #[error("a reader saw commit {commit} at offset {offset}, where the log has {found:?}")]
     Event {
-        /// What was seen.
+        /// The commit that the reader saw.
         commit: u64,
-        /// Where.
+        /// The offset at which the reader saw it.
         offset: u64,
-        /// The commit that is there.
+        /// The commit that the log has at that offset.
         found: Option<u64>,
     },
-    /// The state was never so, or not any more when it was read.
+    /// A read returned a state that never existed or was out of date.
     #[error(
-        "key {key} was read as {seen:?} (commit, version); no place at or after offset {floor} makes it so"
+        "key {key} was read as {seen:?} (commit, version), but it has no such state from offset {floor} on"
     )]
     State {
-        /// Which key.
+        /// The key.
         key: u64,
-        /// Commit and version.
+        /// The commit and version that the read returned.
         seen: Option<(u64, u64)>,
-        /// Exclusive end of the events that had been read, or acknowledged, before the state was.
+        /// The offset after the last event that had been read or acknowledged when the read began.
         floor: u64,
     },
 }
 
-/// What a commit does to the state.
+/// A commit's state changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Keys it sets.
@@ -78,7 +78,7 @@ struct Read {
     floor: u64,
 }
 
-/// Takes what is seen, in any order that keeps what each reader saw in its own.
+/// Collects what clients observe. Each reader's observations must arrive in order.
 #[derive(Debug, Default)]
 pub struct Checker {
     commits: BTreeMap<u64, Changes>,
@@ -86,23 +86,23 @@ pub struct Checker {
     refused: Vec<u64>,
     events: Vec<(u64, u64)>,
     reads: Vec<Read>,
-    /// Everything below is known to somebody. Exclusive.
+    /// The offset after the last event that any client has seen.
     floor: u64,
 }
 
 impl Checker {
-    /// A commit is sent, the first time.
+    /// Records the first attempt of a commit.
     pub fn sent(&mut self, commit: u64, changes: Changes) {
         self.commits.insert(commit, changes);
     }
 
-    /// It was answered: it is there.
+    /// Records that a commit was acknowledged.
     pub fn acked(&mut self, commit: u64, offset: u64) {
         self.acked.push((commit, offset));
         self.floor = self.floor.max(offset + 1);
     }
 
-    /// It was answered: it is not there, and never will be.
+    /// Records that a commit was definitely refused.
     pub fn refused(&mut self, commit: u64) {
         self.refused.push(commit);
     }
@@ -113,19 +113,19 @@ impl Checker {
         self.floor = self.floor.max(offset + 1);
     }
 
-    /// Where a read of the state that begins now must not be behind.
+    /// The offset below which a read that begins now must reflect every commit.
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// A key was read: the commit whose value it has, and the version. `floor` is what [`Self::floor`] was when the read
-    /// began.
+    /// Records a state read. `seen` is the commit and version that it returned. `floor` is the value of
+    /// [`Self::floor`] when the read began.
     pub fn state(&mut self, key: u64, seen: Option<(u64, u64)>, floor: u64) {
         self.reads.push(Read { key, seen, floor });
     }
 
-    /// Holds everything against the log: offsets with their commits, in order. Other records are left out.
+    /// Compares all observations with `log`, which lists each commit's offset and number in order.
     #[must_use]
     pub fn finish(&self, log: &[(u64, u64)]) -> Vec<Broken> {
         let at: BTreeMap<u64, u64> = log.iter().copied().collect();
@@ -188,9 +188,9 @@ impl Checker {
     }
 }
 
-/// Whether some place at or after the floor has this state. `history` is what the log did to the key.
+/// Whether the key had this state at or after the floor. `history` lists the log's changes to the key.
 fn is_possible(history: &[(u64, Option<u64>)], read: &Read) -> bool {
-    // What holds at the floor, and everything after it.
+    // The state at the floor counts, and so does every later one.
     let before = history.partition_point(|(offset, _)| *offset < read.floor);
     let at_floor = history.get(..before).and_then(<[_]>::last);
     let later = history.get(before..).unwrap_or_default();
@@ -233,7 +233,7 @@ mod tests {
     const LOG: &[(u64, u64)] = &[(10, 1), (11, 2), (12, 3)];
 
     #[test]
-    fn what_the_log_says_is_right_for_every_reader() {
+    fn reads_that_match_the_log_pass() {
         let mut checker = checker();
         checker.state(7, None, 0);
         checker.acked(1, 10);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_without_its_state_is_found_and_so_is_a_state_without_its_event() {
+    fn an_event_without_its_state_or_a_state_without_its_event_is_caught() {
         let mut without_state = checker();
         without_state.event(12, 3);
         without_state.state(8, None, without_state.floor());
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_older_than_what_was_seen_before_is_found() {
+    fn a_stale_state_read_is_caught() {
         let mut checker = checker();
         checker.acked(2, 11);
         checker.state(7, Some((1, 10)), checker.floor());
@@ -273,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_under_another_version_is_found() {
+    fn a_value_with_the_wrong_version_is_caught() {
         let mut checker = checker();
         checker.state(7, Some((1, 11)), 0);
         assert_eq!(checker.finish(LOG).len(), 1);
     }
 
     #[test]
-    fn a_commit_is_there_once_or_never_as_it_was_answered() {
+    fn repeated_lost_and_refused_commits_are_caught() {
         let mut checker = checker();
         checker.acked(1, 10);
         checker.refused(2);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_of_events_sees_what_is_in_the_log() {
+    fn an_event_that_differs_from_the_log_is_caught() {
         let mut checker = checker();
         checker.event(11, 1);
         let found = checker.finish(LOG);

@@ -1,4 +1,4 @@
-//! One counter, one call at a time: a sum, and what was added under idempotency keys.
+//! The sequential model of a counter: a sum, and the adds made with idempotency keys.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,30 @@ use super::linear::Sequential;
 #[derive(Debug)]
 pub struct Counter;
 
-/// What it has come to.
+/// A counter's state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Counted {
-    /// `None`: never added to.
+    /// `None` before the first add.
     sum: Option<i64>,
-    /// By idempotency key, the sum that was answered.
+    /// The sum that was returned for each idempotency key.
     once: BTreeMap<u64, i64>,
 }
 
 /// One call.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// Add.
+    /// Adds to the counter.
     Add {
-        /// How much.
+        /// The amount to add.
         delta: i64,
         /// The number of its idempotency key. The same key comes with the same delta.
         once: Option<u64>,
-        /// The sum afterwards; `None`: nobody knows whether it was added.
+        /// The new sum, or `None` if the outcome is unknown.
         answer: Option<i64>,
     },
-    /// Read.
+    /// Reads the sum.
     Sum {
-        /// `None`: never added to.
+        /// `None` before the first add.
         answer: Option<i64>,
     },
 }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_add_sent_again_under_its_key_is_answered_as_before_and_counts_once() {
+    fn an_add_repeated_with_its_idempotency_key_counts_once() {
         let again = [
             add(2, Some(1), None),
             add(2, Some(1), Some(2)),

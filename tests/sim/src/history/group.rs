@@ -1,74 +1,76 @@
-//! The rules of a consumer group over one shard, held against what consumers were told.
+//! Checks the answers that consumers got against the rules of a consumer group on one shard.
 //!
-//! What was acknowledged is not handed out again. What was not is, or is set aside. The attempts of a record grow and
-//! stay within their bound. First deliveries come in the order of offsets. While one consumer has a record, no other
-//! gets it. And when everybody has finished, nothing was skipped.
+//! * An acknowledged record is not delivered again. Any other record is redelivered or set aside.
+//! * A record's attempt number rises and stays within the limit.
+//! * First deliveries come in offset order.
+//! * Only one consumer holds a record at a time.
+//! * When all consumers have finished, no record has been skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A rule that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// It was finished.
-    #[error("offset {offset} was acknowledged and came again, for the {attempts}th time")]
+    /// An acknowledged record was delivered again.
+    #[error("offset {offset} was acknowledged and came again as attempt {attempts}")]
     AckedAgain {
-        /// Which.
+        /// The record's offset.
         offset: u64,
-        /// The attempt it came with.
+        /// The attempt number of the new delivery.
         attempts: u32,
     },
-    /// The number of an attempt does not follow.
-    #[error("offset {offset} came with attempt {attempts} after {before}, of {limit}")]
+    /// The attempt number did not rise, or exceeded the limit.
+    #[error("offset {offset} came with attempt {attempts} after {before}; the limit is {limit}")]
     Attempts {
-        /// Which.
+        /// The record's offset.
         offset: u64,
-        /// What it came with.
+        /// The attempt number of this delivery.
         attempts: u32,
-        /// The highest before.
+        /// The highest earlier attempt number.
         before: u32,
         /// The highest allowed.
         limit: u32,
     },
-    /// An earlier record was to come first.
+    /// First deliveries were out of order.
     #[error("offset {offset} came for the first time after {before}")]
     Order {
-        /// Which.
+        /// The record's offset.
         offset: u64,
-        /// What had come for the first time before.
+        /// The higher offset that was delivered earlier.
         before: u64,
     },
-    /// Two have it.
-    #[error("offset {offset} went to consumer {to} while {has} had it")]
+    /// Two consumers held the same record.
+    #[error("offset {offset} went to consumer {to} while consumer {has} had it")]
     Shared {
-        /// Which.
+        /// The record's offset.
         offset: u64,
-        /// Who got it.
+        /// The consumer that received the record.
         to: u64,
-        /// Who had it.
+        /// The consumer that still held it.
         has: u64,
     },
-    /// It is not in the log.
-    #[error("offset {offset} came and the log ends at {end}")]
+    /// A delivered record is not in the log.
+    #[error("offset {offset} was delivered, but the log ends at {end}")]
     Invented {
-        /// Which.
+        /// The record's offset.
         offset: u64,
         /// Exclusive end of the log.
         end: u64,
     },
-    /// Everybody has finished and it was neither acknowledged nor set aside.
+    /// At the end, a record was neither acknowledged nor set aside.
     #[error("offset {offset} was skipped: it is neither acknowledged nor set aside")]
     Skipped {
-        /// Which.
+        /// The record's offset.
         offset: u64,
     },
-    /// Set aside although it could have been tried again, or was finished.
+    /// A record was set aside although it had attempts left or was acknowledged.
     #[error("offset {offset} was set aside after attempt {attempts} of {limit}")]
     SetAside {
-        /// Which.
+        /// The record's offset.
         offset: u64,
-        /// The attempts it had.
+        /// The number of attempts made.
         attempts: u32,
-        /// The attempts it may have.
+        /// The number of attempts allowed.
         limit: u32,
     },
 }
@@ -76,54 +78,54 @@ pub enum Broken {
 /// A record on its way to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivered {
-    /// Who gets it.
+    /// The consumer that receives the record.
     pub consumer: u64,
-    /// Which.
+    /// The record's offset.
     pub offset: u64,
-    /// The attempt it comes with, from 1.
+    /// The attempt number, counting from 1.
     pub attempts: u32,
-    /// When the poll began, as [`Checker::now`] had it.
+    /// The value of [`Checker::now`] when the poll began.
     pub asked: u64,
-    /// By the broker's clock: when it was handed out, in milliseconds.
+    /// The time of delivery, in milliseconds on the broker's clock.
     pub at_ms: u64,
-    /// By the broker's clock: it is this consumer's until then. Exclusive.
+    /// The time at which the claim expires, in milliseconds on the broker's clock.
     pub until_ms: u64,
 }
 
 /// A record that was set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Aside {
-    /// Which.
+    /// The record's offset.
     pub offset: u64,
-    /// How often it was handed out.
+    /// The number of deliveries.
     pub attempts: u32,
-    /// By the broker's clock: when, in milliseconds.
+    /// When the record was set aside, in milliseconds on the broker's clock.
     pub at_ms: u64,
 }
 
-/// What became of an acknowledgement.
+/// The outcome of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
-    /// It stands.
+    /// The broker accepted it.
     Done,
-    /// It was refused: nothing changed.
+    /// The broker refused it, and nothing changed.
     Refused,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// What is known of one record.
+/// The known state of one record.
 #[derive(Clone, Debug, Default)]
 struct Known {
     attempts: u32,
-    /// The acknowledgement was there at this instant, and at this time by the broker's clock.
+    /// When the ack was confirmed: the checker's instant, and the time on the broker's clock.
     acked: Option<(u64, u64)>,
-    /// It may be finished, and nobody was told.
+    /// An ack was sent, and its outcome is unknown.
     maybe_acked: bool,
     holder: Option<(u64, u64)>,
 }
 
-/// Takes what happens in the order in which it is seen.
+/// Checks events in the order in which they are observed.
 #[derive(Debug)]
 pub struct Checker {
     attempts_max: u32,
@@ -135,7 +137,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Of a group whose records are set aside after so many attempts.
+    /// Creates a checker for a group that sets records aside after `attempts_max` attempts.
     #[must_use]
     pub fn new(attempts_max: u32) -> Self {
         Self {
@@ -148,13 +150,13 @@ impl Checker {
         }
     }
 
-    /// A moment that is later than all before, to remember when something began.
+    /// Returns an instant later than all earlier ones, to mark the start of a call.
     pub fn now(&mut self) -> u64 {
         self.now += 1;
         self.now
     }
 
-    /// The log reaches to here. Exclusive.
+    /// Records that the log has grown to `end`, exclusive.
     pub fn appended(&mut self, end: u64) {
         self.end = self.end.max(end);
     }
@@ -188,7 +190,7 @@ impl Checker {
         }
         known.attempts = before.max(attempts);
         known.holder = Some((what.consumer, what.until_ms));
-        // Of a first delivery that nobody heard of, only the second is seen; it may come late.
+        // If a first delivery was lost, the checker sees only the second, which may be out of order.
         if attempts == 1 {
             if let Some(before) = self.first
                 && before > offset
@@ -199,8 +201,8 @@ impl Checker {
         }
     }
 
-    /// An acknowledgement was answered at this time by the broker's clock, or is given up. One that comes after its
-    /// record was set aside is answered as done, too: it repeats what is settled.
+    /// Records the outcome of an ack, at a time on the broker's clock. The broker also accepts an ack for a record
+    /// that it has already set aside.
     pub fn acked(&mut self, offset: u64, outcome: Settled, at_ms: u64) {
         let now = self.now();
         let known = self.known.entry(offset).or_default();
@@ -212,27 +214,27 @@ impl Checker {
         known.holder = None;
     }
 
-    /// Somebody gave a record back, or tried to: it may go to anybody.
+    /// Records an attempt to give a record back. Any consumer may now receive it.
     pub fn given_back(&mut self, offset: u64) {
         self.known.entry(offset).or_default().holder = None;
     }
 
-    /// A consumer asks for what it had on an earlier connection: that is not its own any more, whoever gets it.
+    /// Records that a consumer reclaims the records of its earlier connection. Any consumer may now receive them.
     pub fn reclaims(&mut self, consumer: u64) {
         for known in self.known.values_mut() {
             known.holder = known.holder.filter(|(has, _)| *has != consumer);
         }
     }
 
-    /// The broker started again: nobody has anything.
+    /// Records a broker restart, which ends all claims.
     pub fn restarted(&mut self) {
         self.known
             .values_mut()
             .for_each(|known| known.holder = None);
     }
 
-    /// Everybody has finished: no poll finds anything. `aside` are the records set aside, `start` the first offset
-    /// of the group.
+    /// Runs the final checks, once polls find no more records. `start` is the group's first offset, and `aside`
+    /// lists the records that were set aside.
     pub fn finished(&mut self, start: u64, aside: &[Aside]) {
         let limit = self.attempts_max;
         for Aside {
@@ -263,7 +265,7 @@ impl Checker {
         }
     }
 
-    /// What was found since the last call.
+    /// Returns the violations found since the last call.
     pub fn take(&mut self) -> Vec<Broken> {
         std::mem::take(&mut self.broken)
     }
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_handed_out_in_order_and_finished_is_right() {
+    fn a_history_that_follows_the_rules_passes() {
         let mut checker = checker(3);
         for offset in 0..3 {
             deliver(&mut checker, 1, offset, 1);
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_does_not_come_again_but_to_a_poll_that_began_before() {
+    fn an_acknowledged_record_may_come_again_only_to_an_earlier_poll() {
         let mut checker = checker(1);
         let asked = checker.now();
         deliver(&mut checker, 1, 0, 1);
@@ -372,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_what_another_has() {
+    fn a_claimed_record_does_not_go_to_another_consumer() {
         let mut checker = checker(1);
         deliver(&mut checker, 1, 0, 1);
         deliver(&mut checker, 2, 0, 2);

@@ -1,17 +1,18 @@
-//! The rules of a group in which the broker shares out (KIP-848), as its members can tell.
+//! Checks, from the members' side, the rules of a Kafka group whose partitions the broker assigns (KIP-848).
 //!
-//! A member works on what it was told until it hears otherwise, leaves, or is silent for its session. Until then nobody else
-//! is told of any of it, whatever becomes of the coordinator; nor is the member forgotten. Epochs only grow.
+//! A member keeps its partitions until it gets a new assignment, leaves, or lets its session expire. Until then the
+//! coordinator must not forget the member or assign those partitions to another, even across a restart. Epochs
+//! never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::TimeMs;
 
-/// What members were told.
+/// The assignments that members have received.
 #[derive(Debug, Default)]
 pub struct Holders {
     members: BTreeMap<String, Holder>,
-    /// The largest epoch that anybody was told.
+    /// The highest epoch that any member has received.
     newest: i64,
     broken: Vec<String>,
 }
@@ -20,27 +21,27 @@ pub struct Holders {
 struct Holder {
     epoch: i64,
     held: BTreeSet<u32>,
-    /// The coordinator may not take it for dead before.
+    /// The end of the member's session.
     until: TimeMs,
 }
 
 impl Holders {
-    /// A rule was broken that only its finder can see.
+    /// Records a violation that the caller found.
     pub fn broken(&mut self, what: String) {
         self.broken.push(what);
     }
 
-    /// The largest epoch that anybody was told.
+    /// The highest epoch that any member has received.
     #[must_use]
     pub fn newest(&self) -> i64 {
         self.newest
     }
 
-    /// The coordinator heard a member, whose session it is until `until`.
+    /// Records a heartbeat that extends a member's session to `until`.
     pub fn heard(&mut self, member: &str, now: TimeMs, until: TimeMs) {
         if let Some(holder) = self.members.get_mut(member) {
             if holder.until <= now {
-                // It was silent for too long: what it had may be another's, until it is told again.
+                // The session has expired, so other members may now hold these partitions.
                 holder.held.clear();
             }
             holder.until = until;
@@ -53,7 +54,8 @@ impl Holders {
         }
     }
 
-    /// A member was told its epoch and what it may hold. `least` is for one that joins: the smallest epoch it can have.
+    /// Records that a member received its epoch and assignment. For a joining member, `least` is the lowest valid
+    /// epoch.
     pub fn told(
         &mut self,
         member: &str,
@@ -69,7 +71,7 @@ impl Holders {
                 && let Some(partition) = both
             {
                 self.broken.push(format!(
-                    "{member} was told that partition {partition} is its own, and {other} has not given it back"
+                    "{member} was assigned partition {partition}, but {other} has not given it back"
                 ));
             }
         }
@@ -77,7 +79,7 @@ impl Holders {
         let least = least.unwrap_or(holder.epoch);
         if epoch < least {
             self.broken.push(format!(
-                "{member} was told epoch {epoch}, and {least} is the smallest it can have"
+                "{member} got epoch {epoch}, but its epoch must be at least {least}"
             ));
         }
         holder.epoch = epoch;
@@ -85,12 +87,12 @@ impl Holders {
         self.newest = self.newest.max(epoch);
     }
 
-    /// A member gave everything up, and said so.
+    /// Records that a member left the group.
     pub fn gone(&mut self, member: &str) {
         self.members.remove(member);
     }
 
-    /// A member that goes on was told that it is none.
+    /// Records that the coordinator refused an active member as unknown.
     pub fn refused(&mut self, member: &str, now: TimeMs, why: &str) {
         if let Some(holder) = self.members.remove(member)
             && holder.until > now
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_anothers_once_it_was_given_back_or_its_session_is_over() {
+    fn a_partition_moves_only_after_it_is_released_or_the_session_expires() {
         assert_eq!(wants_both(&mut two_members(), 9), 1);
         assert_eq!(wants_both(&mut two_members(), 10), 0);
         let mut holders = two_members();
@@ -137,7 +139,7 @@ mod tests {
         let mut holders = two_members();
         holders.gone("a");
         assert_eq!(wants_both(&mut holders, 3), 0);
-        // Being heard in time prolongs it; too late does not bring it back.
+        // A timely heartbeat extends the session. A late one does not restore the partition.
         let mut holders = two_members();
         holders.heard("a", TimeMs(9), TimeMs(19));
         assert_eq!(wants_both(&mut holders, 18), 1);
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_only_grow_and_who_is_heard_is_not_forgotten() {
+    fn epochs_never_decrease_and_live_members_are_not_forgotten() {
         let mut holders = two_members();
         holders.told("a", TimeMs(2), None, 0, &BTreeSet::new());
         assert_eq!(holders.finish().len(), 1);

@@ -1,31 +1,32 @@
-//! Whether calls that overlapped could have happened one at a time, each between its beginning and its end.
+//! Checks linearizability: whether overlapping calls could have happened one at a time, each between its start and
+//! its end.
 //!
-//! Configurations are carried from event to event: a state, and the calls under way that have had their effect
-//! already. When a call ends, only those survive in which its effect, with the answer it gave, lies before (Lowe,
-//! "Testing for linearizability", just-in-time linearization). A call whose outcome nobody was told may have had its
-//! effect or not, but has it before its end: who records it ends it when its broker is gone.
+//! This is just-in-time linearization (Lowe, "Testing for linearizability"). The checker tracks a set of
+//! configurations, each a state plus the open calls that have already taken effect. When a call ends, it keeps only
+//! the configurations in which that call has taken effect with the observed answer. A call with an unknown outcome
+//! takes effect before its end or never. Callers end such a call when its broker stops.
 
 use std::collections::BTreeSet;
 
-/// What is checked, when it does one thing at a time.
+/// A model of an object that handles one call at a time.
 pub trait Sequential {
-    /// All there is to it.
+    /// The object's whole state.
     type State: Clone + Ord;
     /// A call together with its answer.
     type Call;
 
-    /// The states in which the call can leave this one. None: from this state it cannot have answered so.
+    /// Returns the states that `call` can lead to from `state`. An empty list means that its answer is impossible.
     fn after(&self, state: &Self::State, call: &Self::Call) -> Vec<Self::State>;
 }
 
-/// A call and its time. Instants of different events differ.
+/// A call with its start and end. No two events share an instant.
 #[derive(Clone, Debug)]
 pub struct Timed<C> {
-    /// What was asked and answered.
+    /// The request and its answer.
     pub call: C,
-    /// When it was asked.
+    /// When the request was sent.
     pub began: u64,
-    /// When the answer was there, or could not come any more.
+    /// When the answer arrived, or could no longer arrive.
     pub ended: u64,
     /// The outcome is known. Otherwise the call may have done nothing.
     pub is_known: bool,
@@ -40,23 +41,23 @@ pub enum NotLinear {
         /// Its index in the history.
         call: usize,
     },
-    /// There are more possibilities than are looked at: the history must be made of fewer calls at once.
+    /// The search exceeded its limit. The history needs fewer concurrent calls.
     #[error("over {limit} possibilities at call {call}")]
     TooMany {
-        /// Where.
+        /// The call's index in the history.
         call: usize,
-        /// How many are looked at.
+        /// The limit on configurations.
         limit: usize,
     },
 }
 
-/// Possibilities that are looked at between two events.
+/// The most configurations to explore between two events.
 const CONFIGURATIONS_MAX: usize = 200_000;
 
-/// A state, and the calls under way that lead to it.
+/// A state, and the open calls that have already taken effect in it.
 type Configuration<S> = (S, BTreeSet<usize>);
 
-/// Looks for an order.
+/// Searches for a sequential order that explains the history.
 ///
 /// # Errors
 /// [`NotLinear`] at the first call whose answer no order explains.
@@ -84,7 +85,7 @@ pub fn check<M: Sequential>(
     Ok(())
 }
 
-/// The configurations in which a call has had its effect when it ends.
+/// Returns the configurations in which the call `ending` has taken effect.
 fn explain<M: Sequential>(
     model: &M,
     history: &[Timed<M::Call>],
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_beside_a_write_may_see_either_and_reads_after_it_only_the_new() {
+    fn a_concurrent_read_may_see_either_value_and_a_later_read_only_the_new() {
         let beside = history(vec![
             (1, 9, Call::Set(7)),
             (2, 3, Call::Get(0)),
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_reader_has_seen_another_may_not_unsee() {
+    fn a_read_may_not_return_an_older_value_than_an_earlier_read() {
         let back = history(vec![
             (1, 9, Call::Set(7)),
             (2, 3, Call::Get(7)),
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_have_happened_or_not_but_not_after_its_end() {
+    fn a_write_with_an_unknown_outcome_takes_effect_before_its_end_or_never() {
         let unknown = |seen: [u8; 2]| {
             let mut history = history(vec![
                 (1, 5, Call::Set(7)),

@@ -1,10 +1,10 @@
-//! Checkers of what clients were told. They know nothing of an engine: they hold a history, what was asked and what was
-//! answered and when, against the rules of a reading.
+//! Checks histories of client requests and answers against the rules for each kind of data. The checkers know
+//! nothing about the engine.
 //!
-//! [`linear`] says whether a history could have happened one operation at a time; [`register`] and [`counter`] are what
-//! one key of a cache and one counter do then. [`group`] holds the rules of consumer groups, [`commit`] those of
-//! commits, [`team`] and [`holders`] those of groups of the Kafka protocol. Each is shown good and bad histories in its own
-//! tests, and brokers that are broken on purpose by `tests/readings.rs`.
+//! [`linear`] checks linearizability, with [`register`] as the model of a cache key and [`counter`] as that of a
+//! counter. [`group`] checks consumer groups, [`commit`] checks commits, and [`team`] and [`holders`] check Kafka
+//! groups. Each checker's own tests give it good and bad histories, and `tests/readings.rs` runs it against broken
+//! twins.
 
 pub mod commit;
 pub mod counter;

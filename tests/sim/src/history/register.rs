@@ -1,4 +1,4 @@
-//! One key of a cache, one call at a time: a value, its version, and when it expires.
+//! The sequential model of a cache key: its value, version and expiry.
 
 use super::linear::Sequential;
 
@@ -6,11 +6,11 @@ use super::linear::Sequential;
 #[derive(Debug)]
 pub struct Register;
 
-/// What a key holds.
+/// The state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Held {
     entry: Option<Entry>,
-    /// The newest version that is known to have been given out: later ones are larger.
+    /// The highest version observed so far. Later writes must get higher ones.
     newest: Option<u64>,
 }
 
@@ -18,25 +18,25 @@ pub struct Held {
 struct Entry {
     /// Values are told apart by the number of the put that wrote them.
     value: u64,
-    /// `None` until somebody is told.
+    /// `None` until an answer reveals it.
     version: Option<u64>,
-    /// The entry expires between these two times, both included; `None`: never.
+    /// The earliest and latest time of expiry, inclusive. `None` if the entry never expires.
     expires: Option<(u64, u64)>,
 }
 
-/// When something happened, by the broker's clock in milliseconds: between these two, both included.
+/// The inclusive range of times in which something happened, in milliseconds on the broker's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Not before.
+    /// The earliest time.
     pub from: u64,
-    /// Not after.
+    /// The latest time.
     pub to: u64,
 }
 
-/// What a conditional write asks for.
+/// The condition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {
-    /// Nothing.
+    /// No condition.
     Anything,
     /// No live entry.
     Absent,
@@ -44,58 +44,58 @@ pub enum Expect {
     Version(u64),
 }
 
-/// What a write was answered with.
+/// The answer to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// It is done: the version of a put, and what a delete took away (value and version).
+    /// The write succeeded.
     Done {
-        /// Of a put.
+        /// The version that a put created.
         version: Option<u64>,
-        /// By a delete.
+        /// The value and version that a delete removed.
         removed: Option<(u64, u64)>,
     },
-    /// The condition did not hold; the version of the live entry.
+    /// The condition failed. Holds the version of the live entry, if any.
     Unmet(Option<u64>),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// One call, and when the broker can have looked at the clock for it.
+/// One call, with the window in which the broker may have read its clock.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// Set it.
+    /// Sets the key.
     Put {
         /// The number of this put.
         value: u64,
-        /// For how long, in milliseconds.
+        /// The time to live, in milliseconds.
         ttl: Option<u64>,
-        /// If.
+        /// The condition.
         expect: Expect,
-        /// When.
+        /// When the broker handled the call.
         window: Window,
-        /// What came of it.
+        /// The outcome.
         answer: Written,
     },
-    /// Remove it.
+    /// Deletes the key.
     Delete {
-        /// If.
+        /// The condition.
         expect: Expect,
-        /// When.
+        /// When the broker handled the call.
         window: Window,
-        /// What came of it.
+        /// The outcome.
         answer: Written,
     },
-    /// Read it: the value and its version.
+    /// Reads the key.
     Get {
-        /// When.
+        /// When the broker handled the call.
         window: Window,
-        /// What was there.
+        /// The value and version that were read.
         answer: Option<(u64, u64)>,
     },
 }
 
 impl Held {
-    /// The ways in which this can look within a window: with the live entry, without one, or either.
+    /// The possible views of the key within a window: the live entry, no entry, or both if it may have expired.
     fn views(&self, window: Window) -> impl Iterator<Item = Option<&Entry>> {
         let expires = |entry: &Entry| entry.expires;
         let live = self
@@ -109,7 +109,7 @@ impl Held {
         live.map(Some).into_iter().chain(gone.then_some(None))
     }
 
-    /// The same, once somebody was told that the live entry has this version.
+    /// The state after an answer reveals the live entry's version. `None` if that version is impossible.
     fn told(&self, version: u64) -> Option<Self> {
         let entry = self.entry.as_ref()?;
         match entry.version {
@@ -134,17 +134,17 @@ impl Held {
         }
     }
 
-    /// What an answer about the live entry leaves: it had this version, or there was none.
+    /// The state after an answer reports the live entry's version, or that there is no entry.
     fn seen(&self, view: Option<&Entry>, version: Option<u64>) -> Option<Self> {
         match (view, version) {
             (Some(_), Some(version)) => self.told(version),
-            // What expired stays written down: a call that began earlier may have been decided while it was live.
+            // Keep an expired entry: a call that began earlier may have been decided while it was still live.
             (None, None) => Some(self.clone()),
             (Some(_), None) | (None, Some(_)) => None,
         }
     }
 
-    /// The states in which the condition holds, with what is live then; or in which it does not.
+    /// Evaluates the condition in each possible view. Returns each resulting state, and whether the condition held.
     fn judged(&self, expect: Expect, window: Window) -> Vec<(Self, bool)> {
         let mut judged = Vec::new();
         for view in self.views(window) {
@@ -262,7 +262,7 @@ fn delete(state: &Held, expect: Expect, window: Window, answer: Written) -> Vec<
     }
 }
 
-/// The condition did not hold, and the live entry was this one.
+/// The states in which the condition fails and the live entry has the version `current`.
 fn unmet(state: &Held, expect: Expect, window: Window, current: Option<u64>) -> Vec<Held> {
     let fails = match (expect, current) {
         (Expect::Anything, _) | (Expect::Absent, None) => false,
@@ -311,7 +311,7 @@ mod tests {
         }
     }
 
-    /// One call after the other.
+    /// Checks calls that do not overlap.
     fn row(calls: impl IntoIterator<Item = Call>) -> Result<(), NotLinear> {
         let timed = |(index, call): (usize, Call)| {
             let is_known = !matches!(
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_ask_for_absence_one_wins() {
+    fn only_one_of_two_puts_if_absent_succeeds() {
         let win = |value, version| if_(Expect::Absent, value, done(version));
         assert_eq!(row([win(1, 5), win(2, 6)]), unexplained(1));
         let lost = if_(Expect::Absent, 2, Written::Unmet(Some(5)));
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conditional_write_that_is_done_had_its_version_and_one_that_is_not_had_another() {
+    fn a_conditional_write_succeeds_exactly_when_the_version_matches() {
         let swap = |answer| if_(Expect::Version(5), 2, answer);
         assert_eq!(row([put(1, done(5)), swap(done(6))]), Ok(()));
         assert_eq!(row([put(1, done(4)), swap(done(6))]), unexplained(1));

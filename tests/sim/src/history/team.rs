@@ -1,29 +1,29 @@
-//! The rules of groups of the Kafka protocol that share out themselves: generations only grow, one generation has one leader
-//! and gives a partition to one member. And of positions in any group: one that was acknowledged is there until a later one
-//! takes its place.
+//! Checks the rules of classic Kafka groups, whose members assign the partitions themselves. Generations never
+//! decrease, and each has one leader and one owner for each partition. It also checks, for any Kafka group, that an
+//! acknowledged offset commit stays until a later one replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What became of a commit, as its member knows it.
+/// The outcome of an offset commit, as the member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was acknowledged.
     Done,
     /// It was refused: the log does not have it.
     Refused,
-    /// Nobody was told, or that it is not known.
+    /// No answer arrived, or the answer said that the outcome is unknown.
     Unknown,
 }
 
-/// What members were told.
+/// Checks the answers that members received.
 #[derive(Debug, Default)]
 pub struct Checker {
-    /// The largest generation that anybody was told of, by group.
+    /// The highest generation that any member has seen, by group.
     newest: BTreeMap<String, u32>,
-    /// The largest of those before the last restart.
+    /// The value of `newest` at the last restart.
     before: BTreeMap<String, u32>,
     leaders: BTreeMap<(String, u32), String>,
-    /// Whom a generation gave a partition.
+    /// The owner of each partition, by group and generation.
     owners: BTreeMap<(String, u32, u32), String>,
     /// Commits of a group and partition, in the order in which they were decided.
     commits: BTreeMap<(String, u32), Vec<u64>>,
@@ -32,22 +32,22 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// The coordinator begins anew, from its log.
+    /// Records that the coordinator restarted from its log.
     pub fn restarted(&mut self) {
         self.before.clone_from(&self.newest);
     }
 
-    /// A rule was broken that only its finder can see.
+    /// Records a violation that the caller found.
     pub fn broken(&mut self, what: String) {
         self.broken.push(what);
     }
 
-    /// A member was told that it is in a generation, and who leads that.
+    /// Records that a member joined a generation with this leader.
     pub fn joined(&mut self, group: &str, generation: u32, leader: &str) {
         let before = self.before.get(group).copied().unwrap_or(0);
         if generation <= before {
             self.broken(format!(
-                "{group}: generation {generation} after a restart, and {before} before"
+                "{group}: generation {generation} was issued after a restart, but {before} was reached before it"
             ));
         }
         let newest = self.newest.entry(group.to_owned()).or_default();
@@ -84,18 +84,18 @@ impl Checker {
         }
     }
 
-    /// A member asks for a position; commits are counted, and one is a later position than those before it.
+    /// Records an offset commit. Commits are numbered in rising order, and the number is also the committed offset.
     pub fn commits(&mut self, group: &str, partition: u32, commit: u64) {
         let key = (group.to_owned(), partition);
         self.commits.entry(key).or_default().push(commit);
     }
 
-    /// What came of a commit. The first word counts.
+    /// Records a commit's outcome. Only the first outcome counts.
     pub fn answered(&mut self, commit: u64, outcome: Outcome) {
         self.outcomes.entry(commit).or_insert(outcome);
     }
 
-    /// The positions that a coordinator begins with.
+    /// Checks the offsets that a coordinator recovered from its log.
     pub fn found(&mut self, group: &str, positions: &BTreeMap<u32, u64>) {
         let outcome = |commit: &u64| self.outcomes.get(commit).copied();
         let mut broken = Vec::new();
@@ -112,14 +112,14 @@ impl Checker {
             if refused || at < acked || (found.is_some() && at.is_none()) {
                 let last = acked.and_then(|acked| commits.get(acked));
                 broken.push(format!(
-                    "{group}: partition {partition} is at {found:?}, and {last:?} was acknowledged"
+                    "{group}: partition {partition} is at {found:?}, but {last:?} was acknowledged"
                 ));
             }
         }
         self.broken.extend(broken);
     }
 
-    /// Commits that were acknowledged.
+    /// The number of acknowledged commits.
     #[must_use]
     pub fn acked(&self) -> u64 {
         let done = self.outcomes.values().filter(|it| **it == Outcome::Done);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_may_be_later_than_the_last_that_was_acknowledged_and_never_earlier() {
+    fn a_recovered_offset_is_never_older_than_the_last_acknowledged_one() {
         let mut checker = Checker::default();
         for (commit, outcome) in [
             (1, Some(Outcome::Done)),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn one_generation_has_one_leader_and_gives_a_partition_once_and_is_not_given_out_again() {
+    fn a_generation_is_issued_once_with_one_leader_and_one_owner_per_partition() {
         let mut checker = Checker::default();
         checker.joined("g", 1, "a");
         checker.joined("g", 1, "a");

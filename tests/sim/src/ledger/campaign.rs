@@ -1,36 +1,36 @@
-//! Many runs, and the sum of them.
+//! Runs many seeds and sums up the results.
 
 use std::fmt;
 use std::io::Write;
 
 use super::{Outcome, Plan, Tally, Twin, Violation, run, run_twice};
 
-/// How much is run.
+/// The settings of a campaign.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     /// How many seeds.
     pub seeds: u64,
-    /// The first; the others follow it.
+    /// The first seed; the others follow it.
     pub seed: u64,
-    /// What is broken on purpose.
+    /// The deliberate defect, if any.
     pub twin: Twin,
 }
 
-/// What came of it.
+/// The results of a campaign.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// Seeds that were run.
     pub runs: u64,
-    /// The sum of all.
+    /// The counts, summed over all runs.
     pub tally: Tally,
     /// The seed that broke a promise, and how.
     pub broken: Option<(u64, Vec<Violation>)>,
 }
 
-/// Every so many runs one is run twice, to see that its seed is all there is to it.
+/// One seed in this many runs twice, to check that runs are deterministic.
 const TWICE_EVERY: u64 = 16;
 
-/// A line of progress is written after so many seeds.
+/// The number of seeds between progress lines.
 const PROGRESS_EVERY: u64 = 50;
 
 impl Campaign {
@@ -54,7 +54,7 @@ impl Campaign {
                 break;
             }
             if summary.runs.is_multiple_of(PROGRESS_EVERY) {
-                // Whoever does not look misses nothing.
+                // Progress output is optional, so a failed write is ignored.
                 let _ = writeln!(
                     progress,
                     "{} seeds, {} appends done",

@@ -1,41 +1,41 @@
-//! The one history, and what clients were told of it.
+//! Checks the members' records and the clients' answers against a single history.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 
-/// What is checked.
+/// A promise of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// Members agree: one record per revision, the same everywhere, for ever.
+    /// Each revision has one record, which is the same on all members and never changes.
     Agreement,
-    /// What was acknowledged is there, at its place, whole.
+    /// An acknowledged append is in the ledger in full, at its revision.
     Durable,
-    /// What was refused is not there.
+    /// A refused append is not in the ledger.
     Refused,
-    /// No append is there twice, or in part.
+    /// No append is stored twice or in part.
     Once,
-    /// A confirmed read has everything acknowledged before it, and never goes back.
+    /// A confirmed read includes every append acknowledged before it, and never goes backwards.
     Confirmed,
-    /// A member starts again by itself, whatever ended it.
+    /// A member restarts without help after any kind of crash.
     Start,
-    /// No member stops of itself, but for its disk.
+    /// A member stops by itself only if its disk fails.
     Running,
-    /// When all is well again, everybody agrees before long.
+    /// Once the faults stop, all members soon agree.
     Liveness,
-    /// A leader that is cut off claims nothing.
+    /// An isolated leader stops claiming to lead.
     Leadership,
-    /// One seed, one run.
+    /// The same seed always gives the same run.
     Determinism,
 }
 
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The check that failed.
     pub check: Check,
-    /// How.
+    /// A description of the failure.
     pub detail: String,
 }
 
@@ -45,14 +45,14 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a client was told of an append.
+/// The outcome of an append, as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Done,
     Raced,
-    /// It was not done, and will not be.
+    /// The append definitely failed.
     Not,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unsure,
 }
 
@@ -65,18 +65,18 @@ pub(crate) struct Appended {
     pub(crate) told: Told,
 }
 
-/// Everything that was seen.
+/// The records and answers observed in a run.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Record by record, as the first member that showed it had it.
+    /// Each revision's record, as it was first seen on any member.
     records: Vec<Bytes>,
     appends: Vec<Appended>,
-    /// The newest revision that was acknowledged, or confirmed, to anybody.
+    /// The newest revision that any client has had acknowledged or confirmed.
     known: u64,
     pub(crate) violations: Vec<Violation>,
 }
 
-/// More than this says nothing more.
+/// Further violations would add no information.
 const VIOLATIONS_MAX: usize = 20;
 
 impl History {
@@ -86,7 +86,7 @@ impl History {
         }
     }
 
-    /// The newest revision that anybody was told of.
+    /// The newest revision that any client has seen.
     pub(crate) fn known(&self) -> u64 {
         self.known
     }
@@ -103,7 +103,7 @@ impl History {
         &self.appends
     }
 
-    /// A member shows records behind a revision.
+    /// Checks the records that a member has after a revision, and adds the new ones to the history.
     pub(crate) fn shown(&mut self, member: u64, after: u64, records: &[Bytes]) {
         for (at, record) in (after..).zip(records) {
             let index = usize::try_from(at).unwrap_or(usize::MAX);
@@ -111,7 +111,7 @@ impl History {
                 Some(known) if known == record => {}
                 Some(known) => {
                     let detail = format!(
-                        "member {member} has {record:?} at revision {}, and {known:?} was seen there",
+                        "member {member} has {record:?} at revision {}, but {known:?} was seen there",
                         at + 1
                     );
                     self.violate(Check::Agreement, detail);
@@ -119,7 +119,10 @@ impl History {
                 }
                 None if index == self.records.len() => self.records.push(record.clone()),
                 None => {
-                    let detail = format!("member {member} shows revision {} before others", at + 1);
+                    let detail = format!(
+                        "member {member} has revision {}, but earlier revisions are missing",
+                        at + 1
+                    );
                     self.violate(Check::Agreement, detail);
                     return;
                 }
@@ -127,7 +130,7 @@ impl History {
         }
     }
 
-    /// A client has its answer.
+    /// Records the answer to an append.
     pub(crate) fn answered(&mut self, appended: Appended) {
         if appended.told == Told::Done {
             let upto = appended.expected + appended.records.len() as u64;
@@ -136,7 +139,7 @@ impl History {
         self.appends.push(appended);
     }
 
-    /// A confirmed read came back; `known` is what anybody had been told when it began.
+    /// Checks a confirmed read. `known` is the newest revision that any client had seen when the read began.
     pub(crate) fn confirmed(&mut self, member: u64, known: u64, revision: u64) {
         if revision < known {
             let detail = format!(
@@ -147,14 +150,14 @@ impl History {
         self.known = self.known.max(revision);
     }
 
-    /// Holds everything clients were told against the history, once everybody has shown all.
+    /// Checks every answer against the history. Call it after reading all members' records.
     pub(crate) fn conclude(&mut self) {
         let mut places: BTreeMap<Bytes, Vec<u64>> = BTreeMap::new();
         for (at, record) in (0..).zip(&self.records) {
             places.entry(record.clone()).or_default().push(at);
         }
         for (record, at) in places.iter().filter(|(_, at)| at.len() > 1) {
-            let detail = format!("{record:?} is there {} times, at {at:?}", at.len());
+            let detail = format!("{record:?} is stored {} times, at {at:?}", at.len());
             self.violate(Check::Once, detail);
         }
         for appended in std::mem::take(&mut self.appends) {
@@ -174,15 +177,15 @@ impl History {
             match told {
                 Told::Done if !is_there => self.violate(
                     Check::Durable,
-                    format!("{name} was acknowledged behind {expected}, and is at {found:?}"),
+                    format!("{name} was acknowledged after revision {expected}, but is at {found:?}"),
                 ),
                 Told::Raced | Told::Not if !is_absent => self.violate(
                     Check::Refused,
-                    format!("{name} was refused ({told:?}) behind {expected}, and is at {found:?}"),
+                    format!("{name} was refused ({told:?}) after revision {expected}, but is at {found:?}"),
                 ),
                 Told::Unsure if !is_there && !is_absent => self.violate(
                     Check::Once,
-                    format!("{name} behind {expected} is there in part, at {found:?}"),
+                    format!("{name} after revision {expected} is only partly stored, at {found:?}"),
                 ),
                 Told::Done | Told::Raced | Told::Not | Told::Unsure => {}
             }

@@ -1,4 +1,4 @@
-//! Clients: they append and confirm through one member each, and remember what they are told.
+//! Simulated clients. Each appends and confirms through one member, and records the answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use super::world::World;
 use super::{Check, Twin};
 use crate::random::Random;
 
-/// How often a waiting client looks whether its member is still there.
+/// How often a waiting client checks that its member is still running.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Lives until the world is quiet.
+/// Runs a client until the load stops.
 pub(crate) async fn live(world: Arc<World>, member: u64, number: u64) {
     let mut random = Random::new(world.plan.seed ^ 0x00c1_1e47 ^ (number << 32));
     let mut names = 0_u64;
@@ -41,13 +41,13 @@ pub(crate) async fn live(world: Arc<World>, member: u64, number: u64) {
     }
 }
 
-/// Confirms once. Answers whether that worked.
+/// Makes one confirmed read, and returns whether it succeeded.
 pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bool {
     let known = world.history().known();
     let confirmed = match world.plan.twin {
         Twin::ConfirmFromLocal => Some(running.core.reach().revision),
         Twin::Sound | Twin::AckBeforeFlush | Twin::WipedVotes | Twin::ForgetVotes => {
-            match as_long_as_it_lives(running, running.core.confirm()).await {
+            match while_running(running, running.core.confirm()).await {
                 Some(Ok(revision)) => Some(revision.0),
                 Some(Err(_)) | None => None,
             }
@@ -59,7 +59,7 @@ pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bo
     world.say(format_args!("member {member} confirms {revision}"));
     world.count(|tally| tally.confirmed += 1);
     if running.core.reach().revision < revision {
-        let detail = format!("member {member} confirmed {revision}, which is not readable there");
+        let detail = format!("member {member} confirmed revision {revision}, but cannot read it");
         world.violate(Check::Confirmed, detail);
     }
     world.show(member, running);
@@ -69,7 +69,7 @@ pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bo
 
 async fn append(world: &World, running: &Running, random: &mut Random, name: String) {
     let seen = running.core.reach().revision;
-    // Some stand on what is past, as whoever decides slowly does.
+    // Some appends expect an old revision, as a slow client's would.
     let expected = match random.percent(10) {
         true => seen.saturating_sub(random.between(1, 3)),
         false => seen,
@@ -85,7 +85,7 @@ async fn append(world: &World, running: &Running, random: &mut Random, name: Str
         })
         .collect();
     let appending = running.core.append(Revision(expected), &records);
-    let answer = as_long_as_it_lives(running, appending).await;
+    let answer = while_running(running, appending).await;
     let answer = answer.filter(|_| running.is_alive());
     let told = match &answer {
         Some(Ok(())) => Told::Done,
@@ -95,7 +95,7 @@ async fn append(world: &World, running: &Running, random: &mut Random, name: Str
         )) => Told::Not,
         Some(Err(AppendRefused::Unconfirmed(_) | AppendRefused::Failed(_))) | None => Told::Unsure,
     };
-    world.say(format_args!("{name} behind {expected}: {told:?}"));
+    world.say(format_args!("{name} after revision {expected}: {told:?}"));
     world.count(|tally| match told {
         Told::Done => tally.done += 1,
         Told::Raced => tally.raced += 1,
@@ -110,8 +110,8 @@ async fn append(world: &World, running: &Running, random: &mut Random, name: Str
     });
 }
 
-/// The answer of a call, or none when the member's life ended before.
-async fn as_long_as_it_lives<T>(running: &Running, call: impl Future<Output = T>) -> Option<T> {
+/// Waits for a call's answer. Returns `None` if the member stops first.
+async fn while_running<T>(running: &Running, call: impl Future<Output = T>) -> Option<T> {
     let ended = async {
         while running.is_alive() {
             sleep(LOOK).await;

@@ -1,4 +1,4 @@
-//! The disk of one life of a member: dead when that life ends, and broken where a twin wants it.
+//! The disk of one member process. It stops working when the process ends, and carries the twin's defect.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use felix_journal::{Disk, DiskFile, Entry, SimDisk, Space};
 
 use super::Twin;
 
-/// A disk as one process sees it. What a process still does after its end reaches nothing.
+/// A disk as one process sees it. Calls fail once that process has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct LifeDisk {
     pub(crate) disk: SimDisk,
@@ -61,7 +61,7 @@ impl Disk for LifeDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.alive()?;
         let is_vote = to.file_name().is_some_and(|name| name == "vote.json");
-        // The first one makes the file; without it the directory would be refused.
+        // Let the first rename create the file, or the member would refuse the directory.
         if self.twin == Twin::ForgetVotes && is_vote && self.disk.contents(to).is_ok() {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl Disk for LifeDisk {
     }
 }
 
-/// A file of the raft log that says it is synced and is not; nor does the log's mark tell how far it went.
+/// A raft log file that only pretends to sync. Updates to the durable mark are dropped too, which hides the loss.
 #[derive(Debug)]
 struct LyingFile {
     file: Arc<dyn DiskFile>,

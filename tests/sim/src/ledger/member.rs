@@ -1,4 +1,4 @@
-//! The lives of a member.
+//! Starts, stops and inspects members. A *life* is one run of a member's process.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use super::disk::LifeDisk;
 use super::world::{MEMBERS, World};
 use crate::random::Random;
 
-/// One member: its disk, and its life if it has one.
+/// A member's disk, and its process if it is running.
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) disk: SimDisk,
-    /// How many lives it had.
+    /// How many times the member has started.
     pub(crate) life: u64,
     pub(crate) running: Option<Running>,
-    /// Revisions it has shown in this life.
+    /// The number of revisions read from the member since it started.
     pub(crate) shown: u64,
 }
 
-/// A life.
+/// A running member.
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
     pub(crate) core: Arc<Core>,
@@ -38,12 +38,12 @@ impl Running {
     }
 }
 
-/// How a life ends.
+/// How a member's process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The process is killed; what it wrote stays.
+    /// The process is killed. Its written data survives.
     Kill,
-    /// The power fails; what was not synced may be lost.
+    /// The power fails. Unsynced data may be lost.
     Power,
     /// The machine is replaced; the disk is empty.
     Wipe,
@@ -55,7 +55,7 @@ impl World {
         slots.get_mut(&member).map(look)
     }
 
-    /// The life of a member, if it has one.
+    /// The member's process, if it is running.
     pub(crate) fn running(&self, member: u64) -> Option<Running> {
         self.slot(member, |slot| slot.running.clone()).flatten()
     }
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Ends a member's life.
+    /// Ends a member's process.
     pub(crate) fn end(&self, member: u64, end: End, seed: u64) {
         self.say(format_args!("member {member} ends: {end:?}"));
         self.net.leave(member);
@@ -121,7 +121,7 @@ impl World {
             ended
         });
         if let Some(Some(running)) = ended {
-            // What it does from now on reaches neither disk nor network; this only ends its tasks.
+            // The member is already cut off from the disk and the network. This only ends its tasks.
             tokio::spawn(async move { running.core.stop().await });
         }
         self.count(|tally| match end {
@@ -131,8 +131,8 @@ impl World {
         });
     }
 
-    /// Whether the loss of one disk now can be borne: a leader with a majority behind it says that all members are voters on
-    /// the disks that they are really on.
+    /// Whether the ledger can survive losing one disk now. That requires a leader with a majority, which lists
+    /// every member as a voter on its current disk.
     pub(crate) fn bears_a_wipe(&self) -> bool {
         let Some(leader) = self.leading() else {
             return false;
@@ -155,7 +155,7 @@ impl World {
             .find(|running| running.core.leads())
     }
 
-    /// Looks at everybody: who has stopped of himself, and what new records they show.
+    /// Reads each member's new records, and restarts members that have stopped by themselves.
     pub(crate) async fn look(&self) {
         for member in MEMBERS {
             let Some(running) = self.running(member) else {
@@ -167,14 +167,14 @@ impl World {
                 if !by_disk.iter().any(|words| why.contains(words)) {
                     self.violate(Check::Running, format!("member {member} stopped: {why}"));
                 }
-                // As whoever watches over processes would.
+                // Restart the member, as a process supervisor would.
                 self.end(member, End::Kill, 0);
                 self.start(member).await;
             }
         }
     }
 
-    /// Takes what a member shows into the history.
+    /// Adds a member's new records to the history.
     pub(crate) fn show(&self, member: u64, running: &Running) {
         let upto = running.core.reach().revision;
         loop {
@@ -190,11 +190,11 @@ impl World {
                 Ok(_) => {
                     self.violate(
                         Check::Agreement,
-                        format!("member {member} hides revision {}", after + 1),
+                        format!("member {member} does not return revision {}", after + 1),
                     );
                     return;
                 }
-                // Its disk is failing; it will stop, or be restarted.
+                // The disk is failing, so the member will stop or be restarted.
                 Err(_) => return,
             }
         }
@@ -215,7 +215,7 @@ fn options(seed: u64, member: u64, life: u64) -> MemberOptions {
         cluster: cluster(),
         member,
         peers: peers.collect(),
-        // Also long after it was formed: whoever leaves it set must not be hurt.
+        // Operators may leave this set after the cluster has formed, and that must be harmless.
         forms: true,
         timing: Timing {
             heartbeat: Duration::from_millis(100),

@@ -1,12 +1,12 @@
-//! Three members of a raft ledger in one thread: the real ones, over a simulated network and simulated disks.
+//! Runs three real members of a raft ledger in one thread, over a simulated network and simulated disks.
 //!
-//! What a seed brings: delays, loss, duplicates and reordering on the way; members cut off, both ways or one way; kills,
-//! power cuts, failing and full disks; disks that come back empty; members removed and taken in again; a clock that jumps.
-//! Clients append and confirm through every member meanwhile, and `check` holds what they were told against the one
-//! history that all members must agree on.
+//! The seed chooses the faults. Messages are delayed, lost, duplicated or reordered, and links are cut in one or
+//! both directions. Members are killed, lose power, or are removed and added again. Disks fail, fill up or come
+//! back empty, and the clock jumps. Meanwhile clients append and confirm through every member, and `check` compares
+//! their answers with the history that all members must agree on.
 //!
-//! Time is tokio's, paused: it moves when nobody has anything to do. Everything random in a member comes from the seed, so
-//! that a run is repeated exactly.
+//! The clock is tokio's paused clock, which advances only when all tasks are idle. All of a member's randomness
+//! comes from the seed, so a run repeats exactly.
 
 mod campaign;
 mod check;

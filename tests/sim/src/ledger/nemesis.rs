@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Injects random faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::net::Weather;
 use super::world::{MEMBERS, World};
 use crate::random::Random;
 
-/// A leader that was cut off has said so after this long.
+/// An isolated leader must step down within this time.
 const CLAIMS_MAX: Duration = Duration::from_millis(1500);
 
-/// Does harm until the plan's time is over.
+/// Injects faults for the planned time, then repairs everything.
 pub(crate) async fn harm(world: Arc<World>) {
     let mut random = Random::new(world.plan.seed ^ 0x4a12);
     let until = Instant::now() + Duration::from_millis(world.plan.ms);
@@ -24,7 +24,7 @@ pub(crate) async fn harm(world: Arc<World>) {
     while Instant::now() < until {
         sleep(Duration::from_millis(random.between(50, 900))).await;
         world.look().await;
-        awaited = take_in_again(&world, awaited).await;
+        awaited = add_back(&world, awaited).await;
         let member = random.pick(MEMBERS);
         match random.below(100) {
             0..=14 => cut_off(&world, member, &mut random),
@@ -62,7 +62,7 @@ pub(crate) async fn harm(world: Arc<World>) {
     world.look().await;
     while awaited.is_some() && Instant::now() < until + Duration::from_secs(60) {
         sleep(Duration::from_millis(300)).await;
-        awaited = take_in_again(&world, awaited).await;
+        awaited = add_back(&world, awaited).await;
     }
 }
 
@@ -81,7 +81,7 @@ fn cut_off(world: &World, member: u64, random: &mut Random) {
 fn cut_one_way(world: &World, member: u64, random: &mut Random) {
     let other = random.pick(MEMBERS);
     if other != member {
-        world.say(format_args!("nothing goes from {member} to {other}"));
+        world.say(format_args!("the link from {member} to {other} is cut"));
         world.net.cut(member, other);
         world.count(|tally| tally.cuts += 1);
     }
@@ -113,7 +113,7 @@ async fn wipe(world: &World, member: u64, random: &mut Random) {
     world.start(member).await;
 }
 
-/// Removes a member, and gives its number to an empty machine. Answers who is to be taken in again.
+/// Removes a member and gives its number to an empty machine. Returns the member that must be added again.
 async fn replace(world: &World, member: u64, random: &mut Random) -> Option<u64> {
     if !world.bears_a_wipe() {
         return None;
@@ -132,20 +132,20 @@ async fn replace(world: &World, member: u64, random: &mut Random) -> Option<u64>
             world.count(|tally| tally.replaced += 1);
             Some(member)
         }
-        // It may have been done, or be done later.
+        // The removal may have happened, or may still happen.
         Err(Refused::Unknown { .. }) => Some(member),
         Err(_) => None,
     }
 }
 
-/// Takes in whoever was let go by a change whose outcome nobody knew.
+/// Adds back any member that was removed by a change with an unknown outcome.
 pub(crate) async fn welcome(world: &World) {
     for member in MEMBERS {
-        take_in_again(world, Some(member)).await;
+        add_back(world, Some(member)).await;
     }
 }
 
-async fn take_in_again(world: &World, awaited: Option<u64>) -> Option<u64> {
+async fn add_back(world: &World, awaited: Option<u64>) -> Option<u64> {
     let member = awaited?;
     let Some(leader) = world.leading().map(|leading| leading.core) else {
         return awaited;
@@ -194,7 +194,7 @@ fn fill_disk(world: &World, member: u64, random: &mut Random) {
     world.count(|tally| tally.disk_faults += u64::from(full));
 }
 
-/// Everybody sleeps, as machines do that are suspended: every deadline is over at once.
+/// Advances the clock as if all machines had been suspended, so that many deadlines expire at once.
 async fn jump(world: &World, random: &mut Random) {
     let ms = random.pick([300, 1_000, 5_000, 60_000]);
     world.say(format_args!("the clock jumps by {ms} ms"));
@@ -202,7 +202,7 @@ async fn jump(world: &World, random: &mut Random) {
     advance(Duration::from_millis(ms)).await;
 }
 
-/// Cuts the leader off and sees that it stops claiming to be one.
+/// Isolates the leader and checks that it steps down.
 async fn isolate_leader(world: &World) {
     let Some(leader) = world.leading() else {
         return;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::Twin;
 use crate::random::Random;
 
-/// The network. Clones are the same one.
+/// The network. Clones share its state.
 #[derive(Clone)]
 pub(crate) struct Net {
     inner: Arc<Mutex<Inner>>,
@@ -22,27 +22,27 @@ pub(crate) struct Net {
 struct Inner {
     random: Random,
     twin: Twin,
-    /// Who is there: the life's number, and the member.
+    /// Each running member, with the number of its life.
     members: BTreeMap<u64, (u64, Arc<Core>)>,
-    /// Ways that lead nowhere, from and to.
+    /// The links that are cut, as pairs of sender and receiver.
     cut: BTreeSet<(u64, u64)>,
     weather: Weather,
     counts: NetCounts,
 }
 
-/// How messages fare.
+/// The network's rates of loss and duplication, and its delay.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weather {
-    /// Messages lost, in a hundred.
+    /// The percentage of messages that are lost.
     pub(crate) lost: u64,
-    /// Messages that come twice, in a hundred.
+    /// The percentage of messages that arrive twice.
     pub(crate) doubled: u64,
-    /// Shortest and longest way in ms.
+    /// The shortest and longest delay, in milliseconds.
     pub(crate) way: (u64, u64),
 }
 
 impl Weather {
-    /// As in one room.
+    /// A fast and reliable local network.
     pub(crate) const CALM: Self = Self {
         lost: 0,
         doubled: 0,
@@ -50,7 +50,7 @@ impl Weather {
     };
 }
 
-/// What the network did.
+/// Counts of calls and network faults.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NetCounts {
     pub(crate) calls: u64,
@@ -64,7 +64,7 @@ impl std::fmt::Debug for Net {
     }
 }
 
-/// How one message fares.
+/// The delay and faults drawn for one message.
 struct Fate {
     way: Duration,
     is_lost: bool,
@@ -89,7 +89,7 @@ impl Net {
         self.inner.lock()
     }
 
-    /// The wire of one life of a member.
+    /// Creates the transport for one life of a member.
     pub(crate) fn wire(&self, member: u64, life: u64) -> Arc<dyn Transport> {
         Arc::new(Wire {
             net: self.clone(),
@@ -153,11 +153,11 @@ impl Net {
         self.inner().members.get(&member).cloned()
     }
 
-    /// Hands a message over, and gives its answer back, if the one who answers lives as long.
+    /// Delivers a message. The answer comes back only if the receiver is still running by then.
     fn deliver(&self, from: u64, to: u64, message: Bytes) -> Option<oneshot::Receiver<Bytes>> {
         let (life, core) = self.member(to)?;
         let message = match self.inner().twin {
-            Twin::WipedVotes => for_whoever_is_there(message, &core),
+            Twin::WipedVotes => with_receivers_disk_id(message, &core),
             Twin::Sound | Twin::AckBeforeFlush | Twin::ConfirmFromLocal | Twin::ForgetVotes => {
                 message
             }
@@ -167,7 +167,7 @@ impl Net {
         tokio::spawn(async move {
             let answer = core.answer(Some(from), message).await;
             if net.is_here(to, life) {
-                // Who does not wait any more does not want to know.
+                // The caller may have stopped waiting.
                 let _ = say.send(answer);
             }
         });
@@ -175,8 +175,8 @@ impl Net {
     }
 }
 
-/// Writes the disk that is there over the one that was meant.
-fn for_whoever_is_there(message: Bytes, core: &Core) -> Bytes {
+/// Replaces the disk id in a message with the receiver's, which defeats the check for a wiped disk.
+fn with_receivers_disk_id(message: Bytes, core: &Core) -> Bytes {
     const FIELD: &[u8] = b"\"storage\":\"";
     let head = message.get(..512.min(message.len())).unwrap_or_default();
     let ask = head.windows(6).position(|some| some == b"\"ask\":");
@@ -195,7 +195,7 @@ fn for_whoever_is_there(message: Bytes, core: &Core) -> Bytes {
     message.freeze()
 }
 
-/// The way of one life of a member to the others.
+/// The transport of one member process.
 #[derive(Debug)]
 struct Wire {
     net: Net,
@@ -236,7 +236,7 @@ impl Transport for Wire {
             let Some(said) = self.net.deliver(self.member, to, message) else {
                 return Err(CallFailed::Unreachable {
                     member: to,
-                    detail: "nobody listens there".into(),
+                    detail: "the member is not running".into(),
                 });
             };
             let left = until.saturating_duration_since(Instant::now());
@@ -244,9 +244,9 @@ impl Transport for Wire {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) => {
                     sleep_until(until).await;
-                    return Err(lost("it went away"));
+                    return Err(lost("the member stopped"));
                 }
-                Err(_) => return Err(lost("it took too long")),
+                Err(_) => return Err(lost("the call timed out")),
             };
             let back = self.net.draw();
             let left = until.saturating_duration_since(Instant::now());

@@ -1,16 +1,16 @@
 //! Ledgers that are broken on purpose.
 
-/// What is broken.
+/// A deliberate defect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Twin {
-    /// Nothing.
+    /// No defect.
     #[default]
     Sound,
-    /// Syncs do nothing: what is acknowledged is not on the disk.
+    /// Syncs do nothing, so acknowledged records may not be on disk.
     AckBeforeFlush,
-    /// Nobody looks which disk a call is for: an empty member votes, and counts, at once.
+    /// Members ignore a message's disk id, so a wiped member votes and counts toward the majority at once.
     WipedVotes,
-    /// A confirmed read is answered from what the member has.
+    /// A member answers a confirmed read from its local state.
     ConfirmFromLocal,
     /// A vote is forgotten when the member stops.
     ForgetVotes,

@@ -1,4 +1,4 @@
-//! A run: three members, their clients, and what goes wrong.
+//! One run, with three members, their clients and the faults.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,19 +23,19 @@ pub(crate) const MEMBERS: [u64; 3] = [1, 2, 3];
 /// Clients of each member.
 const CLIENTS: u64 = 2;
 
-/// How long everybody has to agree once all is well.
-const PEACE_MAX: Duration = Duration::from_secs(60);
+/// How long the members may take to agree once the faults stop.
+const AGREEMENT_MAX: Duration = Duration::from_secs(60);
 
-/// What is run.
+/// The settings of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Everything follows from it.
+    /// The source of every random choice.
     pub seed: u64,
-    /// How long things go wrong, in virtual ms.
+    /// How long faults are injected, in simulated milliseconds.
     pub ms: u64,
-    /// What is broken on purpose.
+    /// The deliberate defect, if any.
     pub twin: Twin,
-    /// Whether what happens is printed.
+    /// Whether to print the transcript.
     pub is_printed: bool,
 }
 
@@ -51,7 +51,7 @@ impl Plan {
         }
     }
 
-    /// The same, over a ledger that is broken on purpose.
+    /// Returns the plan with a deliberate defect.
     #[must_use]
     pub fn broken(self, twin: Twin) -> Self {
         Self { twin, ..self }
@@ -60,7 +60,7 @@ impl Plan {
 
 /// Counts of a run, or of many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Tally {
     pub virtual_ms: u64,
     pub records: u64,
@@ -82,18 +82,18 @@ pub struct Tally {
     pub doubled: u64,
 }
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What was broken.
+    /// The violations that the run found.
     pub violations: Vec<Violation>,
-    /// Hash over everything that happened.
+    /// The hash of the transcript.
     pub hash: u64,
     /// Counts.
     pub tally: Tally,
 }
 
-/// Everything there is.
+/// The whole state of a run.
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) net: Net,
@@ -153,22 +153,22 @@ impl World {
         self.is_quiet.load(Ordering::Relaxed)
     }
 
-    /// When all is well again, everybody agrees before long: three voters, each with everything.
-    async fn make_peace(&self) {
-        let until = Instant::now() + PEACE_MAX;
+    /// Waits until all three members are voters and hold every record. Reports a violation if that takes too long.
+    async fn wait_for_agreement(&self) {
+        let until = Instant::now() + AGREEMENT_MAX;
         let mut why = String::new();
         while Instant::now() < until {
             self.look().await;
             nemesis::welcome(self).await;
             match self.agree().await {
-                Ok(()) => return self.say(format_args!("everybody agrees")),
+                Ok(()) => return self.say(format_args!("all members agree")),
                 Err(missing) => why = missing,
             }
             sleep(Duration::from_millis(200)).await;
         }
         self.violate(
             Check::Liveness,
-            format!("no agreement after {PEACE_MAX:?} of peace: {why}"),
+            format!("no agreement after {AGREEMENT_MAX:?} without faults: {why}"),
         );
     }
 
@@ -176,7 +176,7 @@ impl World {
         for member in MEMBERS {
             let running = self
                 .running(member)
-                .ok_or_else(|| format!("member {member} is not there"))?;
+                .ok_or_else(|| format!("member {member} is not running"))?;
             if !client::confirm(self, member, &running).await {
                 return Err(format!(
                     "member {member} cannot confirm: {:?}",
@@ -184,7 +184,7 @@ impl World {
                 ));
             }
         }
-        let leader = self.leading().ok_or("nobody leads")?;
+        let leader = self.leading().ok_or("there is no leader")?;
         let listed = leader.core.members();
         if listed.len() != MEMBERS.len() || listed.iter().any(|row| row.role != "voter") {
             return Err(format!("the members are {listed:?}"));
@@ -192,7 +192,7 @@ impl World {
         for member in MEMBERS {
             let running = self
                 .running(member)
-                .ok_or_else(|| format!("member {member} is not there"))?;
+                .ok_or_else(|| format!("member {member} is not running"))?;
             self.show(member, &running);
             let (has, all) = (running.core.reach().revision, self.history().len());
             if has != all {
@@ -231,7 +231,7 @@ impl World {
 /// Runs a plan.
 ///
 /// # Panics
-/// When this machine gives no runtime.
+/// Panics if the tokio runtime cannot be built.
 #[must_use]
 #[expect(
     clippy::expect_used,
@@ -259,7 +259,7 @@ pub fn run(plan: Plan) -> Outcome {
             }
         }
         nemesis::harm(Arc::clone(&world)).await;
-        // Some more work in peace, and then none.
+        // Let the clients work for a while without faults, then stop them.
         sleep(Duration::from_secs(3)).await;
         world.is_quiet.store(true, Ordering::Relaxed);
         for client in clients {
@@ -267,12 +267,12 @@ pub fn run(plan: Plan) -> Outcome {
                 world.violate(Check::Running, "a client panicked".into());
             }
         }
-        world.make_peace().await;
+        world.wait_for_agreement().await;
         world.outcome()
     })
 }
 
-/// Runs a plan twice, and takes it amiss when the two runs differ.
+/// Runs a plan twice, and reports a violation if the runs differ.
 #[must_use]
 pub fn run_twice(plan: Plan) -> Outcome {
     let mut first = run(plan);
@@ -284,7 +284,7 @@ pub fn run_twice(plan: Plan) -> Outcome {
         first.violations.push(Violation {
             check: Check::Determinism,
             detail: format!(
-                "two runs of one seed: {:016x} and {:016x}",
+                "two runs of one seed differ: {:016x} and {:016x}",
                 first.hash, second.hash
             ),
         });

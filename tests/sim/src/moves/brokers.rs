@@ -1,4 +1,4 @@
-//! Stand-ins for brokers: disks that hold copies, and leaders that do what their assignments ask.
+//! Simplified brokers: disks that hold copies, and leaders that carry out their assignments.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) struct Broker {
     pub(super) spec: BrokerSpec,
     /// Ticks since it died; `None` while it runs.
     pub(super) dead_for: Option<u32>,
-    /// The space for copies. Other files may shrink it below what they already take.
+    /// The space for copies. Other files may shrink it below the size of the existing copies.
     pub(super) capacity_mib: u64,
     pub(super) copies_mib: BTreeMap<Shard, u32>,
 }
@@ -87,7 +87,7 @@ impl World {
         if mib > assignment.mib + assignment.mib / 4 {
             return Some(ShardChange::Measured { mib });
         }
-        // A single copy that was moving goes on without its other replica.
+        // A shard with one copy can cancel its move without the other replica.
         if replicas.len() == 2 && joining.as_slice() == [*leader] {
             return Some(ShardChange::Seated);
         }
@@ -105,7 +105,7 @@ impl World {
         if self.has_majority(joining) && have_arrived {
             return Some(ShardChange::Seated);
         }
-        // A leader that alone is full hands over.
+        // A leader hands over if its disk is the only full one.
         let mut followers = replicas.iter().filter(|id| *id != leader);
         if self.is_full(*leader) && followers.clone().all(|id| !self.is_full(*id)) {
             let to = *followers.find(|id| is_ready(id))?;

@@ -9,16 +9,16 @@ use super::world::World;
 /// A rule of the planner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// A broker gets a copy only if its reported room holds all that it is receiving. A rebalance makes no full broker
-    /// a leader.
+    /// A broker gets a copy only if its reported free space fits all its incoming copies. A rebalance never makes a
+    /// full broker a leader.
     Room,
-    /// No planned step leaves a shard with fewer copies, or fewer live ones, than it has and should have.
+    /// No planned step reduces a shard's copies, or its live copies, below the desired number.
     Copies,
     /// The control plane starts no copy beyond its limit.
     Limit,
-    /// It starts no move during a pause.
+    /// The control plane starts no move during a pause.
     Pause,
-    /// Once the faults stop, the changes stop, and none of its moves waits for a full disk.
+    /// Once the faults stop, assignments stop changing, and no automatic move waits for a full disk.
     Converges,
     /// Once everything is mended, every shard has its copies and every drain is done.
     Complete,
@@ -107,7 +107,7 @@ impl World {
             return Ok(());
         }
         let mut desired = self.catalogue.desired_replicas(resource) as usize;
-        // A move that ends gives up its extra copy, even if more copies were asked for meanwhile.
+        // A finishing move drops its extra copy, even if the replication factor has risen meanwhile.
         if old
             .moving
             .is_some_and(|step| step.replaces.is_some() && old.replicas.contains(&step.to))
@@ -132,9 +132,9 @@ impl World {
                 } else {
                     "copies"
                 };
-                return Err(
-                    Check::Copies.broken(format!("{now} {kind} become {next}, of {desired}"))
-                );
+                return Err(Check::Copies.broken(format!(
+                    "{now} {kind} drop to {next}, but the shard should have {desired}"
+                )));
             }
         }
         Ok(())
@@ -157,14 +157,16 @@ impl World {
             .filter_map(|(_, _, shard)| shard.moving);
         let copying = moves.filter(|step| step.replaces.is_some()).count();
         if step.replaces.is_some() && copying > self.copies_max {
-            return Err(
-                Check::Limit.broken(format!("{copying} moves copy, of {}", self.copies_max))
-            );
+            return Err(Check::Limit.broken(format!(
+                "{copying} moves are copying, but the limit is {}",
+                self.copies_max
+            )));
         }
         Ok(())
     }
 
-    /// A move may wait for a majority, or for a drain's only possible successor. Operators cancel their own moves.
+    /// Checks that no automatic move is stuck. A move may wait for a majority, or for a drain's only possible
+    /// successor. Operators must cancel their own moves.
     pub(super) fn check_nothing_is_stuck(&self) -> Result<(), Violation> {
         let cluster = self.catalogue.cluster();
         for (resource, index, shard) in cluster.shards() {

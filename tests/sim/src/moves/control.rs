@@ -1,4 +1,4 @@
-//! The control plane's shell: it hears heartbeats, submits commands and checks each event before it is applied.
+//! Drives the control plane: receives heartbeats, submits commands and checks each resulting event.
 
 use felix_meta::{
     ClusterCommand, ClusterConflict, Command, Conflict, Decision, Event, Observed, Refused,
@@ -65,7 +65,7 @@ impl World {
         self.submit_unobserved(&Command::Cluster(command))
     }
 
-    /// The same for the commands that the control plane decides on an observing catalogue.
+    /// Like [`Self::submit`], for commands that read the disk reports from the catalogue.
     pub(super) fn submit_observing(&mut self, command: &Command) -> Result<(), Violation> {
         let decision = self.catalogue.observing(&self.believed()).decide(command);
         self.commit(command, decision)

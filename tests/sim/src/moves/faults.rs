@@ -1,4 +1,4 @@
-//! Builds the cluster, and does to it what machines and operators do.
+//! Builds the cluster, and injects machine faults and operator commands.
 
 #![expect(clippy::expect_used, reason = "the names are valid literals")]
 
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Starts every broker that may return, gives every disk room, and adds brokers that take what others give up.
+    /// Restarts every broker that may return, frees every disk, and adds spare brokers to receive moved shards.
     pub(super) fn mend(&mut self) -> Result<(), Violation> {
         for id in self.brokers.keys().copied().collect::<Vec<_>>() {
             self.brokers

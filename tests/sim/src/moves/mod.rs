@@ -17,7 +17,7 @@ pub use world::{Outcome, Tally, run};
 pub struct Plan {
     /// The source of every choice.
     pub seed: u64,
-    /// What is broken on purpose.
+    /// The deliberate defect, if any.
     pub twin: Option<Twin>,
     /// Whether to print what happens.
     pub is_printed: bool,
@@ -44,9 +44,9 @@ pub enum Twin {
     IgnoresSizes,
     /// It drops the old copy of a move without adding the new one.
     DropsCopy,
-    /// It allows one move more than its limit.
+    /// It allows one more move than its limit.
     ExceedsLimit,
-    /// It accepts a pause and goes on.
+    /// It accepts a pause but keeps starting moves.
     IgnoresPause,
     /// It cancels every move that it starts, and starts it again.
     RestartsMoves,

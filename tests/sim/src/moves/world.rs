@@ -23,18 +23,18 @@ const QUIET_TICKS: u32 = 12;
 
 pub(super) type Shard = (ResourceId, ShardIndex);
 
-/// What a run did and found.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The first broken rule.
     pub violation: Option<Violation>,
-    /// What happened.
+    /// The run's counts.
     pub tally: Tally,
-    /// Equal for runs that did the same.
+    /// The hash of the transcript.
     pub hash: u64,
 }
 
-/// Counts what happened, to show that the faults met running moves.
+/// Counts that show whether the faults hit moves in progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     /// Moves that were started.
@@ -43,7 +43,7 @@ pub struct Tally {
     pub receivers_killed: u64,
     /// Disks that filled up while receiving a shard.
     pub receivers_filled: u64,
-    /// Moves that an operator was refused for lack of room.
+    /// Operator moves that were refused for lack of space.
     pub refused_for_room: u64,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct World {
     pub(super) transcript: Transcript,
     pub(super) tally: Tally,
     pub(super) catalogue: Catalogue,
-    /// What the latest heartbeats said.
+    /// The disk reports from the latest heartbeats.
     pub(super) observed: Observed,
     pub(super) copies_max: usize,
     /// Whether the operator has paused moves.
@@ -120,7 +120,7 @@ impl World {
         self.check_complete()
     }
 
-    /// Waits for quiet, with a rebalance such as the control plane starts from time to time.
+    /// Requests a rebalance, as the control plane does periodically, and waits until nothing changes.
     fn settle(&mut self) -> Result<(), Violation> {
         self.submit(ClusterCommand::Rebalance)?;
         self.quiet = 0;

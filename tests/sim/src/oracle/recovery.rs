@@ -1,4 +1,4 @@
-//! What a broker that comes back must still have.
+//! Checks that a recovered log still has every record that it must keep.
 
 use bytes::Bytes;
 use felix_model::{Offset, TimeMs, verify};
@@ -8,33 +8,33 @@ use crate::check::Check;
 use crate::plan::Mode;
 use crate::pool::SYNC_MS_MAX;
 
-/// How a life of the broker ended.
+/// How a broker stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
-    /// It was closed in order.
+    /// The broker shut down cleanly.
     Orderly,
     /// A write or a sync failed, and only the shard is opened again.
     Reopen,
-    /// The process was killed; what it wrote is there.
+    /// The process was killed. Its written data survives.
     Kill,
     /// The power failed.
     PowerCut,
 }
 
-/// What recovery found, and what happened before.
+/// The recovered log, and how the broker stopped.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     /// The whole log.
     pub(crate) batches: Vec<Bytes>,
-    /// How the worst of the lives since the last recovery ended.
+    /// The most severe way in which the broker has stopped since the last recovery.
     pub(crate) ending: Ending,
-    /// When the power failed, or the first write or sync before that.
+    /// The time of the power cut, or of an earlier failed write or sync.
     pub(crate) failed_at: TimeMs,
 }
 
-/// What a power cut took that it was allowed to take.
+/// The records that a power cut lost within the sync mode's promise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Loss {
     /// Acknowledged records.
@@ -44,11 +44,11 @@ pub(crate) struct Loss {
 }
 
 impl Oracle {
-    /// Holds the log that recovery found against what was promised.
+    /// Checks the recovered log against the sync mode's promises.
     pub(crate) fn recovered(&mut self, found: &Found) -> Loss {
         let (retained, start) = (self.retained, found.start);
         self.findings.expect(start <= retained, Check::Durable, || {
-            format!("the log starts at {start}, and retention went to {retained} at most")
+            format!("the log starts at {start}, but retention only reached {retained}")
         });
         self.start = start;
         let loss = self.judge_loss(found);
@@ -62,7 +62,7 @@ impl Oracle {
         let (end, flushed) = (found.end, self.flushed);
         self.findings.expect(end >= flushed, Check::Durable, || {
             format!(
-                "everything below {flushed} was durable, and the log ends at {end} after {:?}",
+                "everything below {flushed} was durable, but the log ends at {end} after {:?}",
                 found.ending
             )
         });
@@ -97,7 +97,7 @@ impl Oracle {
         loss
     }
 
-    /// Why what is at `base` may not be lost.
+    /// Returns why the batch at `base` must not be lost, or `None` if the loss is allowed.
     fn is_forbidden(&self, base: u64, found: &Found) -> Option<String> {
         match (found.ending, self.mode) {
             (Ending::PowerCut, Mode::None) => None,
@@ -109,7 +109,7 @@ impl Oracle {
                     .map(|(_, at)| *at)?;
                 let bound = self.interval_ms + SYNC_MS_MAX;
                 let age = found.failed_at.since(written);
-                (age > bound).then(|| format!("it was {age} ms old, and {bound} ms is the bound"))
+                (age > bound).then(|| format!("it was {age} ms old, and the limit is {bound} ms"))
             }
             (ending, mode) => Some(format!(
                 "{ending:?} with sync {mode}, and the log ends at {}",
@@ -118,14 +118,14 @@ impl Oracle {
         }
     }
 
-    /// Everything in the log can be read by everybody from now on.
+    /// Checks every batch of the recovered log and counts it as seen, since readers can now read it.
     fn walk(&mut self, found: &Found) {
         let mut next = found.start;
         for log in &found.batches {
             if let Err(refused) = verify(log) {
                 return self.findings.report(
                     Check::Bytes,
-                    format!("batch at {next} is not one: {refused}"),
+                    format!("the batch at {next} is invalid: {refused}"),
                 );
             }
             let base = felix_model::BatchHeader::parse(log).map(|header| header.base());
@@ -142,7 +142,7 @@ impl Oracle {
         }
         let end = found.end;
         self.findings.expect(next == end, Check::Offsets, || {
-            format!("the log ends at {next}, and recovery said {end}")
+            format!("the log ends at {next}, but recovery reported {end}")
         });
     }
 }

@@ -1,4 +1,4 @@
-//! A cache's shard: clients put, read, delete and add, several at once, and every answer goes into a history per key.
+//! Simulates a cache shard. Clients put, get, delete and add concurrently, and each key has a history of answers.
 
 use std::collections::BTreeMap;
 
@@ -22,28 +22,28 @@ use crate::history::register::{Expect, Window, Written};
 use crate::history::{counter, register};
 use crate::pool::{Pool, Report};
 
-/// Keys with values, and counters: few, so that calls meet on them.
+/// The number of keys, and of counters. It is small so that calls collide.
 const KEYS: u64 = 3;
 
-/// Calls under way at once.
+/// The most calls in flight.
 const ASKED_MAX: usize = 6;
 
-/// Values over this together are not all in memory.
+/// The memory budget for values. The rest must be read from the log.
 const VALUE_BYTES: u64 = 3_000;
 
-/// Clients and the shard they ask.
+/// The cache shard and its clients.
 pub(super) struct Cache {
     serving: Option<Serving>,
     asked: BTreeMap<CacheTicket, Asked>,
-    /// Their outcome is known only to whoever opens the log again.
+    /// Calls whose outcome stays unknown until the log is reopened.
     in_doubt: Vec<Asked>,
     entries: BTreeMap<u64, Vec<Timed<register::Call>>>,
     counters: BTreeMap<u64, Vec<Timed<counter::Call>>>,
-    /// Adds with an idempotency key, by its number: the counter and how much.
+    /// The counter and amount of each add that has an idempotency key, indexed by that key.
     once: Vec<(u64, i64)>,
     next_ticket: u64,
     next_value: u64,
-    /// What each key was last seen to hold, and before.
+    /// The previous and the latest state seen for each key.
     seen: BTreeMap<u64, [Option<(u64, u64)>; 2]>,
 }
 
@@ -53,26 +53,26 @@ struct Serving {
     log: LogReader,
 }
 
-/// A call under way.
+/// A call in flight.
 struct Asked {
     key: u64,
     began: u64,
     call: Call,
 }
 
-/// What was asked, with the answer still to come.
+/// A request whose answer is not filled in yet.
 enum Call {
     Entry(register::Call),
     Counter(counter::Call),
 }
 
-/// What an answer makes of a call.
+/// The outcome of a call.
 enum Settled {
-    /// It was answered; the call has the answer in it.
+    /// The call, with its answer filled in.
     Known(Call),
     /// Nothing was written.
     Nothing,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown(Call),
 }
 
@@ -130,7 +130,7 @@ impl Reading for Cache {
         }
         match machine.random.below(12) {
             0 => self.tell(machine, CacheInput::Expire),
-            1 if machine.random.percent(40) => self.tend(machine),
+            1 if machine.random.percent(40) => self.checkpoint_or_compact(machine),
             _ if self.asked.len() < ASKED_MAX => {
                 let count = 1 + machine.random.index(ASKED_MAX - self.asked.len());
                 self.ask(machine, count);
@@ -178,7 +178,7 @@ impl Reading for Cache {
     }
 
     fn judge(&mut self, machine: &mut Machine) {
-        self.gone_through(machine);
+        self.read_every_key(machine);
         check(machine, &register::Register, &self.entries, "key");
         check(machine, &counter::Counter, &self.counters, "counter");
     }
@@ -239,8 +239,8 @@ impl Cache {
         }
     }
 
-    /// Counters write down what they have come to, and the log is compacted.
-    fn tend(&mut self, machine: &mut Machine) {
+    /// Checkpoints the counters or compacts the log.
+    fn checkpoint_or_compact(&mut self, machine: &mut Machine) {
         let Some(serving) = &mut self.serving else {
             return;
         };
@@ -397,7 +397,7 @@ impl Cache {
             .transcript
             .say(format_args!("answer {}: {outcome:?}", ticket.0));
         let Some(mut asked) = self.asked.remove(&ticket) else {
-            let what = format!("an answer that nobody waits for: {outcome:?}");
+            let what = format!("got an answer with no pending request: {outcome:?}");
             return machine.findings.report(Check::Liveness, what);
         };
         let ended = machine.instant();
@@ -466,7 +466,7 @@ impl Cache {
             ) => *answer = sum,
             (_, other) => {
                 let what =
-                    format!("an answer of another kind, or a refusal for no reason: {other:?}");
+                    format!("got the wrong kind of answer or an unexpected refusal: {other:?}");
                 machine.findings.report(Check::Linear, what);
                 return Settled::Nothing;
             }
@@ -474,7 +474,7 @@ impl Cache {
         Settled::Known(call)
     }
 
-    /// The value that was found, by its number, and its version. `None`: it cannot be read just now.
+    /// Returns the value's number and version, or `None` if the value cannot be read now.
     fn value(&mut self, machine: &mut Machine, key: u64, found: Found) -> Option<(u64, u64)> {
         let version = found.version;
         let value = match found.value {
@@ -503,7 +503,7 @@ impl Cache {
         let right = value.len() as u64 == u64::from(found.length);
         machine.findings.expect(right, Check::Bytes, || {
             format!(
-                "key {key} at {version}: {} bytes of {}",
+                "key {key} at {version} has {} bytes, expected {}",
                 value.len(),
                 found.length
             )
@@ -511,7 +511,7 @@ impl Cache {
         number.map(|number| (number, version.0))
     }
 
-    /// Takes note of what a key was seen to hold, and gives it, or something older if the broker is broken like this.
+    /// Remembers a key's state and returns it. The `StaleRead` twin sometimes returns the previous state.
     fn remember(
         &mut self,
         machine: &mut Machine,
@@ -531,7 +531,7 @@ impl Cache {
     fn record(&mut self, asked: Asked, ended: u64, is_known: bool) {
         let Asked { key, began, call } = asked;
         match call {
-            // What was only read and never answered says nothing.
+            // An unanswered read tells the checker nothing.
             Call::Entry(register::Call::Get { .. }) | Call::Counter(counter::Call::Sum { .. })
                 if !is_known => {}
             Call::Entry(call) => self.entries.entry(key).or_default().push(Timed {
@@ -549,8 +549,8 @@ impl Cache {
         }
     }
 
-    /// Reads everything once more, when nothing is under way.
-    fn gone_through(&mut self, machine: &mut Machine) {
+    /// Reads every key and counter once more, after all other calls have finished.
+    fn read_every_key(&mut self, machine: &mut Machine) {
         for key in 0..KEYS {
             let window = Window {
                 from: machine.now.0,
@@ -584,7 +584,7 @@ impl Cache {
     }
 }
 
-/// What compaction may drop, as the shard says.
+/// Asks the shard which records compaction must keep.
 struct Sifter<'a> {
     shard: &'a CacheShard,
     now: TimeMs,
@@ -614,7 +614,7 @@ fn entry_key(number: u64) -> Bytes {
     Bytes::from(format!("key-{number}"))
 }
 
-/// A value that can be told from all others.
+/// Builds a unique value from its number.
 fn value_of(number: u64, padding: usize) -> Bytes {
     let mut value = BytesMut::new();
     value.put_u64(number);

@@ -1,4 +1,4 @@
-//! Many runs of readings, and the sum of them.
+//! Runs many seeds with each kind of data and sums up the results.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,34 +9,34 @@ use crate::check::{Check, Violation};
 use crate::plan::Mode;
 use crate::tally::Tally;
 
-/// How much is run.
+/// The settings of a campaign.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// Seeds, each in every kind and mode.
+    /// The number of seeds. Each runs with every kind and mode.
     pub seeds: u64,
     /// The first seed; the others follow it.
     pub seed: u64,
-    /// What is simulated.
+    /// The kinds of data to simulate.
     pub kinds: Vec<Kind>,
 }
 
-/// What came of it.
+/// The results of a campaign.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// The first seed.
     pub seed: u64,
-    /// How many were used.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// By kind and mode.
+    /// The counts for each kind and mode.
     pub tallies: BTreeMap<(Kind, Mode), Tally>,
     /// The run that broke a rule, if any did, and how.
     pub broken: Option<(Plan, Vec<Violation>)>,
 }
 
-/// Every so many runs one is run twice, to see that its seed is all there is to it.
+/// One seed in this many runs twice, to check that runs are deterministic.
 const TWICE_EVERY: u64 = 16;
 
-/// A line of progress is written after so many seeds.
+/// The number of seeds between progress lines.
 const PROGRESS_EVERY: u64 = 500;
 
 impl Campaign {
@@ -58,7 +58,7 @@ impl Campaign {
                         outcome.violations.push(Violation {
                             check: Check::Determinism,
                             at: felix_model::TimeMs(0),
-                            what: "one seed, two transcripts".to_owned(),
+                            what: "two runs of one seed differ".to_owned(),
                         });
                     }
                     let tally = summary.tallies.entry((*kind, mode)).or_default();
@@ -71,7 +71,7 @@ impl Campaign {
             }
             summary.seeds += 1;
             if summary.seeds.is_multiple_of(PROGRESS_EVERY) {
-                // Whoever does not look misses nothing.
+                // Progress output is optional, so a failed write is ignored.
                 let _ = writeln!(progress, "{} seeds, no rule was broken", summary.seeds);
             }
         }

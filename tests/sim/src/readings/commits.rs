@@ -1,5 +1,5 @@
-//! A stream with commits: clients commit events with changes of state, some again under the same idempotency key; some
-//! read events, some read state. The log says in the end who saw the truth.
+//! Simulates a stream with commits. Clients commit events with state changes, retry some under the same idempotency
+//! key, and read events and state. At the end, their observations are compared with the log.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +22,11 @@ use crate::history::commit::{Changes, Checker};
 use crate::pool::{Pool, Report};
 use crate::world::read_all;
 
-/// Entities, and keys of each: few, so that commits meet.
+/// The numbers of entities and of keys per entity are small so that commits collide.
 const ENTITIES: u64 = 2;
 const KEYS: u64 = 3;
 
-/// Commits under way at once.
+/// The most commits in flight.
 const ASKED_MAX: usize = 6;
 
 /// Clients and the shard they commit to.
@@ -36,11 +36,11 @@ pub(super) struct Ledger {
     asked: BTreeMap<Ticket, u64>,
     sent: Vec<Sent>,
     next_ticket: u64,
-    /// How far the reader of events is.
+    /// The event reader's next offset.
     read_to: Offset,
     /// Versions that state keys were last seen to have.
     seen: BTreeMap<u64, u64>,
-    /// The log when it was read last.
+    /// The offset and number of each commit, from the last read of the log.
     log: Vec<(u64, u64)>,
 }
 
@@ -56,7 +56,7 @@ struct Sent {
     op: CommitOp,
     entity: u64,
     is_acked: bool,
-    /// It may be in the log, and nobody was told.
+    /// The commit's outcome is unknown, so it may be in the log.
     is_doubtful: bool,
 }
 
@@ -289,7 +289,7 @@ impl Ledger {
         self.send(machine, commit);
     }
 
-    /// A client that was not told, or does not remember, sends again.
+    /// Retries a recent commit that has an idempotency key.
     fn commit_again(&mut self, machine: &mut Machine) {
         let recent = self.sent.len().saturating_sub(20);
         let commit = recent + machine.random.index(self.sent.len() - recent);
@@ -329,7 +329,7 @@ impl Ledger {
             .transcript
             .say(format_args!("answer {}: {outcome:?}", ticket.0));
         let Some(commit) = self.asked.remove(&ticket) else {
-            let what = format!("an answer that nobody waits for: {outcome:?}");
+            let what = format!("got an answer with no pending request: {outcome:?}");
             return machine.findings.report(Check::Liveness, what);
         };
         let at = usize::try_from(commit).unwrap_or(usize::MAX);
@@ -345,7 +345,7 @@ impl Ledger {
                 machine.tally.refused += 1;
             }
             Err(other) => {
-                let what = format!("commit {commit} was refused for no reason: {other}");
+                let what = format!("commit {commit} was refused unexpectedly: {other}");
                 machine.findings.report(Check::Atomic, what);
             }
         }
@@ -358,7 +358,7 @@ impl Ledger {
         }
     }
 
-    /// The reader of events goes on to the committed mark.
+    /// Reads events up to the committed mark.
     fn read_events(&mut self, machine: &mut Machine) {
         let Some(serving) = &self.serving else {
             return;
@@ -415,7 +415,7 @@ impl Ledger {
         self.checker.state(number, seen, floor);
     }
 
-    /// What the state would be if the last commit that was refused had been done to it alone.
+    /// The key's state if the last refused commit had changed it without appending an event.
     fn never_appended(&self, number: u64) -> Option<(u64, u64)> {
         let end = self.serving.as_ref()?.shard.end();
         let refused =
@@ -425,7 +425,7 @@ impl Ledger {
     }
 }
 
-/// The value that was found, by the number of its commit. `None`: it cannot be read just now.
+/// Returns the number of the commit that set the value, or `None` if the value cannot be read now.
 fn value(serving: &mut Serving, key: &[u8], found: StateFound) -> Option<u64> {
     if let Some(value) = found.value {
         return number(&value);

@@ -1,5 +1,6 @@
-//! A consumer group: workers poll, acknowledge, give back, fall silent and come again; what they are told is held
-//! against the rules. The stream's log is written and read as it is; only the groups are the engine's.
+//! Simulates a consumer group whose workers poll, ack, give records back, go silent and reconnect. Their answers
+//! are checked against the group rules. Only the groups run in the engine; the simulator writes and reads the
+//! stream's log directly.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +23,7 @@ use crate::history::group::{Aside, Checker, Delivered, Settled};
 use crate::pool::{Pool, Report};
 use crate::world::batches;
 
-/// How often a record is handed out before it is set aside.
+/// The most deliveries of a record before it is set aside.
 const ATTEMPTS_MAX: u32 = 3;
 
 const WORKERS: u64 = 3;
@@ -30,14 +31,14 @@ const WORKERS: u64 = 3;
 /// Bytes read at a time for a group.
 const PAGE_BYTES: usize = 2_048;
 
-/// Workers, and the shard whose group they are.
+/// A shard's group and its workers.
 pub(super) struct Workers {
     serving: Option<Serving>,
     checker: Checker,
     workers: Vec<Worker>,
     asked: BTreeMap<Ticket, Asked>,
     next_ticket: u64,
-    /// Connections are numbered through all lives.
+    /// Connection numbers stay unique across restarts.
     next_connection: u64,
 }
 
@@ -47,14 +48,14 @@ struct Serving {
     data: LogReader,
     group_log: LogReader,
     generation: Generation,
-    /// Where the next batch of the stream goes.
+    /// The offset of the stream's next batch.
     next: Offset,
     /// The committed mark of the stream.
     tail: Offset,
     feeds: BTreeMap<FeedId, Feed>,
     reads: Vec<(ReadId, Vec<Want>)>,
     inbox: VecDeque<Input>,
-    /// What to keep of the group log, once it is committed up to there.
+    /// The records that compaction must keep, and the offset to which the group log must be committed first.
     keeping: Option<(Keeping, Offset)>,
     /// How far the group log was reported flushed. If it is replicated, a majority holds that much.
     flushed: Offset,
@@ -71,7 +72,7 @@ struct Feed {
 struct Worker {
     connection: u64,
     is_polling: bool,
-    /// What it was handed and has not settled.
+    /// The offset and attempt of each record that the worker holds.
     holds: Vec<(u64, u32)>,
 }
 
@@ -83,7 +84,7 @@ enum Asked {
         visibility_ms: u64,
     },
     Ack(Vec<u64>),
-    /// Whatever comes is right.
+    /// Any answer is acceptable.
     Other,
 }
 
@@ -125,7 +126,7 @@ impl Reading for Workers {
             tail: data.end,
             visible_end: data.end,
         };
-        // What was written and not answered before is there from here on.
+        // Recovery may also make unacknowledged writes visible.
         self.checker.appended(data.end.0);
         self.checker.restarted();
         self.serving = Some(Serving {
@@ -167,7 +168,7 @@ impl Reading for Workers {
                     self.tell(machine, Input::Timeout);
                 }
             }
-            7 if machine.random.percent(20) => self.tend(machine),
+            7 if machine.random.percent(20) => self.checkpoint_or_compact(machine),
             _ => self.work(machine, ending),
         }
     }
@@ -228,7 +229,7 @@ impl Reading for Workers {
             worker.is_polling = false;
             worker.connection = self.next_connection;
             self.next_connection += 1;
-            // Some remember what they had and acknowledge it to whoever serves then.
+            // Some workers keep their records and acknowledge them to the next leader.
             if machine.random.percent(50) {
                 worker.holds.clear();
             }
@@ -299,7 +300,7 @@ impl Serving {
     }
 }
 
-/// The clock of the groups: right, unless they are broken like this.
+/// The groups' clock. It runs fast in the `EarlyLapse` twin.
 fn clock(machine: &Machine) -> TimeMs {
     if machine.plan.is(Twin::EarlyLapse) {
         TimeMs(machine.now.0 * 4)
@@ -370,7 +371,7 @@ impl Workers {
     }
 
     /// The group log gets a checkpoint, and later is compacted up to it.
-    fn tend(&mut self, machine: &mut Machine) {
+    fn checkpoint_or_compact(&mut self, machine: &mut Machine) {
         let waiting = self.serving.as_mut().and_then(|one| one.keeping.take());
         let Some((keeping, until)) = waiting else {
             self.tell(machine, Input::Checkpoint);
@@ -394,7 +395,7 @@ impl Workers {
             machine.tally.trimmed += gone;
             machine
                 .transcript
-                .say(format_args!("lane compacted: {gone} records are gone"));
+                .say(format_args!("group log compacted: {gone} records are gone"));
         }
     }
 
@@ -421,7 +422,7 @@ impl Workers {
         }
     }
 
-    /// A cursor that was pulled gets the next batches, or hears that there are none.
+    /// Gives each pulled cursor its next batches, or tells it that there are none.
     fn feed(&mut self, machine: &mut Machine) {
         let Some(serving) = &mut self.serving else {
             return;
@@ -441,7 +442,7 @@ impl Workers {
             machine.tally.pages += 1;
             let page = serving.data.read(feed.position, PAGE_BYTES, tail);
             let Some(page) = page.ok().and_then(|page| batches(page.batches)) else {
-                // Unreadable just now: it is tried again.
+                // The page cannot be read now. A later step retries.
                 continue;
             };
             feed.position = page.last().map_or(tail, |last| last.end);
@@ -557,7 +558,7 @@ impl Workers {
         self.ask(machine, Asked::Other, ask);
     }
 
-    /// A worker forgets everything and comes again on another connection.
+    /// Makes a worker drop its records and reconnect.
     fn leave(&mut self, machine: &mut Machine, index: usize) {
         let polls = self.asked.iter().filter_map(|(ticket, asked)| match asked {
             Asked::Poll { worker, .. } if *worker == index => Some(*ticket),
@@ -578,7 +579,7 @@ impl Workers {
             .transcript
             .say(format_args!("answer {}: {answer:?}", ticket.0));
         let Some(asked) = self.asked.remove(&ticket) else {
-            let what = format!("an answer that nobody waits for: {answer:?}");
+            let what = format!("got an answer with no pending request: {answer:?}");
             return machine.findings.report(Check::Liveness, what);
         };
         match (asked, answer) {
@@ -614,7 +615,7 @@ impl Workers {
                 }
             }
             (Asked::Ack(offsets), Answer::Refused(refused)) => {
-                // A close does not wait for what is on its way to the group log.
+                // Closing does not wait for pending writes to the group log.
                 let outcome =
                     if matches!(refused, GroupRefused::OutcomeUnknown | GroupRefused::Closed) {
                         Settled::Unknown
@@ -627,7 +628,7 @@ impl Workers {
             }
             (Asked::Other, _) => {}
             (_, answer) => {
-                let what = format!("an answer of another kind: {answer:?}");
+                let what = format!("got the wrong kind of answer: {answer:?}");
                 machine.findings.report(Check::Group, what);
             }
         }
@@ -673,7 +674,7 @@ impl Workers {
     }
 }
 
-/// What compaction of the group log may drop.
+/// Tells compaction which records of the group log to keep.
 struct Needed(Keeping);
 
 impl Keep for Needed {

@@ -1,4 +1,4 @@
-//! How a broker lives, crashes, and comes back, whatever it serves.
+//! Starts, crashes and restarts a broker, for any kind of data.
 
 mod replicated;
 
@@ -17,50 +17,49 @@ use crate::world::Outcome;
 
 /// An engine with its logs and its clients.
 pub(super) trait Reading {
-    /// Its logs, by the names of their directories.
+    /// The directory names of the engine's logs.
     const LANES: &'static [&'static str];
 
     fn new(machine: &mut Machine) -> Self;
 
-    /// Serves what the logs hold, given in the order of [`Self::LANES`].
+    /// Starts serving the logs, which are given in the order of [`Self::LANES`].
     fn open(&mut self, machine: &mut Machine, lanes: Vec<Opened>) -> Result<(), String>;
 
-    /// One thing happens that is not the journal's: a client asks, or something is due. When `ending`, clients only
-    /// finish what they began.
+    /// Runs one client request or timer. When `ending` is set, clients only finish work that they have begun.
     fn act(&mut self, machine: &mut Machine, ending: bool);
 
-    /// The journal said something about a log.
+    /// Handles the journal's report about a log.
     fn hear(&mut self, machine: &mut Machine, lane: usize, report: Report);
 
-    /// The journal's side of the logs; none while nothing is served.
+    /// The journal's side of each log. Empty while the shard is not served.
     fn pools(&mut self) -> &mut [Pool];
 
-    /// A write failed, and the logs must be opened anew.
+    /// Whether a write has failed, so that the logs must be reopened.
     fn has_failed(&self) -> bool;
 
-    /// The shard is told to stop in order. What it still writes goes through the journal.
+    /// Tells the shard to shut down cleanly. Its remaining writes still go through the journal.
     fn stop(&mut self, machine: &mut Machine);
 
-    /// Nothing is served any more: what was asked and not answered never will be.
+    /// Stops serving and returns the pools. Pending requests get no answer.
     fn gone(&mut self, machine: &mut Machine) -> Vec<Pool>;
 
-    /// Everybody has finished.
+    /// Whether all clients have finished.
     fn is_settled(&self) -> bool;
 
-    /// Holds what happened against the rules. After the last life everything has been finished.
+    /// Checks the run against the rules. It is called at the end, once all work has finished.
     fn judge(&mut self, machine: &mut Machine);
 }
 
-/// How often a start is tried while the disk fails it, before it is healed and has to work.
+/// After this many failed starts, the disk is healed and the start must succeed.
 const TRIES_UNWELL: u32 = 3;
 
-/// How often a start is tried in all.
+/// The most attempts to start.
 const TRIES_MAX: u32 = 5;
 
-/// Turns until everything must have settled once nothing fails any more.
+/// All work must finish within this many turns after the faults stop.
 const SETTLE_TURNS_MAX: u32 = 60_000;
 
-/// Room that is never used up.
+/// A disk size that no run fills.
 const ROOMY: u64 = 1 << 40;
 
 struct Life<R> {
@@ -69,7 +68,7 @@ struct Life<R> {
     is_serving: bool,
 }
 
-/// Lives through what the plan says.
+/// Runs a plan through several crashes and restarts.
 pub(super) fn run<R: Reading>(plan: Plan, clusters: Option<crate::cluster::Plan>) -> Outcome {
     if let Some(clusters) = clusters {
         return replicated::run::<R>(plan, clusters);
@@ -155,7 +154,7 @@ impl<R: Reading> Life<R> {
         }
     }
 
-    /// A power cut may take what was not synced, so only logs that sync before they answer meet one.
+    /// Picks how the broker stops. Power cuts lose unsynced data, so they hit only logs that sync before they answer.
     fn ending(&mut self) -> Ending {
         match self.machine.random.below(20) {
             0..=1 => Ending::Orderly,
@@ -218,7 +217,7 @@ impl<R: Reading> Life<R> {
                 pool.run_due(&mut self.machine.random, due);
             }
         }
-        // Where the machine stopped, the clock of the run does.
+        // If the machine has crashed, the clock stays where it was.
         if !self.machine.injector.has_stopped() {
             self.set_now(target);
         }
@@ -255,7 +254,7 @@ impl<R: Reading> Life<R> {
         match machine.random.below(8) {
             0 => machine.injector.arm(arm(CallKind::Write, Fault::Io)),
             1 => machine.injector.arm(arm(CallKind::Write, Fault::Full)),
-            // What is lost when a sync fails is only bounded where nothing was answered before it.
+            // A failed sync is harmless only if nothing is acknowledged before its sync.
             2 if machine.plan.mode == Mode::OnCommit => {
                 machine.injector.arm(arm(CallKind::Sync, Fault::Io));
             }
@@ -324,7 +323,7 @@ impl<R: Reading> Life<R> {
         self.is_serving = false;
     }
 
-    /// Starts until it serves, through further crashes; whether it does.
+    /// Starts the broker, retrying after further crashes. Returns whether it serves.
     fn start(&mut self) -> bool {
         let mut tries = 0;
         loop {
@@ -375,7 +374,7 @@ impl<R: Reading> Life<R> {
             .map_err(NotOpened::Refused)
     }
 
-    /// A write failed: what is served is closed and opened again by recovery. Whether it is served again.
+    /// Closes and recovers the logs after a failed write. Returns whether the shard is served again.
     fn reopen(&mut self) -> bool {
         self.machine.transcript.say(format_args!("reopening"));
         let now = self.machine.now;
@@ -431,7 +430,7 @@ impl<R: Reading> Life<R> {
         self.start();
     }
 
-    /// Nothing fails any more, and everybody finishes.
+    /// Stops the faults and lets all clients finish.
     fn settle(&mut self) {
         self.heal();
         self.machine.injector.restart();
@@ -447,7 +446,7 @@ impl<R: Reading> Life<R> {
         }
         self.machine.findings.report(
             Check::Liveness,
-            "nothing fails and yet somebody waits".to_owned(),
+            "the faults have stopped, but a client is still waiting".to_owned(),
         );
     }
 }

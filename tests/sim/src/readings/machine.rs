@@ -1,4 +1,4 @@
-//! What a broker runs on: chance, a clock, a disk that fails, and the logs on it.
+//! The simulated machine under a broker: randomness, a clock, a faulty disk and its logs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,11 +33,11 @@ pub(super) struct Machine {
     interval_ms: u64,
     log: LogOptions,
     open_files: usize,
-    /// Instants of the histories of clients.
+    /// The last instant given to a client's history.
     instants: u64,
 }
 
-/// A log that was opened, and what is in it.
+/// An open log and its contents.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) pool: Pool,
@@ -64,7 +64,7 @@ pub(super) enum NotOpened {
     Stopped,
     /// The disk failed.
     Failed(String),
-    /// An operator is asked for.
+    /// The log needs an operator.
     Refused(String),
 }
 
@@ -94,7 +94,7 @@ impl Machine {
         }
     }
 
-    /// An instant after all others.
+    /// Returns an instant later than all earlier ones.
     pub(super) fn instant(&mut self) -> u64 {
         self.instants += 1;
         self.instants
@@ -112,12 +112,12 @@ impl Machine {
         }
     }
 
-    /// Now and then, and only if the broker is broken like this.
+    /// Returns true `percent` of the time if the plan has this twin, and false otherwise.
     pub(super) fn strikes(&mut self, twin: super::Twin, percent: u64) -> bool {
         self.plan.is(twin) && self.random.percent(percent)
     }
 
-    /// Opens a log, and reads what is in it.
+    /// Opens a log and reads all its batches.
     pub(super) fn open(&mut self, lane: &str) -> Result<Opened, NotOpened> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let files = OpenFiles::new(disk, self.open_files);

@@ -17,7 +17,7 @@ use super::subscription::Subscription;
 use crate::check::Check;
 use crate::pool::{Pool, Report};
 
-/// About a dozen batches, of which a subscriber may be owed half.
+/// About a dozen batches. A subscriber may fall behind by half of that.
 const RING_BYTES: u64 = 4_000;
 
 #[derive(Default)]

@@ -1,7 +1,8 @@
 //! Runs each kind of data in [`Kind`] with its clients, on one broker that crashes or on a cluster.
 //!
-//! A reading is an engine with its logs and its clients; `machine.rs` is the disk, the clock and the chance below it;
-//! `life.rs` lets it live, crash and come back. What clients were told is held against the rules of [`crate::history`].
+//! A *reading* is the engine for one kind of data, with its logs and its clients. `machine.rs` provides the disk,
+//! the clock and randomness, and `life.rs` starts, crashes and restarts the broker. [`crate::history`] checks the
+//! clients' answers.
 
 mod cache;
 mod campaign;
@@ -25,7 +26,7 @@ use std::fmt;
 use crate::plan::Mode;
 use crate::world::Outcome;
 
-/// Which reading of a log is simulated.
+/// The kind of data to simulate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Keys and counters.
@@ -34,7 +35,7 @@ pub enum Kind {
     Groups,
     /// Events with state.
     Commits,
-    /// Groups of the Kafka protocol.
+    /// Kafka groups.
     Teams,
     /// Idempotent producers.
     Producers,
@@ -59,7 +60,7 @@ impl Kind {
         Self::Memory,
     ];
 
-    /// As it is written in commands.
+    /// The name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -81,23 +82,23 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What a run is made from.
+/// The settings of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Where every choice comes from.
+    /// The source of every random choice.
     pub seed: u64,
-    /// What is simulated.
+    /// The kind of data to simulate.
     pub kind: Kind,
     /// The sync mode of its logs.
     pub mode: Mode,
-    /// How the broker is broken, if it is.
+    /// The deliberate defect, if any.
     pub twin: Option<Twin>,
     /// Print every line of the transcript.
     pub is_printed: bool,
 }
 
 impl Plan {
-    /// What a seed stands for.
+    /// Creates a plan with no defect.
     #[must_use]
     pub fn of(seed: u64, kind: Kind, mode: Mode) -> Self {
         Self {
@@ -109,7 +110,7 @@ impl Plan {
         }
     }
 
-    /// The data that runs on a cluster. Consecutive seeds cover every kind on three and five brokers.
+    /// Picks the kind of data for a cluster's run. Consecutive seeds cover every kind on three and five brokers.
     #[must_use]
     pub fn on(clusters: crate::cluster::Plan) -> Self {
         let turn = (clusters.seed / 2) as usize % Kind::ALL.len();

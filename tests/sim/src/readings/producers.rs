@@ -19,7 +19,7 @@ use crate::check::Check;
 use crate::pool::{Pool, Report};
 use crate::world::observed;
 
-/// Those with an even id are native.
+/// Producers with an even id are native. The others use Kafka.
 const PRODUCERS: u64 = 4;
 
 /// Unanswered batches of one producer. A shard remembers no more for a Kafka producer.
@@ -98,7 +98,7 @@ impl Reading for Producers {
         let id = machine.random.below(PRODUCERS);
         let producer = self.producers.entry(id).or_default();
         let sequence = producer.next;
-        // A Kafka producer that the shard does not know may begin anywhere, so its first batch goes alone.
+        // A shard accepts any first sequence from an unknown Kafka producer, so send the first batch alone.
         let window = if producer.acked.is_empty() { 1 } else { WINDOW };
         if sequence >= producer.oldest_unanswered() + window
             || (ending && sequence == producer.sent)

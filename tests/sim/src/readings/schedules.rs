@@ -30,7 +30,7 @@ const PERIOD_MS: usize = 1_200_000;
 pub(super) struct Schedules {
     serving: Option<Serving>,
     pools: Vec<Pool>,
-    /// How far the wall clock is ahead of the machine's, now and at most.
+    /// The wall clock's lead over the machine's clock: its current value and its highest so far.
     ahead_ms: u64,
     ahead_ms_max: u64,
     /// The latest time that the wall clock has shown.
@@ -54,10 +54,10 @@ struct Schedule {
     state: State,
 }
 
-/// What the client knows about a schedule.
+/// The client's view of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It sends the request until it is answered.
+    /// The client resends the request until it gets an answer.
     Unanswered,
     Scheduled,
     /// A cancellation has no answer, so the record may or may not come.
@@ -362,7 +362,7 @@ fn moment(machine: &Machine, ahead_ms: u64, shard: &Shard) -> Moment {
     }
 }
 
-/// Every run in `due` must be there once, in order. Runs may have begun earlier, before the client had its answer.
+/// Checks that every run in `due` fired once, in order. Earlier runs may have fired before the client had its answer.
 fn check_runs(machine: &mut Machine, records: &[Record], due: std::ops::Range<TimeMs>) {
     let run = |record: &Record| {
         let (_, time) = record.internal.iter().last()?;

@@ -1,25 +1,25 @@
-//! Brokers that are broken on purpose, one for every rule that a checker holds.
+//! Deliberate defects, one for each rule that the checkers enforce.
 
-/// One way to be broken.
+/// A deliberate defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Twin {
-    /// A cache answers some gets with what the key held before.
+    /// A cache answers some gets with the key's previous value.
     StaleRead,
     /// A cache forgets the last record when it starts.
     ForgetLast,
-    /// A cache writes whatever the condition says.
+    /// A cache ignores the conditions of writes.
     IgnoreCondition,
     /// A cache never lets anything expire.
     IgnoreExpiry,
-    /// A counter adds again what is sent again.
+    /// A counter applies a retried add again.
     AddAgain,
-    /// A group says that a record is acknowledged and does not take note.
+    /// A group confirms an ack without recording it.
     DropAck,
     /// A group finishes some records without handing them out.
     SkipRecord,
     /// A group forgets how often a record was handed out.
     FreshAttempts,
-    /// A group hands out a page from its end.
+    /// A group delivers a page in reverse order.
     BackToFront,
     /// A group's clock runs ahead, so that claims end early.
     EarlyLapse,
@@ -27,17 +27,17 @@ pub enum Twin {
     StateOnly,
     /// Some commits leave an event and do not change the state.
     EventOnly,
-    /// A commit that is sent again is done again.
+    /// A retried commit is applied again.
     CommitAgain,
     /// A coordinator acknowledges some positions before the log has them.
     CommitBeforeLog,
-    /// A coordinator tells members of a generation and does not write it.
+    /// A coordinator announces a generation without writing it to the log.
     ForgetGeneration,
-    /// A coordinator gives some members a partition of another.
+    /// A coordinator assigns a partition to two members.
     TwoOwners,
-    /// A coordinator forgets who is in a group in which it shares out when it starts.
+    /// A coordinator forgets the members of a KIP-848 group when it restarts.
     ForgetMembers,
-    /// A coordinator tells some members of a partition before another gave it back.
+    /// A coordinator reassigns a partition before its owner has released it.
     EarlyHandover,
     /// A new leader does not read the producers from its log.
     ForgetProducers,

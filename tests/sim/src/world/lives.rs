@@ -1,4 +1,4 @@
-//! How a broker starts, how it ends, and how it starts again.
+//! Starts, stops and restarts the broker. A *life* lasts from one start to the next stop.
 
 use std::sync::Arc;
 
@@ -16,28 +16,28 @@ use crate::oracle::{Ending, Found};
 use crate::pool::Pool;
 use crate::twin::Twin;
 
-/// How often a start is tried while the disk fails it, before it is healed and has to work.
+/// After this many failed starts, the disk is healed and the start must succeed.
 const TRIES_UNWELL: u32 = 3;
 
-/// How often a start is tried in all.
+/// The most attempts to start.
 const TRIES_MAX: u32 = 5;
 
-/// Turns until everything must have settled once nothing fails any more.
+/// All work must finish within this many turns after the faults stop.
 const SETTLE_TURNS_MAX: u32 = 50_000;
 
-/// What one try to start came to.
+/// The outcome of one attempt to start.
 enum Start {
     Serving,
     /// The machine stopped in the middle.
     Stopped,
     /// The disk failed.
     Failed(String),
-    /// An operator is asked for.
+    /// The log needs an operator.
     Refused(String),
 }
 
 impl World {
-    /// One life, from a start to an end.
+    /// Runs the broker from one start to the next stop.
     pub(super) fn live(&mut self) {
         if self.broker.is_none() && !self.start(Ending::Orderly) {
             return;
@@ -121,7 +121,7 @@ impl World {
             .for_each(|subscriber| subscriber.disconnected());
     }
 
-    /// Starts until it serves, through further crashes; whether it does.
+    /// Starts the broker, retrying after further crashes. Returns whether it serves.
     fn start(&mut self, ending: Ending) -> bool {
         let mut worst = ending;
         let mut tries = 0;
@@ -171,7 +171,7 @@ impl World {
             }
         };
         if self.plan.is(Twin::RefuseTornTail) && recovered.truncated_bytes > 0 {
-            return Start::Refused("the log has a torn end".to_owned());
+            return Start::Refused("the log has a torn tail".to_owned());
         }
         self.transcript
             .say(format_args!("{recovered:?} after {ending:?}"));
@@ -180,7 +180,7 @@ impl World {
         let mut batches = match read_all(&log.reader(), start, end, page_bytes) {
             Ok(batches) => batches,
             Err(why) if self.reads_fail => return Start::Failed(why),
-            Err(why) => return Start::Refused(format!("what was recovered cannot be read: {why}")),
+            Err(why) => return Start::Refused(format!("cannot read the recovered log: {why}")),
         };
         if self.plan.is(Twin::ReuseOffset)
             && ending == Ending::Reopen
@@ -195,7 +195,7 @@ impl World {
         Start::Serving
     }
 
-    /// Holds what was found against what was promised.
+    /// Checks the recovered log against the sync mode's promises.
     fn judge(
         &mut self,
         ending: Ending,
@@ -228,7 +228,7 @@ impl World {
         self.tally.lost_read += loss.read;
     }
 
-    /// As the server opens a shard.
+    /// Opens the shard as the server does.
     fn serve(&mut self, log: Log, recovered: &Recovered, end: Offset, batches: &[Arc<Batch>]) {
         let mut options = ShardOptions::durable(if self.is_on_commit() {
             CommitWhen::Flushed
@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    /// A write or a sync failed: the shard is closed and opened again by recovery. Whether it is served again.
+    /// Closes and recovers the shard after a failed write or sync. Returns whether it is served again.
     fn reopen(&mut self) -> bool {
         self.transcript.say(format_args!("reopening"));
         self.tell(Input::Close {
@@ -295,7 +295,7 @@ impl World {
         self.start(Ending::Reopen)
     }
 
-    /// Everything that was asked has been answered.
+    /// Checks that the shard has closed and has answered every append.
     fn expect_closed(&mut self) {
         let is_closed = self.broker.as_ref().is_some_and(|broker| broker.is_closed);
         let unanswered = self.tickets.len();
@@ -350,7 +350,7 @@ impl World {
         self.start(ending);
     }
 
-    /// Nothing fails any more: everything asked is answered, everybody reads everything, and the log is whole.
+    /// Stops the faults, and checks that every append is answered, every reader catches up and the log is intact.
     pub(super) fn settle(&mut self) {
         self.heal();
         self.injector.restart();
@@ -379,9 +379,14 @@ impl World {
                 .filter(|one| one.is_unsettled())
                 .count(),
         );
-        self.oracle.findings.expect(is_settled, Check::Liveness, || {
-            format!("nothing fails and yet {asked} answers are missing, {unsettled} publishers wait, or a reader does")
-        });
+        self.oracle
+            .findings
+            .expect(is_settled, Check::Liveness, || {
+                format!(
+                    "the faults have stopped, but work is unfinished: {asked} answers are missing, \
+             {unsettled} publishers wait, or a reader is behind"
+                )
+            });
         if !self.is_over() {
             self.close_and_start();
         }
@@ -407,7 +412,7 @@ impl World {
     }
 }
 
-/// What a batch in the log says about its producer.
+/// Reads a stored batch's producer, sequence and digest.
 pub(crate) fn observed(batch: &Batch) -> Option<Observed> {
     let log = batch.log()?;
     let (headers, digest) = (internal_headers(log).ok()?, digest_from_records(log).ok()?);

@@ -1,4 +1,4 @@
-//! Carrying out what the shard decides, as the server's shell does.
+//! Carries out the shard's effects, as the server does.
 
 use felix_engine::{AppendRefused, Appended, Batch, Effect, Run, Ticket};
 use felix_model::{BatchHeader, Offset};
@@ -25,7 +25,7 @@ impl World {
                 let marks = (broker.shard.start(), broker.shard.committed());
                 let findings = &mut self.oracle.findings;
                 findings.expect(live >= start && live <= marks.1, Check::Cursor, || {
-                    format!("history of {reader} is said to end at {live}")
+                    format!("the history of {reader} ends at {live}, which is out of range")
                 });
                 if let Some(subscriber) = self.subscribers.iter_mut().find(|one| one.id == reader) {
                     subscriber.subscribed(start, marks, findings);
@@ -118,7 +118,10 @@ impl World {
         self.transcript
             .say(format_args!("answer {}: {outcome:?}", ticket.0));
         let Some(asked) = self.tickets.remove(&ticket) else {
-            let what = format!("append {} is answered and nobody asks", ticket.0);
+            let what = format!(
+                "got an answer for append {}, which is not pending",
+                ticket.0
+            );
             return self.oracle.findings.report(Check::Liveness, what);
         };
         let generation = self
@@ -186,12 +189,12 @@ impl World {
     }
 }
 
-/// The batch with its last payload byte changed; none when there is no such byte.
+/// Returns the batch with its last payload byte flipped, or `None` if the batch is unsuitable.
 fn flipped(batch: &Batch) -> Option<Batch> {
     let log = batch.log()?;
     let mut bytes = log.to_vec();
     let header = BatchHeader::parse(log).ok()?;
-    // The last byte of a record is its count of headers, the one before it the end of its value.
+    // A record's last byte is its header count. The byte before it ends the value.
     let at = bytes.len().checked_sub(2)?;
     if header.record_count != 1 || bytes.len() < 120 {
         return None;

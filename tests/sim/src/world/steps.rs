@@ -1,4 +1,4 @@
-//! What can happen while a broker serves, one thing at a time.
+//! The events that can happen while the broker serves, one at a time.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::subscriber::Wish;
 use crate::twin::Twin;
 
 impl World {
-    /// One thing happens.
+    /// Runs one random event.
     pub(super) fn step(&mut self) {
         match self.random.below(100) {
             0..=27 => self.publish(false),
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// A publisher sends; only what it has sent before if the run is `ending`.
+    /// Makes a publisher send a batch. If the run is `ending`, it only resends.
     pub(super) fn publish(&mut self, ending: bool) {
         let index = self.random.index(self.publishers.len());
         let Some(broker) = self.broker.as_mut() else {
@@ -97,7 +97,8 @@ impl World {
         }));
     }
 
-    /// As the server does before the first idempotent append: recovery reads a log through only where this is found.
+    /// Creates the marker file, as the server does before the first idempotent append. Recovery scans a log for
+    /// producers only if this file exists.
     fn mark_producers(&mut self) -> bool {
         let Some(broker) = self.broker.as_mut() else {
             return false;
@@ -117,7 +118,7 @@ impl World {
         made
     }
 
-    /// The journal writes what is queued.
+    /// Makes the journal write queued batches.
     pub(super) fn write_group(&mut self) {
         let drops = self.plan.is(Twin::DropWrite) && self.random.percent(10);
         let Some(broker) = self.broker.as_mut() else {
@@ -134,7 +135,7 @@ impl World {
         self.note_trouble();
     }
 
-    /// The shard hears what the journal said.
+    /// Passes the journal's next report to the shard.
     pub(super) fn hear_report(&mut self) {
         let Some(broker) = self.broker.as_mut() else {
             return;
@@ -159,7 +160,7 @@ impl World {
         }
     }
 
-    /// A page of history is read, and the shard hears of it.
+    /// Reads a page of history and passes it to the shard.
     pub(super) fn read_page(&mut self) {
         let Some(broker) = self.broker.as_mut() else {
             return;
@@ -203,7 +204,7 @@ impl World {
         }
     }
 
-    /// A subscriber does what it wants; one that is `draining` wants everything.
+    /// Runs a subscriber's next request. A `draining` subscriber always pulls.
     pub(super) fn subscriber_acts(&mut self, draining: bool) {
         let index = self.random.index(self.subscribers.len());
         let Some(subscriber) = self.subscribers.get_mut(index) else {
@@ -219,7 +220,7 @@ impl World {
         }
     }
 
-    /// The clock moves, and what is due is done on time.
+    /// Advances the clock and runs the jobs that fall due.
     pub(super) fn pass_time(&mut self) {
         let step = self.random.pick([1, 1, 2, 3, 10, 60]);
         let target = self.now.plus(step);
@@ -237,7 +238,7 @@ impl World {
             }
             self.note_trouble();
         }
-        // Where the machine stopped, the clock of the run does.
+        // If the machine has crashed, the clock stays where it was.
         if !self.injector.has_stopped() {
             self.set_now(target);
         }
@@ -258,7 +259,7 @@ impl World {
         let start = broker.pool.retain(self.plan.retention, self.now, committed);
         if start > before {
             self.transcript
-                .say(format_args!("forgot everything below {start}"));
+                .say(format_args!("retention removed everything below {start}"));
             self.tally.trimmed += 1;
             self.oracle.trimmed(start);
             self.tell(Input::Trimmed { start });
@@ -273,7 +274,7 @@ impl World {
         self.note_trouble();
     }
 
-    /// From when on the interval of `periodic` is no longer kept: the disk has failed.
+    /// Records when the log failed. From then on, the sync interval of `periodic` no longer holds.
     fn note_trouble(&mut self) {
         let is_poisoned = self
             .broker
@@ -284,7 +285,7 @@ impl World {
         }
     }
 
-    /// The disk fails soon, fills up, or is well again.
+    /// Schedules a disk fault, fills the disk, or heals it.
     fn break_something(&mut self) {
         if !self.random.percent(self.plan.faulty_percent) {
             return;
@@ -328,13 +329,13 @@ impl World {
             6 => self.fill(),
             7 => self.fail_reads(),
             _ => {
-                self.transcript.say(format_args!("the disk is well"));
+                self.transcript.say(format_args!("the disk is healed"));
                 self.heal();
             }
         }
     }
 
-    /// There is a little room left.
+    /// Fills the disk almost completely.
     fn fill(&mut self) {
         let Ok(space) = self.disk.space(&Self::log_dir()) else {
             return;
@@ -371,10 +372,10 @@ impl World {
     }
 }
 
-/// Room that is never used up.
+/// A disk size that no run fills.
 const ROOMY: u64 = 1 << 40;
 
-/// Batches as the log gave them; none when one is not a batch, or there is none.
+/// Parses a page's batches. Returns `None` if the page is empty or a batch is invalid.
 pub(crate) fn batches(page: Vec<bytes::Bytes>) -> Option<Vec<Arc<Batch>>> {
     let batches: Option<Vec<_>> = page
         .into_iter()
@@ -400,10 +401,10 @@ pub(crate) fn read_all(
             return Err(format!("nothing at {from}"));
         }
         from = page.next;
-        // Where everything was compacted away a page has no batch.
+        // A page is empty if compaction removed all its records.
         if !page.batches.is_empty() {
             let batches =
-                batches(page.batches).ok_or_else(|| format!("not a batch below {from}"))?;
+                batches(page.batches).ok_or_else(|| format!("invalid batch below {from}"))?;
             all.extend(batches);
         }
     }

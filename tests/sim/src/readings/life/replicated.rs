@@ -35,7 +35,7 @@ struct Lane {
     newest: Generation,
     /// The engine's own copy, and how much of it was sent to the leader.
     local: Option<(LogReader, Offset)>,
-    /// For each uncommitted batch, the length of the replicated log with it and its end in the engine's log.
+    /// For each uncommitted batch: the replicated log's length including it, and its end offset in the engine's log.
     in_flight: VecDeque<(usize, Offset)>,
 }
 
@@ -89,7 +89,7 @@ impl<R: Reading> Life<R> {
                 return Ok(());
             }
         }
-        let what = "nothing fails and yet somebody waits".to_owned();
+        let what = "the faults have stopped, but a client is still waiting".to_owned();
         self.machine.findings.report(Check::Liveness, what);
         Ok(())
     }
@@ -105,7 +105,7 @@ impl<R: Reading> Life<R> {
             _ => self.run_job(),
         }
         self.write();
-        // The local journal's word does not count.
+        // Discard the local journal's reports. Only the cluster's commits count.
         for pool in self.reading.pools() {
             while pool.next_report().is_some() {}
         }
@@ -224,7 +224,7 @@ impl Lane {
         Ok(())
     }
 
-    /// The end of what was committed since the last call.
+    /// The end offset of the batches committed since the last call.
     fn take_committed(&mut self) -> Option<Offset> {
         let committed = self.committed().len();
         let done = std::iter::from_fn(|| {

@@ -1,4 +1,4 @@
-//! Members of the group that shares out itself.
+//! Simulates the members of a classic Kafka group, which assign the partitions themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{MEMBERS, SESSION_MS, Teams, WIDTH, classic};
 use crate::readings::Twin;
 use crate::readings::machine::Machine;
 
-/// A member of the group that shares out itself, as it is on its side.
+/// The client-side state of a classic group's member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Classic {
     pub(super) member: String,
@@ -27,7 +27,7 @@ pub(super) enum State {
     Waits,
     Joined {
         generation: u32,
-        /// Whom it shares out to, if that is for it to do.
+        /// The members to assign partitions to. Empty unless this member is the leader.
         leads: Vec<String>,
     },
     Syncs {
@@ -40,7 +40,7 @@ pub(super) enum State {
 }
 
 impl Teams {
-    /// The next step of a member of the first group.
+    /// Runs a classic member's next step.
     pub(super) fn classic_acts(&mut self, machine: &mut Machine, at: usize, ending: bool) {
         let state = self.classic[at].state.clone();
         match state {
@@ -48,7 +48,7 @@ impl Teams {
             State::Waits | State::Syncs { .. } => {}
             State::Joined { generation, leads } => self.syncs(machine, at, generation, &leads),
             State::Owns { generation, .. } => {
-                // Now and then one wants to be shared out to anew.
+                // A member occasionally rejoins to force a rebalance.
                 if !ending && machine.random.percent(5) {
                     return self.joins(machine, at);
                 }
@@ -88,7 +88,7 @@ impl Teams {
             protocol_type: "consumer".into(),
             protocols: vec![Protocol {
                 name: "range".into(),
-                // Other metadata, so that a rejoin is not taken for a member that came back.
+                // New metadata, so that the coordinator does not treat the rejoin as a retry.
                 metadata: Bytes::from(self.next_member.to_be_bytes().to_vec()),
             }],
         };
@@ -149,7 +149,7 @@ impl Teams {
         let is_static = at + 1 == MEMBERS;
         match answer {
             Ok(ClassicAnswer::Joined(joined)) => {
-                // One that died meanwhile hears nothing.
+                // A member that has died meanwhile gets no answer.
                 if self.classic[at].state != State::Waits {
                     return;
                 }

@@ -1,4 +1,4 @@
-//! Members of the group in which the broker shares out.
+//! Simulates the members of a Kafka group whose partitions the broker assigns (KIP-848).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::{MEMBERS, SESSION_MS, Teams, Then, consumers, partition, topic, topic
 use crate::readings::Twin;
 use crate::readings::machine::Machine;
 
-/// As long as nothing that is simulated takes: a member is taken out for its silence only, as its checker has it.
+/// Longer than any run, so that members are removed only when their session expires, as the checker assumes.
 const REBALANCE_MS: u64 = 10_000_000;
 
-/// A member as it is on its side.
+/// The client-side state of a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Beater {
     pub(super) member: String,
@@ -22,13 +22,13 @@ pub(super) struct Beater {
     pub(super) waits: bool,
 }
 
-/// What a member is told once the log has it.
+/// The answer to a heartbeat, which the member gets once the change is in the log.
 #[derive(Clone, Debug)]
 pub(super) struct News {
     at: usize,
     member: String,
     asked_at: TimeMs,
-    /// For one that joins: no smaller epoch can be its first.
+    /// The lowest valid epoch for a joining member.
     least: Option<i64>,
     epoch: i64,
     held: Option<BTreeSet<u32>>,
@@ -44,7 +44,7 @@ impl Teams {
             return self.consumer_leaves(machine, at);
         }
         let joins = member.epoch == 0;
-        // Whoever joins and heard nothing tries again as who it is.
+        // A member whose join got no answer retries with the same id.
         let is_fresh = joins && member.member.is_empty();
         if is_fresh {
             self.next_member += 1;
@@ -108,7 +108,7 @@ impl Teams {
         }
     }
 
-    /// It works on nothing any more and says so; one with a name of its own may say that it comes back.
+    /// Makes a member leave the group. A static member may announce that it will return.
     fn consumer_leaves(&mut self, machine: &mut Machine, at: usize) {
         let comes_back = at + 1 == MEMBERS && machine.random.percent(50);
         let beat = self.beat(at, if comes_back { -2 } else { -1 });
@@ -118,22 +118,22 @@ impl Teams {
             return;
         };
         let mut effects = Vec::new();
-        // Whether it was a member still does not matter to it.
+        // A leaving member ignores the answer.
         let _ = serving
             .core
             .beat(machine.now, &consumers(), beat, &topic, &mut effects);
         self.follow(machine, effects, None);
     }
 
-    /// A member hears what the log has.
+    /// Gives a member the answer to its heartbeat.
     pub(super) fn told(&mut self, machine: &mut Machine, news: News) {
         let member = &mut self.consumers[news.at];
-        // It may have died since, and another be in its place.
+        // The member may have died and been replaced since.
         if member.member != news.member {
             return;
         }
         member.waits = false;
-        // What comes after its session is over it does not wait for.
+        // The member ignores an answer that arrives after its session has expired.
         if machine.now >= news.asked_at.plus(SESSION_MS) {
             return;
         }
@@ -145,10 +145,10 @@ impl Teams {
         let held = member.held.clone();
         self.holders
             .told(&news.member, machine.now, news.least, news.epoch, &held);
-        self.check_books();
+        self.check_owners();
     }
 
-    /// A member's answer will not come.
+    /// Tells a member that its answer was lost.
     pub(super) fn untold(&mut self, news: &News) {
         let member = &mut self.consumers[news.at];
         if member.member == news.member {
@@ -156,8 +156,8 @@ impl Teams {
         }
     }
 
-    /// By the group's own books a partition is one member's.
-    fn check_books(&mut self) {
+    /// Checks that the coordinator's own state gives each partition one owner.
+    fn check_owners(&mut self) {
         let view = self.serving.as_ref();
         let view = view.and_then(|serving| serving.core.view(&consumers()));
         let Some((_, GroupView::Consumer(books))) = view else {
@@ -166,7 +166,10 @@ impl Teams {
         let mut owners = BTreeMap::new();
         for (owner, partition) in books.owners() {
             if let Some(other) = owners.insert(partition.shard, owner) {
-                let what = format!("partition {} is {other}'s and {owner}'s", partition.shard);
+                let what = format!(
+                    "partition {} is owned by both {other} and {owner}",
+                    partition.shard
+                );
                 self.holders.broken(what);
             }
         }

@@ -1,10 +1,10 @@
-//! Groups of the Kafka protocol on a coordinator that crashes: members of a group that share out themselves and of one in
-//! which the broker does join, beat, commit, leave and die. What they were told is held against the rules of
-//! [`crate::history::team`] and [`crate::history::holders`].
+//! Simulates a classic group and a KIP-848 group on a Kafka coordinator that crashes. Members join, send
+//! heartbeats, commit offsets, leave and die. [`crate::history::team`] and [`crate::history::holders`] check their
+//! answers.
 
 #![expect(
     clippy::indexing_slicing,
-    reason = "a map or list is asked for what this very run put into it; else the run is wrong, and ends"
+    reason = "the run looks up only entries that it added; a miss is a bug and should panic"
 )]
 
 mod classic;
@@ -35,7 +35,7 @@ use crate::pool::{Pool, Report};
 
 /// Partitions that each group reads.
 const WIDTH: u32 = 5;
-/// Members of each group; the last of the first one is static.
+/// The number of members in each group. The last one is static.
 const MEMBERS: usize = 3;
 /// How long a member may be silent.
 const SESSION_MS: u64 = 400;
@@ -75,11 +75,11 @@ struct Serving {
     pools: Vec<Pool>,
     has_failed: bool,
     appends: BTreeMap<Ticket, Written>,
-    /// Which member a parked call is of.
+    /// The member that made each pending call.
     parked: BTreeMap<Ticket, usize>,
 }
 
-/// What is on its way into the log, and what follows.
+/// Changes that are being appended, and the answers to send afterwards.
 struct Written {
     changes: Vec<Change>,
     then: Then,
@@ -88,7 +88,7 @@ struct Written {
 enum Then {
     Members(Vec<(Ticket, GroupAnswer)>),
     Commit(u64),
-    /// A member of the second group hears this.
+    /// The answer for a member of the KIP-848 group.
     Told(News),
 }
 
@@ -154,7 +154,7 @@ impl Reading for Teams {
             _ if ending => {}
             _ => self.goes(machine, member),
         }
-        // Most of the time nobody has a partition to commit for.
+        // Members often have no partition to commit for, so try several times.
         let commits = if ending {
             0
         } else {
@@ -198,7 +198,7 @@ impl Reading for Teams {
     }
 
     fn gone(&mut self, _: &mut Machine) -> Vec<Pool> {
-        // Whoever waits hears nothing more, and asks anew.
+        // Waiting members get no answer, and must ask again.
         for member in &mut self.classic {
             if matches!(member.state, State::Waits | State::Syncs { .. }) {
                 member.state = State::Out;
@@ -265,7 +265,7 @@ impl Teams {
         self.follow(machine, effects, None);
     }
 
-    /// A member commits how far it is with one of its partitions.
+    /// Makes a member commit an offset for one of its partitions.
     fn commits(&mut self, machine: &mut Machine, at: usize) {
         let of_classic = machine.random.percent(50);
         let (team, who, generation, owned) = if of_classic {
@@ -322,7 +322,7 @@ impl Teams {
         }
     }
 
-    /// A member leaves, or dies without a word.
+    /// Makes a member leave or die silently.
     fn goes(&mut self, machine: &mut Machine, at: usize) {
         if machine.random.percent(50) {
             self.consumers[at] = Beater::default();
@@ -387,7 +387,7 @@ impl Teams {
         }
     }
 
-    /// The log has something, or will not have it, as far as is known.
+    /// Handles the outcome of an append.
     fn written(&mut self, machine: &mut Machine, ticket: Ticket, refused: Option<AppendRefused>) {
         let Some(serving) = &mut self.serving else {
             return;
@@ -419,7 +419,7 @@ impl Teams {
         }
     }
 
-    /// Does what follows from a call. Who beats is told `beat` once the log has what is to be written.
+    /// Carries out the coordinator's effects. The heartbeat answer in `beat` is sent once its changes are in the log.
     fn follow(&mut self, machine: &mut Machine, effects: Vec<GroupEffect>, mut beat: Option<Then>) {
         for effect in effects {
             match effect {
