@@ -1,4 +1,4 @@
-//! A broker as a process of its own, beside a node whose control plane it follows.
+//! Runs a broker as a separate process that follows another node's control plane.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -6,11 +6,11 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-/// Serves as a broker that is configured by its environment, and prints where: the client address and the
-/// administrator's, in one line. Ends with the process.
+/// Runs a broker that is configured by its environment, until the process ends. Prints the client and admin
+/// addresses on one line.
 ///
 /// # Errors
-/// What is wrong with the configuration.
+/// Fails if the configuration is invalid or the broker cannot start.
 pub async fn serve() -> Result<(), String> {
     let config = felix_broker::Config::load(None).map_err(|error| error.to_string())?;
     let running = felix_broker::start(config, felix_broker::Embedding::default());
@@ -19,20 +19,20 @@ pub async fn serve() -> Result<(), String> {
     std::future::pending().await
 }
 
-/// A broker that runs. Dropping it kills it.
+/// A running broker process. Dropping this kills it.
 #[derive(Debug)]
 pub struct Broker {
     _child: Child,
-    /// Where clients connect.
+    /// The address for clients.
     pub address: String,
     admin: String,
 }
 
 impl Broker {
-    /// Starts one on free ports with further variables of the environment, and waits until it serves.
+    /// Starts a broker on free ports with extra environment variables, and waits until it serves.
     ///
     /// # Errors
-    /// When it does not start; what it printed is on standard error.
+    /// Fails if the broker does not start. Its own message is on standard error.
     pub async fn start(program: &Path, variables: &[(&str, PathBuf)]) -> std::io::Result<Self> {
         let mut child = Command::new(program)
             .arg("broker")
@@ -55,7 +55,7 @@ impl Broker {
         })
     }
 
-    /// The sum of a metric's series now; 0 while it has none.
+    /// The current sum of a metric's series, or 0 if it has none.
     ///
     /// # Errors
     /// When the admin listener does not answer.

@@ -1,7 +1,7 @@
-//! Many browsers at one gateway: what an idle one costs in memory, and how soon events reach those that read.
+//! Connects many browsers to one gateway, and measures the memory per idle browser and the delivery latency.
 //!
-//! The gateway and what lies behind it are started by `tests/conformance/gateway_load.py`. This side speaks WebSocket by
-//! hand, as little of it as the measurement needs, so that it takes less of the machine than what it measures.
+//! `tests/conformance/gateway_load.py` starts the gateway and its broker. This module implements only as much
+//! WebSocket as it needs, so that it uses less of the machine than the gateway does.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
-/// Joins under way at once.
+/// The most concurrent joins.
 const AT_ONCE: usize = 32;
 
 /// Bytes of each published payload.
@@ -25,61 +25,61 @@ const PAYLOAD_BYTES: usize = 256;
 /// Header bytes of a binary event and publish.
 const HEAD_BYTES: usize = 32;
 
-/// Width of a bucket of delays.
+/// The width of one latency bucket.
 const BUCKET: Duration = Duration::from_micros(100);
 
-/// How many buckets: delays beyond six seconds count as the last.
+/// The number of buckets. Delays over six seconds go into the last one.
 const BUCKETS: usize = 60_000;
 
-/// What to measure.
+/// The settings of the measurement.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// The gateway.
+    /// The gateway's address.
     pub gateway: SocketAddr,
-    /// Its process, whose memory is looked at.
+    /// The gateway's process id, for reading its memory use.
     pub pid: u32,
-    /// Sign-ins, of one person each; browsers take turns with them.
+    /// One token per user. The browsers use them in turn.
     pub tokens: Vec<String>,
     /// Browsers that join, subscribe and then only answer pings.
     pub idle: usize,
-    /// Scopes that are read, by name, and browsers on each.
+    /// The names of the scopes that browsers read.
     pub boards: Vec<String>,
     /// Browsers on each board.
     pub readers: usize,
-    /// Events a second on each board.
+    /// Events per second on each board.
     pub rate: u32,
-    /// How long.
+    /// How long to publish.
     pub lasts: Duration,
 }
 
-/// What was measured.
+/// The results of the measurement.
 #[derive(Clone, Debug)]
 pub struct Measured {
     /// Resident bytes of the gateway for each idle browser.
     pub bytes_per_idle: u64,
-    /// Events that reached browsers, and in how many seconds.
+    /// The number of events that reached browsers.
     pub delivered: u64,
-    /// Events that should have.
+    /// The number of events that should have reached browsers.
     pub expected: u64,
     /// From the first publish to the last.
     pub took: Duration,
-    /// Delays from publishing to a browser's having read it: half, 99 of 100, and the longest are below.
+    /// The delay from publish to browser: the median, the 99th percentile and the maximum.
     pub delays: [Duration; 3],
 }
 
-/// Why there is no figure.
+/// Why the measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMeasured {
-    /// A socket.
+    /// A socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// A task of this program.
+    /// A task of this program failed.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
-    /// The gateway said something else than expected.
+    /// The gateway gave an unexpected answer.
     #[error("the gateway answered {0}")]
     Answer(String),
-    /// It said nothing.
+    /// The gateway did not answer in time.
     #[error("the gateway did not answer in time")]
     Silence(#[from] tokio::time::error::Elapsed),
 }
@@ -90,13 +90,13 @@ struct Delays {
     began: Instant,
 }
 
-/// Lets browsers come, publishes, and counts.
+/// Connects the browsers, publishes events and counts the deliveries.
 pub async fn run(load: &Load) -> Result<Measured, NotMeasured> {
-    // What is allocated once belongs to no browser.
+    // Warm up first, so that one-time allocations do not count toward any browser.
     let board = load.boards.first().cloned().unwrap_or_default();
-    let warm = arrive(load, &board, 16, 0).await?;
+    let warm = connect_browsers(load, &board, 16, 0).await?;
     let before = resident(load.pid)?;
-    let idle = arrive(load, &board, load.idle, 16).await?;
+    let idle = connect_browsers(load, &board, load.idle, 16).await?;
     let after = resident(load.pid)?;
     let bytes_per_idle = after.saturating_sub(before) / load.idle.max(1) as u64;
     println!(
@@ -112,7 +112,7 @@ pub async fn run(load: &Load) -> Result<Measured, NotMeasured> {
     let mut readers = JoinSet::new();
     for (number, board) in load.boards.iter().enumerate() {
         let first = load.idle + 100 + number * load.readers;
-        for browser in arrive(load, board, load.readers, first).await? {
+        for browser in connect_browsers(load, board, load.readers, first).await? {
             readers.spawn(read(browser, Arc::clone(&delays)));
         }
     }
@@ -134,7 +134,7 @@ pub async fn run(load: &Load) -> Result<Measured, NotMeasured> {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    // What is late is late; the figures say so.
+    // A timeout needs no handling, because the results show the missing events.
     let _ = timeout(Duration::from_secs(10), all).await;
     readers.abort_all();
     Ok(Measured {
@@ -174,7 +174,7 @@ impl Delays {
     }
 }
 
-async fn arrive(
+async fn connect_browsers(
     load: &Load,
     board: &str,
     count: usize,
@@ -258,7 +258,7 @@ struct Browser {
 }
 
 impl Browser {
-    /// Connects from one of many addresses of this machine, and joins.
+    /// Connects from one of many loopback addresses, and joins a board.
     async fn join(load: &Load, board: &str, number: usize) -> Result<Self, NotMeasured> {
         let socket = TcpSocket::new_v4()?;
         let host =
@@ -312,7 +312,7 @@ impl Browser {
         Ok(())
     }
 
-    /// A message of this kind; pings before it are answered.
+    /// Waits for a message of this type, answering pings meanwhile.
     async fn expect(&mut self, wanted: &str) -> Result<(), NotMeasured> {
         let heard = async {
             loop {
@@ -367,7 +367,7 @@ impl Browser {
         Some((kind, self.received.split_to(length)))
     }
 
-    /// Sends a frame, masked with nothing: the mask is there to keep caches from being fooled, and there are none.
+    /// Sends a frame with a zero mask. Masking only protects caching proxies, and there are none here.
     async fn say(&mut self, kind: u8, payload: &[u8]) -> Result<(), NotMeasured> {
         let mut frame = BytesMut::with_capacity(payload.len() + 14);
         frame.put_u8(0x80 | kind);

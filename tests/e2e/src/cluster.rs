@@ -33,7 +33,7 @@ pub struct Cluster {
 pub struct Broker {
     /// Its node id.
     pub name: String,
-    /// Where clients connect.
+    /// The address for clients.
     pub address: String,
     /// Its data directory.
     pub data_dir: PathBuf,
@@ -108,7 +108,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The test runner shows this only for a test that failed.
+        // The test runner shows this only if the test fails.
         eprintln!("{}", self.node.log());
     }
 }

@@ -1,4 +1,4 @@
-//! What a stream promised and what it showed, kept outside of it.
+//! Records a stream's acks and reads on the client side, and checks that they agree.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hasher};
 /// The history of one stream with one shard, as its clients know it: payloads by offset.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Acknowledged with this offset.
+    /// The acknowledged payloads, by offset.
     acknowledged: BTreeMap<u64, Vec<u8>>,
-    /// Digests of what a reader saw, by offset: a long campaign sees more than fits into memory.
+    /// A digest of each record read, by offset. A long campaign's payloads would not fit in memory.
     read: Vec<u64>,
     /// How many acknowledgements were compared.
     compared: u64,
@@ -25,35 +25,35 @@ pub enum Lost {
         /// The end of the log, exclusive.
         end: u64,
     },
-    /// An offset holds other bytes than before.
+    /// The payload at an offset has changed.
     #[error("offset {offset} held {before:?} and now holds {now:?}")]
     Reused {
         /// The offset.
         offset: u64,
-        /// What was acknowledged or read there.
+        /// The payload that was acknowledged or read earlier.
         before: String,
-        /// What is there now.
+        /// The payload that is there now.
         now: String,
     },
-    /// Two publishes were told the same offset.
+    /// Two publishes were acknowledged with the same offset.
     #[error("offset {offset} was acknowledged twice, for {first:?} and {second:?}")]
     AcknowledgedTwice {
         /// The offset.
         offset: u64,
         /// The first payload.
         first: String,
-        /// The second.
+        /// The second payload.
         second: String,
     },
-    /// Offsets have a hole.
-    #[error("offset {found} follows where {expected} was due")]
+    /// The offsets have a gap.
+    #[error("got offset {found}, expected {expected}")]
     Hole {
-        /// The offset that was due.
+        /// The expected offset.
         expected: u64,
-        /// The one that came.
+        /// The offset that arrived.
         found: u64,
     },
-    /// What a reader saw is gone.
+    /// A record that a reader saw is gone.
     #[error("a reader saw offset {offset}, but the log ends at {end}")]
     Unread {
         /// The offset.
@@ -64,10 +64,10 @@ pub enum Lost {
 }
 
 impl History {
-    /// A publish was answered with an offset.
+    /// Records the offset with which a publish was acknowledged.
     ///
     /// # Errors
-    /// When the offset belongs to another record already.
+    /// Fails if the offset already belongs to another record.
     pub fn acknowledge(&mut self, offset: u64, payload: &[u8]) -> Result<(), Lost> {
         if let Some(first) = self.contradiction(offset, payload) {
             return Err(Lost::AcknowledgedTwice {
@@ -80,15 +80,15 @@ impl History {
         Ok(())
     }
 
-    /// Where the next reading has to begin: everything below was compared already.
+    /// The offset at which the next read must start. All earlier records have been compared.
     pub fn next(&self) -> u64 {
         self.read.len() as u64
     }
 
-    /// A reader was given a record; readings are dense and begin at [`History::next`].
+    /// Records a record that was read. Reads must start at [`History::next`] and have no gaps.
     ///
     /// # Errors
-    /// When there is a hole, or the bytes are not those that were acknowledged.
+    /// Fails if there is a gap, or the payload differs from the acknowledged one.
     pub fn see(&mut self, offset: u64, payload: &[u8]) -> Result<(), Lost> {
         let expected = self.next();
         if offset != expected {
@@ -111,10 +111,10 @@ impl History {
         Ok(())
     }
 
-    /// A second reading of everything, from 0.
+    /// Checks a record from a second read of the whole log.
     ///
     /// # Errors
-    /// When the bytes are not those of the first.
+    /// Fails if the payload differs from the first read.
     pub fn see_again(&self, offset: u64, payload: &[u8]) -> Result<(), Lost> {
         match self.contradiction(offset, payload) {
             Some(before) => Err(Lost::Reused {
@@ -126,7 +126,7 @@ impl History {
         }
     }
 
-    /// A reading has reached the end of the log. Nothing acknowledged or seen may lie at or after it.
+    /// Checks that no acknowledged or read record lies at or after `end`, the end of the log.
     ///
     /// # Errors
     /// The first offset that is missing.
@@ -146,19 +146,19 @@ impl History {
         Ok(())
     }
 
-    /// How many acknowledgements were found again with their own bytes.
+    /// The number of acknowledged records that were read back and compared.
     pub fn compared(&self) -> u64 {
         self.compared
     }
 
-    /// What is known of an offset, if it is not this payload.
+    /// Describes the payload known at an offset, if it differs from this one.
     fn contradiction(&self, offset: u64, payload: &[u8]) -> Option<String> {
         let read = usize::try_from(offset)
             .ok()
             .and_then(|offset| self.read.get(offset));
         if let Some(known) = read {
             return (*known != digest(payload))
-                .then(|| format!("something with digest {known:016x}"));
+                .then(|| format!("a payload with digest {known:016x}"));
         }
         self.acknowledged
             .get(&offset)
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_promise_is_counted() {
+    fn acknowledged_records_that_are_read_back_are_counted() {
         let history = of(&[(0, "a"), (2, "c")], &["a", "b", "c", "not acknowledged"]);
         assert_eq!(history.ends_at(4), Ok(()));
         assert_eq!(history.compared(), 2);
     }
 
     #[test]
-    fn an_acknowledged_record_that_is_gone_is_found() {
+    fn a_lost_acknowledged_record_is_caught() {
         let history = of(&[(0, "a"), (1, "b")], &["a"]);
         assert_eq!(
             history.ends_at(1),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_with_other_bytes_is_found() {
+    fn a_changed_payload_is_caught() {
         let mut history = of(&[(0, "a"), (1, "b")], &["a"]);
         assert!(matches!(
             history.see(1, b"x"),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_that_is_given_twice_is_found() {
+    fn an_offset_acknowledged_twice_is_caught() {
         let mut history = of(&[(3, "d")], &["a"]);
         assert!(matches!(
             history.acknowledge(3, b"x"),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_and_a_log_that_shrank_are_found() {
+    fn a_gap_and_a_shortened_log_are_caught() {
         let mut history = of(&[], &["a", "b"]);
         assert_eq!(
             history.see(3, b"d"),

@@ -1,5 +1,4 @@
-//! What idle connections cost a node: its resident memory before and after a number of clients came and said nothing
-//! more.
+//! Measures the memory cost of idle connections, from a node's resident size before and after they connect.
 
 use felix_client::Client;
 
@@ -9,45 +8,45 @@ use crate::{Home, Node, NodeFailed};
 /// Streams that the published client opens and authenticates on each connection before it does anything.
 const PUBLISHED_STREAMS: usize = 41;
 
-/// Connections are opened before the first look: what a node allocates once belongs to no connection.
+/// Connections opened before the first measurement, so that one-time allocations do not count.
 const WARM: usize = 16;
 
-/// Handshakes under way at once.
+/// The most concurrent handshakes.
 const AT_ONCE: usize = 16;
 
-/// Why there is no figure.
+/// Why the measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMeasured {
-    /// The node.
+    /// The node failed.
     #[error(transparent)]
     Node(#[from] NodeFailed),
-    /// A connection.
+    /// A connection failed.
     #[error(transparent)]
     Wire(#[from] WireFailed),
-    /// The process cannot be looked at.
+    /// The process's memory use cannot be read.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// A task of this program.
+    /// A task of this program failed.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Resident sizes in bytes around the arrival of idle connections.
+/// A node's resident size in bytes, before, during and after idle connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Grown {
-    /// Connections that came.
+    /// The number of connections.
     pub connections: usize,
-    /// Streams on each.
+    /// The number of QUIC streams on each connection.
     pub streams: usize,
-    /// Before they came.
+    /// The size before they opened.
     pub before: u64,
-    /// While they were there.
+    /// The size while they were open.
     pub after: u64,
-    /// Once they had gone.
+    /// The size after they closed.
     pub gone: u64,
 }
 
-/// Lets `count` connections come to a node of its own: as our client makes them, and then as the published one does.
+/// Measures `count` connections to a fresh node: first like our client's, then like the published client's.
 pub async fn run(home: &Home, count: usize) -> Result<[Grown; 2], NotMeasured> {
     let node = home.start().await?;
     let ours = measure(&node, count, 1, client).await?;
@@ -84,12 +83,12 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, NotMeasured>> + Send + 'static,
 {
-    let _warm = come(node, WARM, connect).await?;
+    let _warm = connect_many(node, WARM, connect).await?;
     let before = node.resident_bytes()?;
-    let idle = come(node, connections, connect).await?;
+    let idle = connect_many(node, connections, connect).await?;
     let after = node.resident_bytes()?;
     drop(idle);
-    // The connections are closed when they are dropped; the node has seen it once it counts them no more.
+    // Dropping the connections closes them. Wait until the node's metric shows that.
     let left = crate::eventually(|| async {
         let open = node.metric("felix_broker_connections").await.ok()?;
         (open <= WARM as f64).then_some(())
@@ -104,7 +103,7 @@ where
     })
 }
 
-async fn come<T, F>(
+async fn connect_many<T, F>(
     node: &Node,
     count: usize,
     connect: fn(felix_client::Builder, crate::Ready) -> F,
@@ -130,11 +129,12 @@ where
 }
 
 impl Grown {
-    /// For people: one line.
+    /// Prints the result on one line.
     pub fn print(&self) {
         let grown = self.after.saturating_sub(self.before);
         println!(
-            "{} connections with {} authenticated streams each: {:.1} MB more ({} before, {} after, {} once they had gone), {} bytes a connection",
+            "{} connections with {} authenticated streams each: {:.1} MB more ({} before, {} \
+             after, {} after closing), {} bytes per connection",
             self.connections,
             self.streams,
             megabytes(grown),

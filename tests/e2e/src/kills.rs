@@ -1,8 +1,8 @@
-//! The campaign of kills: a node is killed under load again and again, and must have kept what it acknowledged.
+//! Kills a node under load repeatedly, and checks that it keeps every acknowledged record.
 //!
-//! Each round starts the node on the directory of the round before, reads what is there, publishes to one stream of
-//! each sync mode from several tasks, with a live reader beside them, and kills the node at a random moment. Nothing is
-//! repaired by hand between rounds. At the end everything is read once more from offset 0.
+//! Each round restarts the node on the same directory and checks its records. Several tasks then publish to one
+//! stream of each sync mode while a reader follows, and the node is killed at a random moment. Nothing is repaired
+//! between rounds. At the end, every stream is read again from offset 0.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,13 +22,13 @@ const STREAMS: [(&str, &str); 3] = [
 /// Publishing tasks of each stream.
 const PUBLISHERS: usize = 2;
 
-/// Publishes of one task that wait for their answer.
+/// The most unanswered publishes per task.
 const IN_FLIGHT: usize = 16;
 
-/// The load runs between these before the kill.
+/// The range of times for which the load runs before a kill.
 const LOAD_MS: std::ops::Range<u64> = 5..250;
 
-/// A reading that gets nothing for this long is stuck.
+/// A read that gets nothing for this long is stuck.
 const STUCK: Duration = Duration::from_secs(30);
 
 /// Why a campaign ended early.
@@ -39,34 +39,34 @@ pub enum CampaignFailed {
     Lost {
         /// The stream.
         stream: &'static str,
-        /// What was promised.
+        /// The broken promise.
         lost: Lost,
     },
-    /// The node did not start, by itself, after a kill; or could not be asked.
+    /// The node did not restart by itself after a kill, or could not be reached.
     #[error(transparent)]
     Node(#[from] NodeFailed),
     /// A stream could not be created.
     #[error("stream create: {0}")]
     Create(String),
-    /// The healthy node refused what it must do.
+    /// The healthy node refused a valid request.
     #[error("{stream}: {what}")]
     Refused {
         /// The stream.
         stream: &'static str,
-        /// What the client said.
+        /// The client's error.
         what: String,
     },
-    /// A directory or process of the campaign's own.
+    /// The campaign could not use one of its own directories or processes.
     #[error(transparent)]
     System(#[from] std::io::Error),
 }
 
-/// What a campaign saw.
+/// The results of a campaign.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// Kills after which everything was as promised.
+    /// Kills after which every check passed.
     pub kills: u32,
-    /// Acknowledgements that were compared with what is there.
+    /// Acknowledged records that were read back and compared.
     pub compared: u64,
     /// Records read back.
     pub read: u64,
@@ -74,10 +74,10 @@ pub struct Summary {
     pub starts: Vec<Duration>,
 }
 
-/// Runs a campaign. `progress` is told the number of each round as it begins.
+/// Runs a campaign. Calls `progress` at the start of each round.
 ///
 /// # Errors
-/// The first promise that was not kept; `home` is left as it was then.
+/// Fails at the first broken promise, and leaves `home` as it was at that moment.
 pub async fn run(
     home: &Home,
     count: u32,
@@ -144,7 +144,7 @@ fn refused(stream: &'static str, error: &dyn std::fmt::Display) -> CampaignFaile
     }
 }
 
-/// Reads what is new since the last round, up to a marker that is published for the purpose.
+/// Publishes a marker, then reads and checks all new records up to it.
 async fn compare(
     client: &Client,
     stream: &'static str,
@@ -201,7 +201,12 @@ async fn read(
     while next <= to {
         let event = tokio::time::timeout(STUCK, subscription.next())
             .await
-            .map_err(|_| refused(stream, &format!("nothing came after offset {next} of {to}")))?
+            .map_err(|_| {
+                refused(
+                    stream,
+                    &format!("no record arrived at offset {next} while reading up to {to}"),
+                )
+            })?
             .map_err(|error| refused(stream, &error))?
             .ok_or_else(|| refused(stream, &"the subscription ended"))?;
         let offset = event
@@ -213,7 +218,7 @@ async fn read(
     Ok(())
 }
 
-/// Offsets and payloads that clients were told, in the order they heard it.
+/// The offsets and payloads that clients saw, in order of arrival.
 type Told = Arc<Mutex<Vec<(u64, Vec<u8>)>>>;
 
 /// The tasks that publish and read while the node lives.
@@ -242,7 +247,7 @@ impl Load {
         Ok(load)
     }
 
-    /// Waits until the tasks have noticed that the node is gone, and takes over what they were told before.
+    /// Stops the tasks and adds their observations to the histories.
     async fn end(mut self, histories: &mut [History]) -> Result<(), CampaignFailed> {
         self.tasks.shutdown().await;
         for (((stream, _), told), history) in STREAMS.iter().zip(&self.told).zip(histories) {
@@ -269,7 +274,7 @@ fn tell(told: &Told, offset: u64, payload: &[u8]) {
 async fn publish(publisher: Publisher, name: String, told: Told) {
     let mut in_flight = std::collections::VecDeque::new();
     for number in 0u64.. {
-        // Sizes differ, so that a kill can fall anywhere in a page of the disk.
+        // Sizes vary, so that a kill can happen anywhere in a disk page.
         let payload = format!(
             "{name}/{number} {}",
             "x".repeat(usize::try_from(number % 700).unwrap_or(0))
@@ -289,7 +294,7 @@ async fn publish(publisher: Publisher, name: String, told: Told) {
             tell(&told, offset, payload.as_bytes());
         }
     }
-    // What is in flight when the node dies may have been answered already.
+    // Some in-flight publishes may have been acknowledged before the node died.
     for (receipt, payload) in in_flight {
         let Ok(published) = receipt.await else { return };
         if let Some(offset) = published.offset {
@@ -298,7 +303,7 @@ async fn publish(publisher: Publisher, name: String, told: Told) {
     }
 }
 
-/// What a live reader was shown must be there afterwards as well.
+/// Records what a live reader sees, because those records must also survive.
 async fn follow(client: Client, stream: &'static str, told: Told) {
     let Ok(mut subscription) = client.subscribe(stream).await else {
         return;
@@ -310,7 +315,7 @@ async fn follow(client: Client, stream: &'static str, told: Told) {
     }
 }
 
-/// A small generator with a seed, so that a campaign can be told apart from another.
+/// A small seeded random generator, which makes a campaign's choices repeatable.
 #[derive(Clone, Copy, Debug)]
 pub struct Random(u64);
 
@@ -320,7 +325,7 @@ impl Random {
         Self(seed)
     }
 
-    /// A number of the range.
+    /// A number within the range.
     pub(crate) fn within(&mut self, range: std::ops::Range<u64>) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -332,7 +337,7 @@ impl Random {
 }
 
 impl Summary {
-    /// For people: one line a fact, ending with the tally that `tests/run` adds up.
+    /// Prints the results, ending with the tally that `tests/run` adds up.
     pub fn print(&self, seed: u64, took: Instant) {
         let mut starts = self.starts.clone();
         starts.sort();
@@ -344,7 +349,7 @@ impl Summary {
             "kills {}, acknowledged and found {}, records read {}",
             self.kills, self.compared, self.read
         );
-        println!("lost 0, offsets reused 0, starts by hand 0");
+        println!("lost 0, offsets reused 0, manual starts 0");
         if let (Some(median), Some(slowest)) = (at(50), starts.last()) {
             println!("start after a kill: median {median:.0?}, slowest {slowest:.0?}");
         }

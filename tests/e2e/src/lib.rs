@@ -1,15 +1,14 @@
-//! Real processes on loopback: started, killed, started again, and looked at from outside.
+//! Starts, kills and restarts real processes on loopback, and tests them from the outside.
 //!
-//! What lives here: a node as a process of its own ([`Node`]), the command line as a process, and the campaign that
-//! kills a node under load and compares what was acknowledged with what is there afterwards ([`kills`]), and
-//! the comparison of a load without and beside a reader that stopped ([`stopped_reader`]). The tests in `tests/` use the
-//! same.
+//! [`Node`] runs a node as a process, and [`Home`] runs the command line. [`kills`] kills a node under load and
+//! checks that acknowledged records survive. [`stopped_reader`] measures a load with and without a stalled reader.
+//! The tests in `tests/` use the same tools.
 //!
-//! What never does: access to anything inside a server. What cannot be seen through a client, the command line or the
-//! admin listener is tested below, in the crate that decides it.
+//! This crate never reaches into a server. Behaviour that a client, the command line or the admin listener cannot
+//! see is tested in the crate that implements it.
 //!
-//! Begin with [`Home`] and [`Node`], then read [`kills`]. The binary `felix-e2e` is the command line of Felix as well
-//! (`felix-e2e felixctl …`), so that the processes under test are always those of the sources beside it.
+//! Start with [`Home`] and [`Node`], then read [`kills`]. The `felix-e2e` binary includes Felix's command line
+//! (`felix-e2e felixctl …`), so the processes under test are always built from the same sources as the tests.
 
 pub mod broker;
 pub mod browsers;

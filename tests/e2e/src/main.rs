@@ -1,8 +1,8 @@
-//! `felix-e2e felixctl …` is the command line of Felix, as a process to be killed; `felix-e2e kills` kills it.
+//! Runs the campaigns and measurements. `felix-e2e felixctl …` runs Felix's command line, the process under test.
 //!
-//! What never lives here: anything that a test could not call; it is all in the library.
+//! The logic lives in the library, so that tests can call it too.
 //!
-//! Begin with [`main`].
+//! Start with [`main`].
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -16,15 +16,15 @@ use indicatif::ProgressBar;
 /// Campaigns against real processes.
 #[derive(Debug, Parser)]
 enum Command {
-    /// Kills a node under load, again and again, and compares what it acknowledged with what it kept
+    /// Kills a node under load repeatedly, and checks that it keeps what it acknowledged
     Kills {
-        /// How often
+        /// Number of kills
         #[arg(long, default_value_t = 30)]
         count: u32,
         /// Load caches, counters, groups and commits instead of streams
         #[arg(long)]
         readings: bool,
-        /// Chooses the moments; printed by a run that chose its own
+        /// Seed for the timing of the kills; every run prints its seed
         #[arg(long)]
         seed: Option<u64>,
     },
@@ -36,46 +36,46 @@ enum Command {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Serves as a broker that the environment configures; for tests that need one beside a node's own
+    /// Runs a broker configured by the environment, for tests that need a second broker
     Broker,
     /// Measures how long a publisher waits when the leader of its shard is killed
     Failover {
-        /// How many kills
+        /// Number of kills
         #[arg(long, default_value_t = 50)]
         count: u32,
     },
-    /// Measures how soon what rests on something that is revoked has ended
+    /// Measures how soon a revocation ends an open subscription
     Revocation,
-    /// Measures what connections cost that say nothing after they authenticated
+    /// Measures the memory cost of idle, authenticated connections
     IdleConnections {
-        /// How many
+        /// Number of connections
         #[arg(long, default_value_t = 1_000)]
         count: usize,
     },
-    /// Lets many browsers come to a gateway that runs; `tests/conformance/gateway_load.py` starts one
+    /// Connects many browsers to a running gateway; `tests/conformance/gateway_load.py` starts one
     Browsers {
         /// The gateway, `address:port`
         #[arg(long)]
         gateway: std::net::SocketAddr,
-        /// Its process
+        /// The gateway's process id
         #[arg(long)]
         pid: u32,
-        /// File that holds a provider's tokens, one a line
+        /// File with an identity provider's tokens, one per line
         #[arg(long)]
         token_file: std::path::PathBuf,
-        /// Browsers that do nothing
+        /// Number of idle browsers
         #[arg(long, default_value_t = 5_000)]
         idle: usize,
-        /// Scopes that exist, with commas between
+        /// Comma-separated names of existing scopes
         #[arg(long, value_delimiter = ',')]
         boards: Vec<String>,
-        /// Browsers that read, on each of them
+        /// Number of reading browsers on each scope
         #[arg(long, default_value_t = 100)]
         readers: usize,
-        /// Events a second on each of them
+        /// Events per second on each scope
         #[arg(long, default_value_t = 100)]
         rate: u32,
-        /// How long
+        /// How long to publish
         #[arg(long, default_value_t = 20)]
         seconds: u64,
     },
@@ -213,7 +213,7 @@ async fn revocation() -> Result<(), String> {
 }
 
 async fn idle_connections(count: usize) -> Result<(), String> {
-    // They all come from one address.
+    // All connections come from one address.
     let limit = (2 * count + 100).to_string();
     let home = home()?
         .variable("FELIX_MAX_CONNECTIONS_PER_IP", &limit)
@@ -265,7 +265,7 @@ async fn campaign(count: u32, seed: Option<u64>) -> Result<(), String> {
     let began = Instant::now();
     let outcome = kills::run(&home, count, kills::Random::new(seed), |round, _| {
         bar.set_position(u64::from(round));
-        // The bar is for terminals; in a log a line now and then says that it goes on.
+        // The bar shows only on terminals, so print an occasional line for logs.
         if bar.is_hidden() && round > 0 && round.is_multiple_of(100) {
             println!(
                 "{round} kills, nothing lost, {:.0} s",

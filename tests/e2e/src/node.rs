@@ -1,4 +1,4 @@
-//! A node of Felix as a process.
+//! Runs a Felix node as a process.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::process::{Child, Command};
 
-/// A node that is not ready after this long will not be.
+/// How long a node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// A node that has not stopped after this long hangs.
+/// How long a node may take to stop.
 const STOPPED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often the ready file is looked for.
+/// How often to check for the ready file.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Where a node keeps its data and its contexts, for as long as this value lives. Several nodes may use it, one
-/// after the other.
+/// A temporary directory for a node's data and contexts. Several nodes may use it, one after the other.
 #[derive(Debug)]
 pub struct Home {
     program: PathBuf,
@@ -28,76 +27,76 @@ pub struct Home {
     port_base: u16,
 }
 
-/// How to reach a node: what its ready file says.
+/// A node's ready file, which says how to reach it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Ready {
     /// Addresses for clients.
     pub brokers: Vec<String>,
-    /// Who signed the broker's certificate.
+    /// The certificate authority that signed the broker's certificate.
     pub ca_file: PathBuf,
-    /// The name in it.
+    /// The name in the broker's certificate.
     pub server_name: String,
-    /// The tenant the token is of.
+    /// The token's tenant.
     pub tenant: String,
-    /// The namespace that exists.
+    /// A namespace that already exists.
     pub namespace: String,
     /// A token for brokers.
     pub token: String,
     /// The control plane.
     pub controlplane_url: String,
-    /// A token for it.
+    /// A token for the control plane.
     pub controlplane_token: String,
     /// The broker's metrics and administration listener.
     pub broker_admin_url: String,
     /// The listener that mints tokens.
     pub bootstrap_url: String,
-    /// Where Kafka clients connect.
+    /// The address for Kafka clients.
     pub kafka_bootstrap: String,
 }
 
-/// Why a node did not do what was asked.
+/// Why an operation on a node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeFailed {
-    /// The process could not be started or asked.
+    /// The process could not be started or controlled.
     #[error("{program}: {source}")]
     Process {
         /// The program.
         program: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// It stopped, or was not ready in time.
+    /// The node exited, or was not ready in time.
     #[error("the node did not become ready:\n{log}")]
     NotReady {
-        /// What it printed.
+        /// The node's output.
         log: String,
     },
-    /// It did not stop on SIGTERM.
+    /// The node did not stop on SIGTERM.
     #[error("the node did not stop in time:\n{log}")]
     NotStopped {
-        /// What it printed.
+        /// The node's output.
         log: String,
     },
-    /// A command line that had to succeed did not.
+    /// A command failed that had to succeed.
     #[error("felixctl {arguments:?} ended with {status}:\n{errors}")]
     Command {
         /// The arguments.
         arguments: Vec<String>,
-        /// How it ended.
+        /// The exit status.
         status: ExitStatus,
-        /// What it printed on standard error.
+        /// The command's standard error.
         errors: String,
     },
     /// A client could not connect.
-    #[error("no client: {0}")]
+    #[error("cannot connect a client: {0}")]
     Client(#[from] felix_client::ConnectFailed),
 }
 
 impl Home {
-    /// A new empty home. `program` is an executable that understands `felixctl …`: the binary of this crate.
+    /// Creates an empty home. `program` must understand `felixctl …`, as this crate's binary does.
     ///
     /// # Errors
-    /// When there is no room for a temporary directory.
+    /// Fails if the temporary directory cannot be created.
     pub fn new(program: impl Into<PathBuf>) -> std::io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("felix-e2e-").tempdir()?;
         Ok(Self {
@@ -115,7 +114,7 @@ impl Home {
         self
     }
 
-    /// Makes every node listen on the same ports, which were free just now; otherwise each takes free ones.
+    /// Reserves ports on which every node of this home listens. By default, each node picks new free ports.
     ///
     /// # Errors
     /// When there are no free ports.
@@ -129,7 +128,7 @@ impl Home {
         self.directory.path().join("node")
     }
 
-    /// Segments of the streams whose directory contains `part`, smallest first. Look while no node runs.
+    /// Lists the segments whose path contains `part`, smallest first. Call it while no node is running.
     ///
     /// # Errors
     /// When the data directory cannot be read.
@@ -152,12 +151,12 @@ impl Home {
         Ok(found.into_iter().map(|(_, path)| path).collect())
     }
 
-    /// The directory that holds everything, for files of a test's own.
+    /// The home's root directory, where a test may put its own files.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Keeps the directory after the end, for somebody to look at.
+    /// Keeps the directory for inspection, instead of deleting it.
     #[must_use]
     pub fn keep(self) -> PathBuf {
         self.directory.keep()
@@ -166,7 +165,7 @@ impl Home {
     /// Starts a node on free ports and waits until it is ready.
     ///
     /// # Errors
-    /// [`NodeFailed`] with what the node printed.
+    /// [`NodeFailed`], with the node's output.
     pub async fn start(&self) -> Result<Node, NodeFailed> {
         self.start_with(&[]).await
     }
@@ -174,7 +173,7 @@ impl Home {
     /// Starts a node with further arguments of `felixctl dev`.
     ///
     /// # Errors
-    /// [`NodeFailed`] with what the node printed.
+    /// [`NodeFailed`], with the node's output.
     pub async fn start_with(&self, arguments: &[&str]) -> Result<Node, NodeFailed> {
         let ready_file = self.directory.path().join("ready.json");
         let log = self.directory.path().join("log");
@@ -219,7 +218,7 @@ impl Home {
         Err(NodeFailed::NotReady { log: printed() })
     }
 
-    /// Runs one command line to its end, as the person who uses this home.
+    /// Runs a `felixctl` command in this home and waits for it to exit.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -235,7 +234,7 @@ impl Home {
             .map_err(failed)
     }
 
-    /// Starts a command line that does not end by itself. What it prints can be read; dropping it kills it.
+    /// Starts a long-running command with its standard output piped. Dropping the child kills it.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -248,10 +247,10 @@ impl Home {
         })
     }
 
-    /// Runs one command line that must succeed and gives what it printed.
+    /// Runs a command that must succeed, and returns its output.
     ///
     /// # Errors
-    /// [`NodeFailed::Command`] with what it said when it did not.
+    /// [`NodeFailed::Command`], with its standard error, if the command fails.
     pub async fn ok(&self, arguments: &[&str]) -> Result<String, NodeFailed> {
         let output = self.felixctl(arguments).await?;
         if output.status.success() {
@@ -287,10 +286,10 @@ impl Home {
     }
 }
 
-/// Ports in a row that a node with `--port-base` takes.
+/// The number of consecutive ports that a node with `--port-base` uses.
 const PORTS_OF_A_NODE: u16 = 9;
 
-/// Ports below those that the system gives out by itself, so that nobody takes one while its node is away.
+/// Ports below the ephemeral range, so that the system does not hand one out while its node is down.
 const FIXED_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// Reserves the ports of a node until this process ends, and returns the first. One more port stays bound as the
@@ -310,7 +309,9 @@ fn free_ports() -> std::io::Result<u16> {
             return Ok(base);
         }
     }
-    Err(std::io::Error::other("no free ports in a row for a node"))
+    Err(std::io::Error::other(
+        "cannot find enough consecutive free ports for a node",
+    ))
 }
 
 /// A running node. Dropping it kills it.
@@ -333,7 +334,7 @@ impl Node {
         self.started_in
     }
 
-    /// What it printed so far.
+    /// The node's output so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -348,7 +349,7 @@ impl Node {
         Ok(self.builder().token(token).connect().await?)
     }
 
-    /// A client to be, with the node's own token.
+    /// A client builder with the node's own token.
     pub fn builder(&self) -> felix_client::Builder {
         felix_client::Client::builder()
             .brokers(self.ready.brokers.clone())
@@ -359,10 +360,10 @@ impl Node {
             .server_name(&self.ready.server_name)
     }
 
-    /// Kills it as the kernel does when memory runs out: nothing is said, nothing is finished.
+    /// Kills the node with SIGKILL, so it cannot finish anything.
     ///
     /// # Errors
-    /// When the process is not ours to kill.
+    /// Fails if the process cannot be killed.
     pub async fn kill(mut self) -> Result<(), NodeFailed> {
         self.child
             .kill()
@@ -376,7 +377,7 @@ impl Node {
     /// Resident memory of the process, in bytes.
     ///
     /// # Errors
-    /// When the system does not say.
+    /// Fails if `/proc` does not report it.
     pub fn resident_bytes(&self) -> std::io::Result<u64> {
         let id = self.child.id().unwrap_or_default();
         let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
@@ -384,10 +385,10 @@ impl Node {
         let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok());
         kibibytes
             .map(|kibibytes: u64| kibibytes * 1024)
-            .ok_or_else(|| std::io::Error::other("/proc says no VmRSS"))
+            .ok_or_else(|| std::io::Error::other("/proc reports no VmRSS"))
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the node to exit.
     ///
     /// # Errors
     /// [`NodeFailed::NotStopped`] when it does not end in time.
@@ -399,7 +400,7 @@ impl Node {
     /// Sends SIGTERM.
     ///
     /// # Errors
-    /// When the process is not ours to signal.
+    /// Fails if the signal cannot be sent.
     pub fn terminate(&self) -> Result<(), NodeFailed> {
         let id = self.child.id().and_then(|id| i32::try_from(id).ok());
         let Some(pid) = id.and_then(Pid::from_raw) else {
@@ -411,7 +412,7 @@ impl Node {
         })
     }
 
-    /// Waits for the end of a node that was told to stop.
+    /// Waits for a node to exit after it was told to stop.
     ///
     /// # Errors
     /// [`NodeFailed::NotStopped`] when it does not end in time.

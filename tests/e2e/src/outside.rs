@@ -1,4 +1,4 @@
-//! What can be seen and had of a node beside its wire: metrics, the list of shards, tokens.
+//! Reaches a node's HTTP listeners, for its metrics, its list of shards, and tokens.
 
 use std::time::{Duration, Instant};
 
@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use crate::{Home, Node};
 
-/// What has not happened after this long does not happen.
+/// How long [`eventually`] keeps trying.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often it is looked for.
+/// The pause between tries.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Asks again and again until there is an answer; `None` when there is none in time.
+/// Calls `ask` until it returns a value. Returns `None` on a timeout.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(mut ask: impl FnMut() -> F) -> Option<T> {
     let began = Instant::now();
     while began.elapsed() < PATIENCE {
@@ -25,7 +25,7 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(mut ask: impl FnMut() 
 }
 
 impl Node {
-    /// The sum of a metric's series, as `/metrics` has it now; 0 while it has none.
+    /// The current sum of a metric's series, or 0 if it has none.
     ///
     /// # Errors
     /// When the admin listener does not answer.
@@ -44,13 +44,13 @@ impl Node {
         Ok(shards.cloned().unwrap_or_default())
     }
 
-    /// What the admin listener answers for a path.
+    /// Gets a path from the admin listener.
     pub async fn admin(&self, path: &str) -> reqwest::Result<reqwest::Response> {
         let url = format!("{}/{path}", self.ready().broker_admin_url);
         http().get(url).send().await
     }
 
-    /// What the control plane answers to a call with this token; nothing when it answers without a body.
+    /// Calls the control plane with this token. Returns null if the answer has no body.
     ///
     /// # Errors
     /// When it does not answer, or refuses.
@@ -86,7 +86,7 @@ impl Node {
         answer.error_for_status()?.json().await
     }
 
-    /// A token of the developer of tenant `dev`, changed by the fields given.
+    /// Mints a token for tenant `dev` from `spec`. The principal defaults to `p:dev`.
     pub async fn token(&self, home: &Home, mut spec: Value) -> reqwest::Result<String> {
         if let Some(fields) = spec.as_object_mut() {
             fields
@@ -109,9 +109,9 @@ pub(crate) fn sum(text: &str, name: &str) -> f64 {
     values.sum()
 }
 
-/// A client for HTTP. The library wants to know who does its TLS even where there is none.
+/// Creates an HTTP client. reqwest needs a TLS provider even for plain HTTP.
 pub(crate) fn http() -> reqwest::Client {
-    // It fails when that was said before, which is as good.
+    // This fails only if a provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::new()
 }

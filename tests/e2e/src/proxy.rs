@@ -1,4 +1,4 @@
-//! A path between a client and a node that loses datagrams.
+//! A UDP proxy between a client and a node that drops datagrams.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 
-/// Largest datagram there can be.
+/// The largest possible datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-/// What a path asks of the kernel, so that it loses only what it is meant to lose.
+/// The socket buffer size to request, so that the proxy drops only the datagrams that it means to.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Passes datagrams on in both directions, all but a share of them, chosen by a seed. Ends when dropped.
+/// Forwards datagrams in both directions and drops a share of them, chosen by a seed. Stops when dropped.
 #[derive(Debug)]
 pub struct LossyPath {
     address: SocketAddr,
@@ -22,23 +22,23 @@ pub struct LossyPath {
     task: JoinHandle<()>,
 }
 
-/// What went one way.
+/// The state of one direction.
 #[derive(Debug, Default)]
 struct Direction {
     bytes: AtomicU64,
-    /// Bytes in datagrams that are larger than what every path carries.
+    /// Bytes in datagrams above the size that every path carries.
     large_bytes: AtomicU64,
     lost: AtomicU64,
     random: AtomicU64,
     is_cut: AtomicBool,
 }
 
-/// What went one way since the last look.
+/// The traffic in one direction since the last call of [`LossyPath::passed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Passed {
     /// Bytes that came in.
     pub bytes: u64,
-    /// Those of them in datagrams of more than 1,300 bytes.
+    /// The bytes in datagrams of more than 1,300 bytes.
     pub large_bytes: u64,
     /// Datagrams that were lost here.
     pub lost: u64,
@@ -94,7 +94,7 @@ impl LossyPath {
         })
     }
 
-    /// Where clients connect.
+    /// The address for clients.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -105,7 +105,7 @@ impl LossyPath {
         back.is_cut.store(true, Ordering::Relaxed);
     }
 
-    /// What went to the node, and what came from it, since the last call.
+    /// Returns the traffic to and from the node since the last call.
     pub fn passed(&self) -> [Passed; 2] {
         let [there, back] = &*self.seen;
         [there.take(), back.take()]
@@ -121,12 +121,12 @@ impl Drop for LossyPath {
 fn socket() -> std::io::Result<UdpSocket> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.set_nonblocking(true)?;
-    // With less than asked for, a few more are lost.
+    // A smaller buffer only loses a few more datagrams.
     let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(BUFFER_BYTES);
     UdpSocket::from_std(socket)
 }
 
-/// A socket of its own for every client, so that the node can tell them apart.
+/// One socket per client, so that the node can tell the clients apart.
 type Clients = Mutex<HashMap<SocketAddr, Arc<UdpSocket>>>;
 
 async fn forward(

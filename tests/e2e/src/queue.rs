@@ -37,7 +37,7 @@ pub struct Plan {
     /// The longest job
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
     pub job_ms: u64,
-    /// How long the target is down
+    /// Length of the outage, during which every job fails
     #[arg(long, default_value_t = 60)]
     pub outage_seconds: u64,
     /// How many signals are sent; SIGKILL and SIGTERM take turns

@@ -1,4 +1,4 @@
-//! A client that says exactly what it is told to, right or wrong: QUIC streams and frames without manners.
+//! A low-level QUIC client that sends exactly the frames it is given, valid or not.
 
 use std::time::Duration;
 
@@ -21,57 +21,57 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::Ready;
 
-/// What has not come after this long does not come.
+/// How long to wait for any answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Keeps a connection on which nothing is said from being taken for dead.
+/// Keeps an idle connection from timing out.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Largest frame that is read.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What went wrong on this side of the wire.
+/// Why a raw client's operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WireFailed {
     /// The certificate of the node cannot be used.
     #[error("the node's certificate: {0}")]
     Certificate(String),
-    /// No socket.
+    /// A socket cannot be opened.
     #[error(transparent)]
     Socket(#[from] std::io::Error),
-    /// The address is none.
+    /// The address is invalid.
     #[error(transparent)]
     Connect(#[from] quinn::ConnectError),
-    /// There is no connection, or not any more.
+    /// The connection failed or was closed.
     #[error(transparent)]
     Lost(#[from] quinn::ConnectionError),
-    /// The peer takes nothing more on this stream.
+    /// Writing to the stream failed.
     #[error(transparent)]
     Write(#[from] quinn::WriteError),
-    /// The peer gives nothing more on this stream.
+    /// Reading from the stream failed.
     #[error(transparent)]
     Read(#[from] quinn::ReadError),
-    /// What came is no frame.
+    /// The received bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameRefused),
-    /// What came is no message.
+    /// The received frame is not a valid message.
     #[error(transparent)]
     Message(#[from] MessageRefused),
-    /// What came is neither an acknowledgement nor an event batch, or a malformed one.
+    /// The answer is malformed or of the wrong kind.
     #[error("unexpected: {0}")]
     Unexpected(String),
-    /// A publish that cannot be written.
+    /// The publish is too long to encode.
     #[error(transparent)]
     Publish(#[from] PublishTooLong),
     /// The peer finished the stream.
     #[error("the stream ended")]
     Ended,
-    /// Nothing came.
-    #[error("nothing came for {PATIENCE:?}")]
+    /// The wait timed out.
+    #[error("no answer within {PATIENCE:?}")]
     Late,
 }
 
-/// Everything a client can say that it reads.
+/// An offer of every flag and feature, and of the `records` and `requests` extensions.
 pub fn offer() -> Offer {
     Offer {
         flags: Some(Flags::ALL),
@@ -84,7 +84,7 @@ pub fn offer() -> Offer {
 /// One connection.
 #[derive(Debug)]
 pub struct Wire {
-    /// For what is said to QUIC itself.
+    /// The underlying QUIC connection.
     pub connection: Connection,
     endpoint: Endpoint,
     tenant: String,
@@ -97,7 +97,7 @@ impl Wire {
         Self::offering(ready, &[]).await
     }
 
-    /// Connects with a protocol list; an empty one is none at all.
+    /// Connects with an ALPN protocol list. An empty list sends none.
     ///
     /// # Errors
     /// [`WireFailed::Lost`] when the handshake is refused.
@@ -109,7 +109,7 @@ impl Wire {
         Self::through(ready, address, protocols, transport).await
     }
 
-    /// Connects by way of another address, with transport settings of the caller's.
+    /// Connects to another address, with the caller's transport settings.
     pub async fn through(
         ready: &Ready,
         address: &str,
@@ -121,7 +121,7 @@ impl Wire {
         let endpoint = Endpoint::client(([127, 0, 0, 1], 0).into())?;
         let address = address
             .parse()
-            .map_err(|_| WireFailed::Unexpected(format!("{address} is no address")))?;
+            .map_err(|_| WireFailed::Unexpected(format!("{address} is not a valid address")))?;
         let connecting = endpoint.connect_with(config, address, &ready.server_name)?;
         let connection = in_time(async { Ok(connecting.await?) }).await?;
         Ok(Self {
@@ -132,14 +132,14 @@ impl Wire {
         })
     }
 
-    /// Shows another token from here on.
+    /// Uses another token for later streams.
     #[must_use]
     pub fn with_token(mut self, token: impl Into<String>) -> Self {
         self.token = token.into();
         self
     }
 
-    /// A stream on which nothing was said.
+    /// Opens a stream without authenticating it.
     pub async fn open(&self) -> Result<Stream, WireFailed> {
         let (send, recv) = in_time(async { Ok(self.connection.open_bi().await?) }).await?;
         Ok(Stream {
@@ -148,7 +148,7 @@ impl Wire {
         })
     }
 
-    /// A stream whose first answer was good.
+    /// Opens and authenticates a stream.
     ///
     /// # Errors
     /// [`WireFailed::Unexpected`] with the answer when the token is refused.
@@ -156,7 +156,7 @@ impl Wire {
         self.authenticated_with(&offer()).await
     }
 
-    /// A stream whose first answer was good, with an offer of the caller's.
+    /// Opens and authenticates a stream with the caller's offer.
     pub async fn authenticated_with(&self, offer: &Offer) -> Result<Stream, WireFailed> {
         let mut stream = self.open().await?;
         let answer = stream
@@ -169,8 +169,8 @@ impl Wire {
         }
     }
 
-    /// Asks for a subscription and finishes the request's side, as the published client does. Gives the answer, and
-    /// the event stream if there is one. One call at a time: event streams are taken in the order they come.
+    /// Subscribes and finishes the request stream, as the published client does. Returns the answer and the event
+    /// stream, if any. Make one call at a time, because event streams are accepted in order of arrival.
     pub async fn subscribe(
         &self,
         ask: Subscribe,
@@ -203,7 +203,7 @@ impl Wire {
         Ok(Listener::new(recv))
     }
 
-    /// Goes away and lets the broker know.
+    /// Closes the connection and waits until the broker has been told.
     pub async fn close(self) {
         self.connection.close(VarInt::from_u32(0), b"");
         self.endpoint.wait_idle().await;
@@ -235,36 +235,36 @@ fn crypto(ready: &Ready, protocols: &[&[u8]]) -> Result<QuicClientConfig, WireFa
     config.map_err(|error| WireFailed::Certificate(error.to_string()))
 }
 
-/// A stream that goes both ways.
+/// A bidirectional QUIC stream.
 #[derive(Debug)]
 pub struct Stream {
     send: SendStream,
-    /// What the broker says.
+    /// The receiving side.
     pub incoming: Listener,
 }
 
 impl Stream {
-    /// Writes bytes, frames or not.
+    /// Writes raw bytes.
     ///
     /// # Errors
-    /// [`WireFailed::Write`] when the broker has had enough.
+    /// [`WireFailed::Write`] if the broker has stopped the stream.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), WireFailed> {
         let send = &mut self.send;
         in_time(async { Ok(send.write_all(bytes).await?) }).await
     }
 
-    /// Says a message.
+    /// Sends a message.
     pub async fn say(&mut self, message: impl Into<Message>) -> Result<(), WireFailed> {
         self.write(&message.into().encode()).await
     }
 
-    /// Says a message and takes the next one for its answer.
+    /// Sends a message and returns the next message as its answer.
     pub async fn ask(&mut self, message: impl Into<Message>) -> Result<Message, WireFailed> {
         self.say(message).await?;
         self.message().await
     }
 
-    /// Says JSON as it is written down, and takes the next message for its answer.
+    /// Sends JSON unchanged and returns the next message as its answer.
     pub async fn ask_json(&mut self, json: &serde_json::Value) -> Result<Message, WireFailed> {
         let payload = Bytes::from(json.to_string());
         let frame = Frame {
@@ -275,8 +275,7 @@ impl Stream {
         self.message().await
     }
 
-    /// Makes a binary call on a stream or cache of tenant `dev`, namespace `default`, and takes the next frame for its
-    /// answer.
+    /// Makes a binary call on a stream or cache in `dev/default`, and returns the next frame as its answer.
     pub async fn call(&mut self, object: &str, ask: impl Into<Ask>) -> Result<Answer, WireFailed> {
         const CORRELATION: u64 = 5;
         let unexpected = |what: &dyn std::fmt::Display| WireFailed::Unexpected(what.to_string());
@@ -295,7 +294,7 @@ impl Stream {
         }
     }
 
-    /// Publishes payloads to a stream of tenant `dev`, namespace `default`, in the binary form, acknowledged.
+    /// Sends a binary publish that asks for an ack, to a stream in `dev/default`.
     ///
     /// # Errors
     /// [`WireFailed`] when it cannot be sent.
@@ -317,7 +316,7 @@ impl Stream {
         self.write(&frame).await
     }
 
-    /// As [`Stream::send`], and takes the next frame for the binary answer.
+    /// Like [`Stream::send`], but also returns the next frame as the binary ack.
     pub async fn publish(
         &mut self,
         to: &Target<'_>,
@@ -332,7 +331,7 @@ impl Stream {
         self.incoming.message().await
     }
 
-    /// Says that nothing more will be said.
+    /// Finishes the sending side.
     ///
     /// # Errors
     /// When the broker stopped the stream before.
@@ -343,7 +342,7 @@ impl Stream {
     }
 }
 
-/// Where a publish goes.
+/// The destination and options of a publish.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Target<'a> {
     /// The stream's name.
@@ -352,7 +351,7 @@ pub struct Target<'a> {
     pub request_id: u64,
     /// Routing key.
     pub key: Option<&'a [u8]>,
-    /// For a batch that is not appended twice.
+    /// The producer and sequence, for an idempotent publish.
     pub producer: Option<Producer>,
 }
 
@@ -425,7 +424,7 @@ impl Listener {
     /// Waits until the broker has finished the stream.
     ///
     /// # Errors
-    /// [`WireFailed::Unexpected`] when it says something more.
+    /// [`WireFailed::Unexpected`] if the broker sends another frame.
     pub async fn ended(&mut self) -> Result<(), WireFailed> {
         match self.frame().await? {
             None => Ok(()),

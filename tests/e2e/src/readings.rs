@@ -1,8 +1,8 @@
-//! Kills under a load of caches, counters, groups and commits: every answer goes into a history, and the histories are
-//! held against the rules of `felix_sim::history` in the end.
+//! Kills a node under a load of caches, counters, groups and commits. Every answer goes into a history, which
+//! `felix_sim::history` checks at the end.
 //!
-//! Each round starts the node on the directory of the round before, lets clients work, and kills the node at a random
-//! moment. What was asked and not answered then may have happened, before the next start or never.
+//! Each round restarts the node on the same directory, runs the clients, and kills the node at a random moment. An
+//! unanswered request may take effect before the next start, or never.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -25,31 +25,31 @@ const COMMITS: &str = "kills-commits";
 const WORK: &str = "kills-work";
 const GROUP: &str = "workers";
 
-/// Keys, counters and state keys that clients meet on.
+/// The number of keys, counters and state keys that the clients share.
 const KEYS: u64 = 3;
 
-/// Keys are others after so many rounds, so that no history grows too long to be checked.
+/// Clients switch to new keys after this many rounds, so that no history grows too long to check.
 const ROUNDS_A_KEY: u32 = 10;
 
-/// The load runs between these before the kill, in milliseconds.
+/// The range of times for which the load runs before a kill, in milliseconds.
 const LOAD_MS: std::ops::Range<u64> = 20..250;
 
 /// How long a claim lasts.
 const VISIBILITY: Duration = Duration::from_millis(300);
 
-/// How often the broker hands a record out.
+/// The most times that the broker delivers a record.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// A group that is not through after so many polls without a record is stuck.
+/// Bounds the empty polls at the end of a campaign. The last worker stops after a tenth of this many in a row.
 const IDLE_POLLS_MAX: u32 = 200;
 
 /// Why a campaign ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadingsFailed {
-    /// The node did not start by itself, or could not be asked.
+    /// The node did not restart by itself, or could not be reached.
     #[error(transparent)]
     Node(#[from] NodeFailed),
-    /// The healthy node refused what it must do.
+    /// The healthy node refused a valid request.
     #[error("{0}")]
     Refused(String),
     /// A rule was broken.
@@ -57,7 +57,7 @@ pub enum ReadingsFailed {
     Broken(String),
 }
 
-/// What a campaign saw.
+/// The results of a campaign.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
     /// Kills.
@@ -70,7 +70,7 @@ pub struct Summary {
     pub work: (u64, u64),
 }
 
-/// Calls on several keys, each with what is known of it. `None`: it did nothing.
+/// The calls on each key. `None` marks a call that had no effect.
 #[derive(Debug)]
 struct Histories<C>(BTreeMap<String, Vec<Option<Timed<C>>>>);
 
@@ -98,7 +98,7 @@ impl<C: Clone + Debug> Histories<C> {
         }
     }
 
-    /// Nothing that is under way will be answered.
+    /// Ends all pending calls with an unknown outcome.
     fn cut(&mut self, ended: u64) {
         for timed in self.0.values_mut().flatten().flatten() {
             timed.ended = timed.ended.min(ended);
@@ -129,7 +129,7 @@ impl<C: Clone + Debug> Histories<C> {
     }
 }
 
-/// Everything clients were told.
+/// Every answer that the clients got.
 #[derive(Debug)]
 struct Book {
     instants: u64,
@@ -137,10 +137,10 @@ struct Book {
     entries: Histories<register::Call>,
     counters: Histories<counter::Call>,
     commits: commit::Checker,
-    /// Commits that nobody was told about.
+    /// Commits whose outcome is unknown.
     in_doubt: BTreeMap<u64, (u64, Vec<(u64, bool)>)>,
     group: group::Checker,
-    /// Records whose acknowledgement is on its way.
+    /// Records whose ack is in flight.
     acking: Vec<u64>,
     summary: Summary,
 }
@@ -157,7 +157,7 @@ impl Book {
         self.instants
     }
 
-    /// The node is gone: nothing that is under way will be answered.
+    /// Records a kill. No pending request will be answered.
     fn cut(&mut self) {
         let ended = self.instant();
         self.entries.cut(ended);
@@ -175,10 +175,10 @@ impl Book {
     }
 }
 
-/// Runs a campaign. `progress` is told the number of each round as it begins.
+/// Runs a campaign. Calls `progress` at the start of each round.
 ///
 /// # Errors
-/// The first rule that was broken, or what the node did not do.
+/// Fails at the first broken rule, or if the node fails a request.
 pub async fn run(
     home: &Home,
     count: u32,
@@ -229,7 +229,7 @@ pub async fn run(
         }
         load.spawn(publish(client.clone()));
         load.spawn(work(client.clone(), Arc::clone(&book), None));
-        // The moment of the kill is what is drawn, so there is no event to wait for.
+        // The time of the kill is random, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(random.within(LOAD_MS))).await;
         node.kill().await?;
         load.shutdown().await;
@@ -247,8 +247,8 @@ async fn connect(node: &Node) -> Result<Client, NodeFailed> {
     Ok(client.connect().await?)
 }
 
-/// Nothing was done, by what the client says.
-fn is_nothing(failed: &CacheFailed) -> bool {
+/// Whether the error guarantees that the call had no effect.
+fn had_no_effect(failed: &CacheFailed) -> bool {
     matches!(failed, CacheFailed::Call(call) if call.retry() != Retry::OutcomeUnknown)
 }
 
@@ -348,8 +348,8 @@ async fn entries(client: Client, book: Shared, mut random: Random, keys: u32) {
         let ended = here.instant();
         match answer {
             Ok(call) => here.entries.end(&key, at, ended, Some(call)),
-            Err(failed) if is_nothing(&failed) => here.entries.end(&key, at, ended, None),
-            // The node is gone; so is this round.
+            Err(failed) if had_no_effect(&failed) => here.entries.end(&key, at, ended, None),
+            // The node is gone, which ends this round.
             Err(_) => return,
         }
     }
@@ -381,7 +381,7 @@ async fn counters(client: Client, book: Shared, mut random: Random, keys: u32) {
             1 => {
                 let at = begin(add(Some(once), None));
                 let added = counter.add_once(&key, 3, once.to_be_bytes().to_vec()).await;
-                // It may have been sent before what the last try came to.
+                // An earlier attempt may have succeeded, whatever the last one returned.
                 let Ok(added) = added else { return };
                 (at, Ok(add(Some(once), Some(added.value))))
             }
@@ -395,13 +395,13 @@ async fn counters(client: Client, book: Shared, mut random: Random, keys: u32) {
         let ended = here.instant();
         match answer {
             Ok(call) => here.counters.end(&key, at, ended, Some(call)),
-            Err(failed) if is_nothing(&failed) => here.counters.end(&key, at, ended, None),
+            Err(failed) if had_no_effect(&failed) => here.counters.end(&key, at, ended, None),
             Err(_) => return,
         }
     }
 }
 
-/// First again what nobody was told about, then new commits and reads of the state.
+/// Retries the commits with an unknown outcome, then makes new commits and reads the state.
 async fn commits(client: Client, book: Shared, mut random: Random) {
     loop {
         let again = lock(&book).in_doubt.pop_first();
@@ -448,7 +448,7 @@ async fn commits(client: Client, book: Shared, mut random: Random) {
                 here.commits.acked(number, done.offset);
                 here.summary.commits.0 += 1;
             }
-            // The node is gone. Without a condition there is nothing else to refuse, and the log says whether it was.
+            // The node is gone, since a commit without a condition is not refused. The log will show the outcome.
             Err(_) => return,
         }
         if read_state(&client, &book, random.within(0..2 * KEYS))
@@ -470,7 +470,7 @@ async fn read_state(client: &Client, book: &Shared, key: u64) -> Option<()> {
     Some(())
 }
 
-/// Something to work on.
+/// Publishes records for the group's worker.
 async fn publish(client: Client) {
     loop {
         if client.publish(WORK, "work").await.is_err() {
@@ -479,8 +479,8 @@ async fn publish(client: Client) {
     }
 }
 
-/// One worker of a group: takes records, finishes most, gives some back and forgets some. Ends with the node, or after
-/// so many polls in vain.
+/// Runs a group worker that acks most records and lets some claims expire. It stops when the node dies, or after
+/// `idle_max` empty polls in a row.
 async fn work(client: Client, book: Shared, idle_max: Option<u32>) {
     let Ok(group) = client.group(WORK, GROUP) else {
         return;
@@ -512,7 +512,7 @@ async fn work(client: Client, book: Shared, idle_max: Option<u32>) {
                 at_ms: now_ms(),
                 until_ms: asked_ms + 300,
             });
-            // Some are forgotten, until they come once more.
+            // Skip some records on their first delivery.
             if idle_max.is_some() || record.attempts > 1 || record.offset % 7 != 0 {
                 finished.push(Claim {
                     offset: record.offset,
@@ -540,13 +540,13 @@ async fn work(client: Client, book: Shared, idle_max: Option<u32>) {
                     here.group.acked(claim.offset, outcome, now_ms());
                 }
             }
-            // Whether they stand is not known.
+            // The outcome of these acks is unknown.
             Err(_) => return,
         }
     }
 }
 
-/// Everything is finished, read once more, and held against the rules.
+/// Finishes the group's work, reads everything once more, and checks the histories.
 async fn finish(node: &Node, book: &Shared) -> Result<(), ReadingsFailed> {
     let refused = |error: &dyn std::fmt::Display| ReadingsFailed::Refused(error.to_string());
     let client = node.client().await?;
@@ -620,7 +620,7 @@ fn now_ms() -> u64 {
 }
 
 impl Summary {
-    /// For people: one line a fact, ending with the tally that `tests/run` adds up.
+    /// Prints the results, ending with the tally that `tests/run` adds up.
     pub fn print(&self, seed: u64, took: Instant) {
         println!("seed {seed}, {:.0} s", took.elapsed().as_secs_f64());
         println!(

@@ -1,4 +1,4 @@
-//! Taking back what somebody may do, and how long it takes until what he has open has ended.
+//! Revokes access in each possible way, and measures how soon an open subscription ends.
 
 use std::time::{Duration, Instant};
 
@@ -9,28 +9,28 @@ use serde_json::{Value, json};
 use crate::raw::{Wire, WireFailed};
 use crate::{Home, Node, NodeFailed};
 
-/// The role that is given and taken.
+/// The role that is granted and revoked.
 const ROLE: &str = "role:e2e-reader";
 
-/// The principal it is given to.
+/// The principal that gets the role.
 const ALICE: &str = "p:alice";
 
-/// What is revoked.
+/// The kind of revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A principal: a role is taken from him.
+    /// A principal loses a role.
     Principal,
-    /// A role: one of its rights is taken away.
+    /// A role loses a permission.
     Role,
-    /// The key that signed his token.
+    /// The key that signed the token is retired.
     Key,
-    /// One token, by its id.
+    /// One token is revoked by its id.
     Token,
-    /// The session of a service account.
+    /// A service account's session is ended.
     Session,
-    /// The right of an actor to act for others, under a token that was delegated to him.
+    /// The actor of a delegated token loses the permission to delegate.
     Delegation,
-    /// The tenant.
+    /// The tenant is deleted.
     Tenant,
 }
 
@@ -47,29 +47,29 @@ impl Kind {
     ];
 }
 
-/// Why nothing was measured.
+/// Why the measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NotRevoked {
-    /// The node.
+    /// The node failed.
     #[error(transparent)]
     Node(#[from] NodeFailed),
-    /// The control plane.
+    /// A call to the control plane failed.
     #[error(transparent)]
     Http(#[from] reqwest::Error),
-    /// The wire.
+    /// The connection to the broker failed.
     #[error(transparent)]
     Wire(#[from] WireFailed),
-    /// The stream ended otherwise.
+    /// Any other failure, such as a subscription that ended for another reason.
     #[error("{0}")]
     Otherwise(String),
 }
 
-/// One delay.
+/// The measured delay of one revocation.
 #[derive(Clone, Copy, Debug)]
 pub struct Delay {
-    /// What was revoked.
+    /// The kind of revocation.
     pub kind: Kind,
-    /// From the control plane's answer to the end of the subscription; nothing when it came first.
+    /// The time from the control plane's answer to the end of the subscription. Zero if the subscription ended first.
     pub took: Duration,
 }
 
@@ -91,12 +91,12 @@ fn policy(action: &str, object: &str) -> Value {
     json!({"subject": ROLE, "object": object, "action": action})
 }
 
-/// What lets a gateway act for others.
+/// The policy that lets a gateway act for users.
 fn may_act() -> Value {
     json!({"subject": "role:delegates", "object": "tenant:dev", "action": "token.delegate"})
 }
 
-/// Gives a principal what he needs by a role of tenant `dev`, and him a token.
+/// Grants `p:alice` a role in tenant `dev`, and returns a token for that principal.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -116,7 +116,7 @@ pub async fn alice(home: &Home, node: &Node) -> reqwest::Result<String> {
         .await
 }
 
-/// Gives a service account the same, and a token that belongs to a session.
+/// Grants a service account the same role, and returns a token that belongs to a session.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -124,7 +124,7 @@ pub async fn worker(home: &Home, node: &Node) -> reqwest::Result<String> {
     worker_for(home, node, &json!({})).await
 }
 
-/// The worker's token with which a gateway acts that has the right to it by a role.
+/// Returns a delegated token with which a gateway acts for the service account. A role permits the delegation.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -180,7 +180,7 @@ fn claim(token: &str, claim: &str) -> Option<String> {
     claims.get(claim)?.as_str().map(str::to_owned)
 }
 
-/// Revokes something that a token of [`alice`] or [`worker`] rests on. Returns with the control plane's answer.
+/// Revokes something that a token from [`alice`] or [`worker`] depends on. Returns once the control plane answers.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -218,7 +218,7 @@ pub async fn revoke(node: &Node, kind: Kind, token: &str) -> reqwest::Result<()>
     Ok(())
 }
 
-/// Stages a key, signs with it, and takes the one before away, as after a theft. The token is an administrator's.
+/// Stages and activates a new signing key and retires the old one, as after a theft. `token` is an administrator's.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -242,7 +242,7 @@ pub async fn rotate(node: &Node, token: &str) -> reqwest::Result<()> {
     Ok(())
 }
 
-/// A token that rests on what is to be revoked.
+/// Returns a token that this kind of revocation invalidates.
 ///
 /// # Errors
 /// When the node does not answer, or refuses.
@@ -256,10 +256,10 @@ pub async fn token_for(home: &Home, node: &Node, kind: Kind) -> reqwest::Result<
     }
 }
 
-/// Measures every kind of revocation on nodes of its own.
+/// Measures each kind of revocation on a fresh node.
 ///
 /// # Errors
-/// [`NotRevoked`] when something did not end as it must.
+/// [`NotRevoked`] if a subscription does not end with `revoked`.
 pub async fn run(home: impl Fn() -> Result<Home, String>) -> Result<Vec<Delay>, NotRevoked> {
     let mut delays = Vec::new();
     for kind in Kind::ALL {

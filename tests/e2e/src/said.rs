@@ -1,4 +1,4 @@
-//! What a node answered, for tests that know what it has to be.
+//! Helpers that unpack a node's answers and panic on unexpected ones.
 
 use felix_wire::Failure;
 use felix_wire::error::Code;
@@ -15,7 +15,7 @@ pub fn failure(answer: Message) -> Failure {
     if let Message::Error(failure) = answer {
         return failure;
     }
-    panic!("not refused: {answer:?}")
+    panic!("expected a refusal, got {answer:?}")
 }
 
 /// The failure in a `publish_error`.
@@ -26,7 +26,7 @@ pub fn publish_failure(answer: Message) -> Failure {
     if let Message::PublishError(error) = answer {
         return error.into_failure();
     }
-    panic!("not refused: {answer:?}")
+    panic!("expected a refusal, got {answer:?}")
 }
 
 /// The code in an `error`.
@@ -37,7 +37,7 @@ pub fn code(answer: Message) -> Option<Code> {
     failure(answer).code()
 }
 
-/// Sees that a stream still answers.
+/// Checks that a QUIC stream still answers requests.
 ///
 /// # Panics
 /// When it does not.
@@ -47,7 +47,7 @@ pub async fn still_serves(stream: &mut Stream) {
     assert!(served, "{answer:?}");
 }
 
-/// Sees that a node as a whole still takes records.
+/// Checks that the node still accepts publishes.
 ///
 /// # Panics
 /// When it does not.

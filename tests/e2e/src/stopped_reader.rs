@@ -1,8 +1,8 @@
-//! What a subscriber that stops reading does to the others: nothing, and then it catches up.
+//! Measures whether a subscriber that stops reading slows other clients, and checks that it catches up.
 //!
-//! Two phases of the same load, one publisher that waits for each ack and one reader: first alone, then beside a second
-//! reader that has subscribed and does not read. Printed are the times of both phases; what is checked is that the
-//! stopped reader gets every record when it goes on.
+//! The load is one reader and one publisher that waits for each ack. It runs twice: alone, then beside a subscriber
+//! that does not read. The latencies of both phases are printed. The only check is that the stopped reader gets
+//! every record when it resumes.
 
 use std::time::{Duration, Instant};
 
@@ -13,24 +13,24 @@ use crate::{Home, NodeFailed};
 const STREAM: &str = "stopped-reader";
 const PAYLOAD_BYTES: usize = 1024;
 
-/// A reading that gets nothing for this long is stuck.
+/// A read that gets nothing for this long is stuck.
 const STUCK: Duration = Duration::from_secs(60);
 
 /// Why the comparison ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum ComparisonFailed {
-    /// The node.
+    /// The node failed.
     #[error(transparent)]
     Node(#[from] NodeFailed),
     /// A client was refused or lost.
     #[error("{0}")]
     Client(String),
     /// A reader missed or repeated something.
-    #[error("offset {found:?} came where {expected} was due")]
+    #[error("got offset {found:?}, expected {expected}")]
     Offset {
-        /// The offset that was due.
+        /// The expected offset.
         expected: u64,
-        /// What came.
+        /// The offset that arrived.
         found: Option<u64>,
     },
 }
@@ -44,12 +44,12 @@ pub struct Times {
     pub deliveries: Vec<Duration>,
 }
 
-/// Both phases, and how the stopped reader came back.
+/// The latencies of both phases, and how the stopped reader caught up.
 #[derive(Debug, Default)]
 pub struct Comparison {
     /// Without a stopped reader.
     pub alone: Times,
-    /// Beside one.
+    /// With a stopped reader.
     pub beside: Times,
     /// Records the stopped reader had waiting for it.
     pub behind: u64,
@@ -116,7 +116,7 @@ async fn load(
 async fn expect(reading: &mut Subscription, expected: u64) -> Result<(), ComparisonFailed> {
     let event = tokio::time::timeout(STUCK, reading.next())
         .await
-        .map_err(|_| client(format!("nothing came where offset {expected} was due")))?
+        .map_err(|_| client(format!("timed out waiting for offset {expected}")))?
         .map_err(client)?;
     let found = event.and_then(|event| event.offset);
     if found == Some(expected) {
@@ -127,7 +127,7 @@ async fn expect(reading: &mut Subscription, expected: u64) -> Result<(), Compari
 }
 
 impl Comparison {
-    /// For people: a table, and the tally that `tests/run` adds up.
+    /// Prints a table, and the tally that `tests/run` adds up.
     pub fn print(&self) {
         println!("                      records   ack p50   ack p99   delivery p50   delivery p99");
         for (name, times) in [
@@ -144,7 +144,7 @@ impl Comparison {
             );
         }
         println!(
-            "the stopped reader had {} records to read and did it in {:.1?}",
+            "the stopped reader caught up on {} records in {:.1?}",
             self.behind, self.caught_up_in
         );
         println!("1 passed, 0 failed");

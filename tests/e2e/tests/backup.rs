@@ -1,9 +1,9 @@
-//! A backup of a node that is being written to, and what a node that starts from it has.
+//! Tests backing up a node under load, and restoring the backup.
 
 use felix_e2e::Home;
 
 #[tokio::test]
-async fn a_backup_under_load_restores_to_a_prefix_with_all_that_was_acknowledged_before() {
+async fn a_backup_under_load_restores_every_record_acknowledged_before_it() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
@@ -48,7 +48,7 @@ async fn a_backup_under_load_restores_to_a_prefix_with_all_that_was_acknowledged
 }
 
 #[tokio::test]
-async fn a_restore_into_a_directory_with_something_in_it_is_refused() {
+async fn a_restore_into_a_non_empty_directory_is_refused() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     home.ok(&["pub", "orders", "x"]).await.unwrap();

@@ -1,10 +1,10 @@
-//! Caches, counters and watches of a real node, by what the published protocol says on the wire.
+//! Tests caches, counters and watches on a real node, through the published protocol.
 
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ fn home() -> Home {
     Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap()
 }
 
-/// A cache as a client holds it.
+/// A client's handle to a cache.
 struct Cache<'a> {
     wire: &'a Wire,
     stream: Stream,
@@ -166,7 +166,7 @@ async fn values_conditions_and_counters_answer_as_the_protocol_says() {
     let (value, version) = cache.get("theme").await.unwrap();
     assert_eq!(value, "dark");
 
-    // B49: what the version is now comes as data.
+    // A failed condition returns the current version.
     let absent = json!({ "key": "theme", "value": base64("x"), "condition": "absent" });
     let unmet = cache.conditional("cache_put_if", absent).await;
     assert_eq!((unmet.applied, unmet.version), (false, Some(version)));
@@ -196,7 +196,7 @@ async fn values_conditions_and_counters_answer_as_the_protocol_says() {
     }
     assert_eq!(cache.get("gone").await, None);
 
-    // Counters have names of their own.
+    // A counter is separate from the entry with the same key.
     match cache.ask("counter_get", json!({ "key": "gone" })).await {
         Message::CounterValue(sum) => assert_eq!(sum.value, None),
         other => panic!("{other:?}"),
@@ -213,7 +213,7 @@ async fn values_conditions_and_counters_answer_as_the_protocol_says() {
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_with_a_code_and_the_stream_goes_on() {
+async fn bad_requests_are_refused_with_a_code_and_the_stream_stays_usable() {
     let home = home();
     let node = node(&home, &[]).await;
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -273,7 +273,7 @@ async fn bad_requests_are_refused_with_a_code_and_the_stream_goes_on() {
 }
 
 #[tokio::test]
-async fn a_value_expires_on_reads_in_conditions_and_for_those_who_watch() {
+async fn an_expired_value_is_gone_for_reads_conditions_and_watches() {
     let home = home();
     let node = node(&home, &[]).await;
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -298,7 +298,7 @@ async fn a_value_expires_on_reads_in_conditions_and_for_those_who_watch() {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_is_there_or_at_an_offset_and_misses_nothing() {
+async fn a_watch_starts_with_current_values_or_at_an_offset_and_misses_nothing() {
     let home = home();
     let node = node(&home, &[]).await;
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -332,7 +332,7 @@ async fn a_watch_begins_with_what_is_there_or_at_an_offset_and_misses_nothing() 
     assert_eq!(told(&live), ("a0", Some(&b"live"[..])));
     assert!(live.offset >= started.resume_offset);
 
-    // From an offset: every change once, the counters' none.
+    // A watch from an offset gets each change of an entry once, and no counter changes.
     let (started, mut events) = cache
         .watch(json!({ "prefix": "", "from_offset": 0 }))
         .await
@@ -353,7 +353,6 @@ async fn a_watch_begins_with_what_is_there_or_at_an_offset_and_misses_nothing() 
     node.stop().await.unwrap();
 }
 
-/// B50.
 #[tokio::test]
 async fn a_prefix_of_a_cache_with_four_shards_is_watched_on_all_of_them() {
     let home = home();
@@ -397,9 +396,8 @@ async fn a_prefix_of_a_cache_with_four_shards_is_watched_on_all_of_them() {
     node.stop().await.unwrap();
 }
 
-/// B47.
 #[tokio::test]
-async fn of_many_who_create_a_deleted_key_exactly_one_wins() {
+async fn exactly_one_of_many_clients_creates_a_deleted_key() {
     const CLIENTS: usize = 32;
     let home = home();
     let node = node(&home, &[]).await;
@@ -473,7 +471,7 @@ async fn nothing_acknowledged_is_lost_by_kills_and_counters_add_up() {
             node.stop().await.unwrap();
         }
     }
-    // The index that was written down is not needed: without it, and with a damaged one, the log says the same.
+    // The saved index is optional. If it is missing or damaged, the log gives the same values.
     for damage in [false, true] {
         let index = files(&home.data(), "index").pop().unwrap();
         if damage {
@@ -509,7 +507,7 @@ fn files(directory: &Path, name: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_cache_in_memory_evicts_within_its_bound_and_those_who_watch_see_it() {
+async fn an_in_memory_cache_evicts_at_its_limit_and_watchers_see_the_evictions() {
     let home = home();
     let settings: &[&str] = &["--durable", "false", "--memory-size", "64KiB"];
     let node = node(&home, &[("small", settings)]).await;
@@ -530,7 +528,7 @@ async fn a_cache_in_memory_evicts_within_its_bound_and_those_who_watch_see_it() 
     assert!((10..64).contains(&there.len()), "{}", there.len());
     let mut seen = BTreeSet::new();
     let mut puts = 0;
-    // Every put, and every eviction before the last put; one more change ends it.
+    // The watch gets every put and every eviction. One more put marks the end.
     cache.put("end", "").await;
     loop {
         let event = event(&mut events).await;
@@ -555,7 +553,7 @@ async fn a_cache_in_memory_evicts_within_its_bound_and_those_who_watch_see_it() 
 }
 
 #[tokio::test]
-async fn a_cache_that_is_deleted_and_made_anew_is_empty_and_ends_its_watches() {
+async fn deleting_a_cache_ends_its_watches_and_a_recreated_one_is_empty() {
     let home = home();
     let node = node(&home, &[("brief", &[])]).await;
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -570,7 +568,7 @@ async fn a_cache_that_is_deleted_and_made_anew_is_empty_and_ends_its_watches() {
     events.ended().await.unwrap();
     home.ok(&["cache", "create", "brief"]).await.unwrap();
     let mut cache = Cache::of(&wire, "brief").await;
-    // What was asked before the broker heard of the new one is retryable.
+    // Until the broker learns of the new cache, it answers `not_found`, so retry.
     let found = loop {
         match cache.ask("cache_get", json!({ "key": "k" })).await {
             Message::CacheValue(found) if found.value.is_none() => break found,
@@ -584,11 +582,11 @@ async fn a_cache_that_is_deleted_and_made_anew_is_empty_and_ends_its_watches() {
     node.stop().await.unwrap();
 }
 
-/// A small file system in memory; gone when this is dropped.
+/// A small in-memory file system, which is unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None`, and a word about it, where mounting is not allowed.
+    /// Prints a notice and returns `None` if mounting is not allowed.
     fn mount(at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let mounted = Command::new("mount")
@@ -609,7 +607,6 @@ impl Drop for SmallDisk {
     }
 }
 
-/// B15.
 #[tokio::test]
 async fn a_put_that_could_not_be_written_is_refused_and_changes_nothing() {
     let home = home();
@@ -636,7 +633,7 @@ async fn a_put_that_could_not_be_written_is_refused_and_changes_nothing() {
             Message::Error(failure) => break failure,
             other => panic!("{other:?}"),
         }
-        assert!(filled < 1_000, "a disk of 24 MB takes everything");
+        assert!(filled < 1_000, "the 24 MB disk never filled up");
     };
     assert_eq!(code(&refused), "overloaded");
     assert_eq!(reason(&refused), "storage_full");

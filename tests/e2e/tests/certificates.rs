@@ -1,9 +1,9 @@
-//! Clients with certificates of their own, against a broker that binds tokens to them.
+//! Tests client certificates against a broker that binds tokens to them.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType}
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// Who signs certificates of clients.
+/// A certificate authority for clients.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -91,7 +91,7 @@ async fn delegated(home: &Home, node: &Node) -> String {
     answer["access_token"].as_str().unwrap().to_owned()
 }
 
-/// The code of what happens to the first publish of a client, over whatever stands in its way.
+/// Connects and publishes once. An error starts with its code.
 async fn publish(builder: Builder) -> Result<(), String> {
     let client = builder.connect().await;
     let client = client.map_err(|failed| format!("{} {failed}", failed.code()))?;
@@ -102,7 +102,7 @@ async fn publish(builder: Builder) -> Result<(), String> {
 }
 
 #[tokio::test]
-async fn a_bound_token_counts_only_with_the_certificate_that_names_its_principal() {
+async fn a_bound_token_works_only_with_its_principals_certificate() {
     let authority = Authority::new();
     let (home, node) = node(&authority).await;
     // The node's own token is p:dev's.
@@ -121,7 +121,7 @@ async fn a_bound_token_counts_only_with_the_certificate_that_names_its_principal
     let stolen = publish(gateway.presented_by(node.builder())).await;
     let stolen = stolen.unwrap_err();
     assert!(stolen.starts_with("unauthenticated"), "{stolen}");
-    // Whoever acts for the principal is named as well as the principal.
+    // A delegated token also works with the actor's certificate.
     let delegated = delegated(&home, &node).await;
     let acting = node.builder().token(delegated.as_str());
     publish(gateway.presented_by(acting)).await.unwrap();
@@ -130,7 +130,8 @@ async fn a_bound_token_counts_only_with_the_certificate_that_names_its_principal
 }
 
 #[tokio::test]
-async fn a_certificate_renewed_on_disk_is_shown_by_the_next_connection() -> Result<(), NodeFailed> {
+async fn the_next_connection_presents_a_certificate_that_was_renewed_on_disk()
+-> Result<(), NodeFailed> {
     let authority = Authority::new();
     let (home, node) = node(&authority).await;
     let (chain, key) = authority.issue("p:somebody").write(home.path());
@@ -142,7 +143,7 @@ async fn a_certificate_renewed_on_disk_is_shown_by_the_next_connection() -> Resu
     node.stop().await.map(drop)
 }
 
-/// A node whose broker demands certificates, and does not look at whose they are.
+/// A node whose broker demands certificates, but does not bind tokens to them.
 async fn demanding(authority: &Authority) -> (Home, Node) {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let roots = home.path().join("clients.pem");
@@ -246,8 +247,8 @@ async fn felixctl_presents_its_certificate_to_a_control_plane_that_demands_one()
         std::fs::write(&file, text).unwrap();
         file
     };
-    // The listener of the control plane that may demand certificates is the one for bootstrap; whoever is let in hears
-    // that it has no such route.
+    // Only the control plane's bootstrap listener can demand certificates. It lacks this route, so an accepted
+    // client gets `not_found`.
     let config = felix_controlplane::Config {
         bind: "127.0.0.1:0".parse().unwrap(),
         metrics_bind: "127.0.0.1:0".parse().unwrap(),
@@ -296,8 +297,8 @@ async fn felixctl_presents_its_certificate_to_a_control_plane_that_demands_one()
     plane.shutdown().await;
 }
 
-/// A server over TCP that closes while a request is on its way may take back what it said of the certificate: then the
-/// connection was just lost.
+/// Checks that the error is about the certificate. It may also be a lost connection, because the TLS alert can be
+/// lost when a TCP server closes during a request.
 fn is_about_the_certificate(exit: i32, error: &Value, code: &str) {
     match error["code"].as_str() {
         None => assert_eq!(exit, 5, "{error}"),
@@ -309,7 +310,7 @@ fn is_about_the_certificate(exit: i32, error: &Value, code: &str) {
     }
 }
 
-/// A Kafka listener in front of a node, in a process of its own as far as the broker can tell.
+/// Starts a Kafka listener that connects to the node's broker as a separate process would.
 pub(crate) async fn listener(
     node: &Node,
     identity: Option<(PathBuf, PathBuf)>,
@@ -340,7 +341,7 @@ pub(crate) async fn listener(
     felix_kafka::start(config, embedding).await.unwrap()
 }
 
-/// What a Kafka client is told of a record that it produces: 0, or the number of the error.
+/// Produces one record and returns the Kafka error code, or 0.
 async fn produce(listener: &felix_kafka::Running) -> i16 {
     let mut wire = Wire::connect(listener.address()).await;
     wire.produce("orders", "from kafka").await
@@ -358,7 +359,7 @@ async fn a_kafka_client_is_served_through_a_listener_that_presents_a_good_certif
     let files = Authority::new().issue("kafka").write(home.path());
     let listener = listener(&node, Some(files)).await;
     assert_eq!(produce(&listener).await, CLUSTER_AUTHORIZATION_FAILED);
-    // A certificate that is mended on disk is presented by the next attempt.
+    // The next attempt presents the certificate that was replaced on disk.
     authority.issue("kafka").write(home.path());
     assert_eq!(produce(&listener).await, 0);
     let (chain, key) = authority.issue("p:dev").write(home.path());

@@ -1,9 +1,9 @@
-//! Commits: an event and the state it changes, never one without the other, for any reader and through kills.
+//! Tests that readers see a commit's event and its state together, also across kills.
 
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::collections::BTreeMap;
@@ -201,7 +201,7 @@ async fn readers_see_the_event_and_the_state_has_the_changes() {
 }
 
 #[tokio::test]
-async fn a_reader_of_whole_batches_is_not_shown_what_is_internal() {
+async fn a_reader_of_whole_batches_sees_no_internal_data() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "ledger", 1).await;
@@ -234,7 +234,7 @@ async fn a_reader_of_whole_batches_is_not_shown_what_is_internal() {
 }
 
 #[tokio::test]
-async fn an_expected_offset_that_is_not_the_next_one_refuses_the_whole_commit() {
+async fn a_wrong_expected_offset_refuses_the_whole_commit() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "ledger", 1).await;
@@ -244,7 +244,7 @@ async fn an_expected_offset_that_is_not_the_next_one_refuses_the_whole_commit() 
     let mut ask = commit("ledger", "e", "x", vec![put("k", "v")]);
     ask.expected_offset = Some(0);
     let Message::PublishRefused(refused) = asks.ask(ask.clone()).await.unwrap() else {
-        panic!("not refused");
+        panic!("the request was not refused");
     };
     assert_eq!(refused.request_id, 7);
     assert_eq!(refused.reason, RefusedReason::OffsetMismatch { tail: 1 });
@@ -278,7 +278,7 @@ async fn two_entities_on_one_shard_that_use_the_same_key_stay_apart() {
 }
 
 #[tokio::test]
-async fn what_is_no_commit_is_refused_with_a_code_and_changes_nothing() {
+async fn an_invalid_commit_is_refused_with_a_code_and_changes_nothing() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "ledger", 2).await;
@@ -310,7 +310,7 @@ async fn what_is_no_commit_is_refused_with_a_code_and_changes_nothing() {
     let many = commit("ledger", "e", "x", vec![delete("k"); 1_001]);
     assert_eq!(refused(&mut asks, many).await.0, Code::LimitExceeded);
 
-    // Two events, none, or an operation on another stream have no form on the wire.
+    // The wire format cannot express two events, no event, or an operation on another stream.
     let x = STANDARD.encode("x");
     let whole = json!({"type": "commit", "tenant_id": "dev", "namespace": "default", "stream": "ledger",
         "entity_key": x, "event": x, "changes": [], "request_id": 7});
@@ -396,7 +396,7 @@ fn binary(entity: &str, event: &str, changes: &[(&str, Option<&str>)]) -> reques
 }
 
 #[tokio::test]
-async fn a_commit_sent_again_under_its_idempotency_key_lands_once_also_after_a_kill() {
+async fn a_commit_repeated_with_its_idempotency_key_is_applied_once_even_after_a_kill() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "ledger", 1).await;
@@ -427,7 +427,7 @@ async fn a_commit_sent_again_under_its_idempotency_key_lands_once_also_after_a_k
         }
         other => panic!("{other:?}"),
     }
-    // A stop writes the state down, and the next start goes on from there.
+    // A clean stop saves the state, and the next start loads it.
     assert!(node.stop().await.unwrap().success());
     let node = home.start().await.unwrap();
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -439,7 +439,7 @@ async fn a_commit_sent_again_under_its_idempotency_key_lands_once_also_after_a_k
 }
 
 #[tokio::test]
-async fn preconditions_are_told_with_the_current_version_and_states_are_listed() {
+async fn a_failed_precondition_returns_the_current_version_and_state_is_listed_in_pages() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "ledger", 1).await;
@@ -496,7 +496,7 @@ async fn preconditions_are_told_with_the_current_version_and_states_are_listed()
     node.stop().await.unwrap();
 }
 
-/// What one entity's events say its state is.
+/// Computes each entity's state from its events.
 fn fold(events: &[(u64, String)]) -> BTreeMap<String, (u64, u64, Option<u64>)> {
     let mut states: BTreeMap<String, (u64, u64, Option<u64>)> = BTreeMap::new();
     for (offset, event) in events {
@@ -513,7 +513,7 @@ fn fold(events: &[(u64, String)]) -> BTreeMap<String, (u64, u64, Option<u64>)> {
     states
 }
 
-/// Commits as fast as the answers come until the node is gone; gives the offsets that were acknowledged.
+/// Commits one after another until the node dies. Returns the acknowledged offsets and events.
 async fn commit_until_killed(wire: Wire, entity: String, first: u64) -> Vec<(u64, String)> {
     let mut acknowledged = Vec::new();
     let Ok(mut asks) = wire.authenticated().await else {
@@ -551,7 +551,7 @@ async fn events_and_state_agree_after_kills_under_load() {
             let first = round * 1_000_000;
             committing.spawn(commit_until_killed(wire, format!("entity-{entity}"), first));
         }
-        // Killed while all of them have commits on their way.
+        // Kill the node while every task has a commit in flight.
         let wire = Wire::connect(node.ready()).await.unwrap();
         let mut asks = wire.authenticated().await.unwrap();
         let before = acknowledged.len() as u64;
@@ -573,7 +573,7 @@ async fn events_and_state_agree_after_kills_under_load() {
             assert_eq!(
                 found,
                 &(*offset, event.clone()),
-                "an acknowledged commit is there"
+                "an acknowledged commit must be in the log"
             );
         }
         for (entity, (number, offset, odd)) in fold(&events) {
@@ -585,7 +585,7 @@ async fn events_and_state_agree_after_kills_under_load() {
             assert_eq!(last.as_of, events.last().map(|(offset, _)| *offset));
         }
         if round == 1 {
-            // The third round begins from a state that was written down.
+            // The third round starts from saved state.
             assert!(node.stop().await.unwrap().success());
             node = home.start().await.unwrap();
         }
@@ -599,7 +599,7 @@ async fn events_and_state_agree_after_kills_under_load() {
 }
 
 #[tokio::test]
-async fn a_refused_commit_leaves_nothing_and_a_stopped_broker_has_written_the_state_down() {
+async fn a_refused_commit_leaves_no_trace_and_a_clean_stop_saves_the_state() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "orders", 1).await;
@@ -615,7 +615,7 @@ async fn a_refused_commit_leaves_nothing_and_a_stopped_broker_has_written_the_st
     };
     assert!(node.stop().await.unwrap().success());
     let node = home.start().await.unwrap();
-    // The log was read, and has no commit: retention goes on, and the next start reads nothing.
+    // The scan found no commit in the log, so retention continues and the next start needs no scan.
     assert_eq!(beside_log("commits"), None);
     let wire = Wire::connect(node.ready()).await.unwrap();
     let mut asks = wire.authenticated().await.unwrap();
@@ -624,7 +624,7 @@ async fn a_refused_commit_leaves_nothing_and_a_stopped_broker_has_written_the_st
     assert!(beside_log("commits").is_some());
     assert!(node.stop().await.unwrap().success());
     let first = std::fs::read(beside_log("state").unwrap()).unwrap();
-    // What is no commit moves on how far the state reaches.
+    // A plain record also advances the offset of the saved state.
     let node = home.start().await.unwrap();
     home.ok(&["pub", "orders", "plain"]).await.unwrap();
     assert!(node.stop().await.unwrap().success());
@@ -638,7 +638,7 @@ async fn a_refused_commit_leaves_nothing_and_a_stopped_broker_has_written_the_st
     node.stop().await.unwrap();
 }
 
-/// The file of this name somewhere below a directory.
+/// Finds the file with this name anywhere below a directory.
 fn find(directory: &std::path::Path, name: &str) -> Option<std::path::PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap();
     entries.map(|entry| entry.unwrap().path()).find_map(|path| {
@@ -650,7 +650,7 @@ fn find(directory: &std::path::Path, name: &str) -> Option<std::path::PathBuf> {
     })
 }
 
-/// The state of each entity is spread over commits of which compaction drops most.
+/// Each entity's state is spread over many commits, and compaction drops most of them.
 #[tokio::test]
 async fn compaction_drops_commits_and_leaves_the_state_as_it_was() {
     let home = home();
@@ -687,7 +687,7 @@ async fn compaction_drops_commits_and_leaves_the_state_as_it_was() {
     let has_run = eventually(compacted).await;
     assert_eq!(has_run, Some(()), "nothing was compacted");
     holds(&mut asks, &expected).await;
-    // Killed, the state is what is left of the log; stopped, what was written down.
+    // After a kill, the state comes from the compacted log. After a clean stop, it comes from the saved file.
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
     let wire = Wire::connect(node.ready()).await.unwrap();

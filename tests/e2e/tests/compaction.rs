@@ -1,10 +1,6 @@
-//! A stream of which the newest record of each key stays.
+//! Tests compacted streams, which keep each key's newest record.
 
-#![expect(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test may panic")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,7 +10,7 @@ use felix_e2e::{Home, Node, eventually};
 
 const KEYS: u64 = 100;
 
-/// Large enough for ten thousand to be worth a few compactions.
+/// Large enough that ten thousand records cause a few compactions.
 const PADDING: usize = 400;
 
 fn home() -> Home {
@@ -29,7 +25,7 @@ fn key(number: u64) -> u64 {
     number * 7919 % KEYS
 }
 
-/// Publishes numbers, each at the offset that it is.
+/// Publishes numbers, each at the offset equal to it.
 async fn publish(node: &Node, numbers: Range<u64>) {
     let publisher = node.client().await.unwrap().publisher("users").unwrap();
     let mut receipts = Vec::new();
@@ -42,7 +38,7 @@ async fn publish(node: &Node, numbers: Range<u64>) {
     }
 }
 
-/// Waits until a run of compaction is over that has taken something.
+/// Waits until compaction has processed some data.
 async fn compacted(node: &Node) {
     let has_run = || async {
         let bytes = node.metric("felix_compaction_bytes_in_total").await.ok()?;
@@ -51,7 +47,7 @@ async fn compacted(node: &Node) {
     eventually(has_run).await.expect("nothing was compacted");
 }
 
-/// What a subscriber from the start on gets up to `end`, each at its offset and none of them lost.
+/// Subscribes from the start and returns the offsets received up to `end`. Checks each record's payload and order.
 async fn subscribed(node: &Node, end: u64, whole_records: bool) -> BTreeSet<u64> {
     let client = node.client().await.unwrap();
     let subscribe = client.subscribe("users").from_earliest();
@@ -79,7 +75,7 @@ async fn subscribed(node: &Node, end: u64, whole_records: bool) -> BTreeSet<u64>
     found
 }
 
-/// The same, page by page.
+/// Like [`subscribed`], but reads page by page.
 async fn pages(node: &Node, end: u64) -> BTreeSet<u64> {
     let client = node.client().await.unwrap();
     let mut found = BTreeSet::new();
@@ -100,18 +96,18 @@ async fn pages(node: &Node, end: u64) -> BTreeSet<u64> {
     found
 }
 
-/// Of each key the newest is there.
+/// Checks that each key's newest record is present.
 fn newest_are_in(found: &BTreeSet<u64>, end: u64) {
     let newest: BTreeMap<u64, u64> = (0..end).map(|number| (key(number), number)).collect();
     for (key, number) in &newest {
         assert!(
             found.contains(number),
-            "the newest of key {key}, {number}, is lost"
+            "record {number}, the newest of key {key}, is lost"
         );
     }
 }
 
-/// The same, and where anything is missing no key is there twice.
+/// Also checks that no key appears twice below the last removed offset.
 fn check(found: &BTreeSet<u64>, end: u64) {
     newest_are_in(found, end);
     let missing = (0..end).rev().find(|number| !found.contains(number));
@@ -121,13 +117,12 @@ fn check(found: &BTreeSet<u64>, end: u64) {
     assert_eq!(
         keys.len(),
         below.len(),
-        "a key is there twice below {missing}"
+        "a key appears twice below offset {missing}"
     );
 }
 
 #[tokio::test]
-async fn of_a_compacted_stream_the_newest_record_of_each_key_stays_at_its_offset_also_through_kill_9()
- {
+async fn compaction_keeps_each_keys_newest_record_at_its_offset_across_kills() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&[
@@ -145,7 +140,7 @@ async fn of_a_compacted_stream_the_newest_record_of_each_key_stays_at_its_offset
     compacted(&node).await;
     // The broker still has the newest few mebibytes in memory, as they were written.
     newest_are_in(&subscribed(&node, 4_000, false).await, 4_000);
-    // A run may be under way when the process ends.
+    // Compaction may be running when the node is killed.
     publish(&node, 4_000..8_000).await;
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
@@ -157,7 +152,7 @@ async fn of_a_compacted_stream_the_newest_record_of_each_key_stays_at_its_offset
     let node = home.start().await.unwrap();
     let again = subscribed(&node, 10_000, false).await;
     check(&again, 10_000);
-    assert!(again.is_subset(&found), "a record came back");
+    assert!(again.is_subset(&found), "a compacted record came back");
     let pages = pages(&node, 10_000).await;
     assert!(pages.is_subset(&again));
     check(&pages, 10_000);

@@ -1,10 +1,9 @@
-//! Whoever follows the control plane for long keeps its own credential good: before it runs out, and when its key is
-//! retired.
+//! Tests that a broker renews its control plane credential before it expires, and when its signing key is retired.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,7 +19,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_felix-e2e");
 
 const RENEWALS: &str = "felix_broker_node_credential_renewals_total";
 
-/// An administrator's token, minted for this moment: older ones may not be good any more.
+/// Mints a new administrator's token, because older ones may have become invalid.
 async fn admin(home: &Home, node: &Node) -> String {
     let spec = json!({"audience": "felix-controlplane"});
     node.token(home, spec).await.unwrap()
@@ -42,7 +41,7 @@ async fn create(home: &Home, node: &Node, stream: &str) {
     made.await.unwrap();
 }
 
-/// Publishes to a stream that exists once the broker is told so.
+/// Publishes to a new stream, retrying until the broker has learned of it.
 async fn is_served(client: &Client, stream: &str) {
     let served = eventually(|| async { client.publish(stream, "x").await.ok() });
     served.await.unwrap();
@@ -124,7 +123,7 @@ async fn client_of(node: &Node, broker: &Broker, token: &str) -> Client {
 }
 
 #[tokio::test]
-async fn a_development_node_follows_on_when_its_key_is_retired_in_an_emergency() {
+async fn a_development_node_keeps_following_the_catalogue_after_its_key_is_retired() {
     let home = Home::new(PROGRAM).unwrap();
     let node = home.start().await.unwrap();
     for stream in ["first", "second"] {
@@ -137,7 +136,7 @@ async fn a_development_node_follows_on_when_its_key_is_retired_in_an_emergency()
 }
 
 #[tokio::test]
-async fn a_broker_renews_its_credential_again_and_again_and_follows_on() {
+async fn a_broker_renews_its_credential_repeatedly_and_keeps_following_the_catalogue() {
     let home = Home::new(PROGRAM)
         .unwrap()
         .variable("FELIX_EXCHANGE_TOKEN_TTL_SECONDS", "3");
@@ -154,7 +153,7 @@ async fn a_broker_renews_its_credential_again_and_again_and_follows_on() {
     is_served(&client, "late").await;
     let failed = "felix_broker_node_credential_failures_total";
     assert_eq!(broker.metric(failed).await.unwrap(), 0.0);
-    // What it wrote is enough to start again, long after the token in the file ran out.
+    // The saved refresh token is enough for a restart, long after the token in the file has expired.
     drop(broker);
     let broker = second.start().await;
     assert!(broker.metric(RENEWALS).await.unwrap() >= 1.0);
@@ -162,19 +161,18 @@ async fn a_broker_renews_its_credential_again_and_again_and_follows_on() {
 }
 
 #[tokio::test]
-async fn a_broker_whose_key_is_retired_renews_at_once_and_takes_a_new_credential_where_it_may_not()
-{
+async fn a_broker_renews_when_its_key_is_retired_and_loads_a_new_credential_if_refused() {
     let home = Home::new(PROGRAM).unwrap();
     let node = home.start().await.unwrap();
     let second = Second::new(&home, &node).await;
     let broker = second.start().await;
-    // Its token is good for 15 minutes by itself.
+    // The token lasts 15 minutes, so only the rotation can cause this renewal.
     rotate(&home, &node).await;
     renewed(&broker, 1.0).await;
     create(&home, &node, "first").await;
     let token = node.token(&home, json!({})).await.unwrap();
     is_served(&client_of(&node, &broker, &token).await, "first").await;
-    // A second key, while it is down: the start renews.
+    // Rotate the key again while the broker is down. It renews at startup.
     drop(broker);
     rotate(&home, &node).await;
     let broker = second.start().await;
@@ -182,7 +180,7 @@ async fn a_broker_whose_key_is_retired_renews_at_once_and_takes_a_new_credential
     create(&home, &node, "second").await;
     let token = node.token(&home, json!({})).await.unwrap();
     is_served(&client_of(&node, &broker, &token).await, "second").await;
-    // Its session is ended, and then it is given another credential in the same files.
+    // End the broker's session, then write a new credential to the same files.
     let (spent, _) = second.refresh_token();
     let body = json!({"refresh_token": spent});
     let path = "/v1/tenants/dev/token/revoke";

@@ -24,7 +24,7 @@ async fn a_damaged_shard_is_listed_as_corrupt_and_the_others_are_served() {
         .write(true)
         .open(&segment)
         .unwrap();
-    // Inside the records of a batch with others after it.
+    // This position is inside the records of a batch that is not the last.
     file.write_all_at(b"????", 300).unwrap();
     drop(file);
 

@@ -20,7 +20,7 @@ async fn publishes_that_are_awaited_together_keep_the_order_of_their_calls() -> 
     let publisher = client.connect().await?.publisher("s")?;
     publisher.publish("first").await?;
     let sent: Vec<_> = (0..1_000).map(|number| number.to_string()).collect();
-    // More at once than tokio lets a task lock before it has to yield.
+    // More concurrent calls than the locks that tokio lets a task take before it must yield.
     for round in sent.chunks(200) {
         try_join_all(round.iter().map(|it| publisher.publish(it.clone()))).await?;
     }

@@ -1,9 +1,6 @@
-//! Disks that are full, damaged, or somebody else's.
+//! Tests disks that are full, damaged, or belong to another node.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -21,11 +18,11 @@ fn home() -> Home {
     Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap()
 }
 
-/// A small file system in memory; gone when this is dropped.
+/// A small in-memory file system, which is unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None`, and a word about it, where mounting is not allowed.
+    /// Prints a notice and returns `None` if mounting is not allowed.
     fn mount(at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let mounted = Command::new("mount")
@@ -47,7 +44,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_itself() {
+async fn a_full_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
     let home = home();
     let broker = home.data().join("broker");
     let Some(_disk) = SmallDisk::mount(&broker) else {
@@ -64,7 +61,7 @@ async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_its
     }
     let ballast = broker.join("ballast");
     std::fs::write(&ballast, vec![0; 12 * 1024 * 1024]).unwrap();
-    // Until it is refused.
+    // Publish until the disk is full.
     let refused = loop {
         let mut payload = vec![b'x'; 256 * 1024];
         let number = u64::try_from(kept.len()).unwrap();
@@ -76,7 +73,7 @@ async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_its
             }
             Err(failed) => break failed,
         }
-        assert!(kept.len() < 1_000, "a disk of 24 MB takes everything");
+        assert!(kept.len() < 1_000, "the 24 MB disk never filled up");
     };
     assert_eq!(refused.code(), "overloaded", "{refused}");
     assert!(refused.to_string().contains("storage_full"), "{refused}");
@@ -89,7 +86,7 @@ async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_its
         error,
         kafka_protocol::ResponseError::KafkaStorageError.code()
     );
-    // Reads go on, of what was there and of nothing else.
+    // Reads still work, and return only the acknowledged records.
     let mut subscription = client.subscribe("orders").from_offset(1).await.unwrap();
     for payload in &kept {
         let event = subscription.next().await.unwrap().unwrap();
@@ -119,7 +116,7 @@ async fn groups_recover_when_a_schedule_fell_due_while_their_shard_opened_on_a_f
         return;
     };
     let node = home.start().await.unwrap();
-    // The failed write races with the opening, so many shards are needed to meet the bad order.
+    // The failed write races with the opening, so it takes many shards to hit the bad order.
     home.ok(&["stream", "create", "jobs", "--shards", "32"])
         .await
         .unwrap();
@@ -148,7 +145,7 @@ async fn groups_recover_when_a_schedule_fell_due_while_their_shard_opened_on_a_f
 }
 
 #[tokio::test]
-async fn a_damaged_shard_is_refused_by_name_and_listed_with_what_is_wrong() {
+async fn a_damaged_shard_is_refused_as_corrupt_and_listed_with_the_cause() {
     let home = home();
     let node = home.start().await.unwrap();
     for stream in ["sound", "damaged"] {
@@ -220,11 +217,11 @@ async fn a_damaged_shard_is_refused_by_name_and_listed_with_what_is_wrong() {
     let ack = stream.publish(&target("sound"), &[b"x"]).await.unwrap();
     assert_eq!(ack.outcome, Ok(Some(20)));
     assert_eq!(home.payloads("sound").await.unwrap().len(), 21);
-    // It can be removed, and its name used again.
+    // The stream can be removed and its name reused.
     assert_eq!(
         std::fs::read(&segment).unwrap(),
         before,
-        "evidence was changed"
+        "the damaged segment was modified"
     );
     home.ok(&["stream", "rm", "damaged", "--yes"])
         .await
@@ -237,7 +234,7 @@ async fn a_damaged_shard_is_refused_by_name_and_listed_with_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn a_directory_of_another_cluster_or_a_newer_format_is_refused_in_words_and_left_alone() {
+async fn a_foreign_or_newer_data_directory_is_refused_with_a_reason_and_left_unchanged() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["pub", "orders", "mine"]).await.unwrap();

@@ -1,9 +1,9 @@
-//! The end of a node that is told to stop, as its clients see it.
+//! Tests what clients see when a node shuts down.
 
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ fn home() -> Home {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_before_and_during_a_stop_is_there_afterwards() {
+async fn records_acknowledged_before_and_during_a_stop_survive_it() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", "safe", "--sync", "on_commit"])
@@ -73,7 +73,7 @@ async fn what_was_acknowledged_before_and_during_a_stop_is_there_afterwards() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_says_so_to_whoever_asks_and_closes_with_code_zero() {
+async fn a_stopping_node_answers_draining_and_closes_with_code_zero() {
     let home = home();
     let node = home.start().await.unwrap();
     assert_eq!(node.admin("ready").await.unwrap().status().as_u16(), 200);
@@ -93,7 +93,7 @@ async fn a_node_that_stops_says_so_to_whoever_asks_and_closes_with_code_zero() {
             .outcome
             .is_ok()
     );
-    // Frames that are on their way when the node is told to stop.
+    // These frames are in flight when the node is told to stop.
     for request_id in 2..100 {
         let target = Target {
             request_id,
@@ -103,7 +103,7 @@ async fn a_node_that_stops_says_so_to_whoever_asks_and_closes_with_code_zero() {
     }
     let ready = node.ready().clone();
     let stopping = tokio::spawn(node.stop());
-    // Until the connection is gone, nobody new is let in, and `/ready` says why if it is caught answering.
+    // Until the connection closes, new streams are refused with `draining`.
     let token = ready.token.clone();
     let outcome = eventually(|| async {
         let Ok(mut stream) = wire.open().await else {
@@ -141,7 +141,7 @@ async fn a_node_that_stops_says_so_to_whoever_asks_and_closes_with_code_zero() {
 }
 
 #[tokio::test]
-async fn a_subscription_gets_everything_up_to_a_stop_and_goes_on_after_it() {
+async fn a_subscription_gets_every_record_across_a_stop_and_a_restart() {
     let home = home().on_fixed_ports().unwrap();
     let node = home.start().await.unwrap();
     let reader = node.client().await.unwrap();
@@ -163,11 +163,11 @@ async fn a_subscription_gets_everything_up_to_a_stop_and_goes_on_after_it() {
     node.stop().await.unwrap();
 }
 
-/// A small file system on a loop device, which can be stopped as a disk that hangs is; gone when this is dropped.
+/// A small file system on a loop device, which can be frozen to imitate a hanging disk. It is unmounted on drop.
 struct StoppableDisk(PathBuf);
 
 impl StoppableDisk {
-    /// `None`, and a word about it, where mounting is not allowed.
+    /// Prints a notice and returns `None` if mounting is not allowed.
     fn mount(at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let image = at.with_extension("image");
@@ -206,7 +206,7 @@ fn run(program: &str, arguments: &[&Path]) -> bool {
 }
 
 #[tokio::test]
-async fn a_node_that_drains_is_not_ready_until_what_it_accepted_is_answered() {
+async fn a_draining_node_reports_not_ready_and_finishes_accepted_publishes() {
     let home = home();
     let Some(disk) = StoppableDisk::mount(&home.data().join("broker")) else {
         return;
@@ -235,12 +235,14 @@ async fn a_node_that_drains_is_not_ready_until_what_it_accepted_is_answered() {
         let answer = seen.admin("ready").await.unwrap();
         (answer.status().as_u16() != 200).then_some(answer)
     });
-    let refused = refused.await.expect("it says that it is not ready");
+    let refused = refused
+        .await
+        .expect("the node reports that it is not ready");
     assert_eq!(refused.status().as_u16(), 503);
     assert_eq!(refused.text().await.unwrap(), "draining\n");
     assert_eq!(node.metric("felix_ready_state").await.unwrap(), 0.0);
     assert_eq!(node.admin("live").await.unwrap().status().as_u16(), 200);
-    // Nobody new is let in, and the one that was waits on.
+    // New clients are refused, and the accepted publish keeps waiting.
     assert!(node.client().await.is_err());
     assert!(!accepted.is_finished());
     assert!(disk.thaw());

@@ -1,9 +1,6 @@
-//! Tokens that run out while something is open: renewed in place, or ended so that nothing is missed.
+//! Tests tokens that expire while in use. They are renewed in place, or the stream ends without losing records.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,7 +53,7 @@ fn renewals(node: &Node) -> impl Future<Output = f64> {
 }
 
 #[tokio::test]
-async fn our_client_goes_on_under_one_token_after_the_other_and_nothing_is_lost_or_repeated() {
+async fn our_client_renews_its_token_without_losing_or_repeating_records() {
     let home = Arc::new(home());
     let node = Arc::new(home.start().await.unwrap());
     let minted = Arc::new(AtomicUsize::new(0));
@@ -77,7 +74,7 @@ async fn our_client_goes_on_under_one_token_after_the_other_and_nothing_is_lost_
     home.ok(&["cache", "create", "rooms"]).await.unwrap();
     let cache = client.cache("rooms").unwrap();
     let mut published = 0_u64;
-    // Until several tokens have run out and been replaced.
+    // Continue until several tokens have been renewed.
     while renewals(&node).await < 9.0 {
         let at = client
             .publish("orders", published.to_string())
@@ -105,7 +102,7 @@ async fn our_client_goes_on_under_one_token_after_the_other_and_nothing_is_lost_
     );
 }
 
-/// What an event stream holds until it ends: the offsets, and the last message.
+/// Reads an event stream to its end, and returns the offsets and the last message.
 async fn to_the_end(events: &mut Listener) -> (Vec<u64>, Message) {
     let mut offsets = Vec::new();
     loop {
@@ -125,7 +122,7 @@ async fn to_the_end(events: &mut Listener) -> (Vec<u64>, Message) {
 }
 
 #[tokio::test]
-async fn a_published_clients_subscription_is_told_where_to_go_on_and_misses_nothing() {
+async fn a_published_client_is_told_where_to_resume_when_its_token_expires() {
     let home = home();
     let node = home.start().await.unwrap();
     let mut writer = Wire::connect(node.ready())
@@ -171,7 +168,7 @@ async fn a_published_clients_subscription_is_told_where_to_go_on_and_misses_noth
 }
 
 #[tokio::test]
-async fn what_is_asked_under_a_token_that_ran_out_is_refused_and_not_done() {
+async fn a_request_with_an_expired_token_is_refused_and_has_no_effect() {
     let home = home();
     let node = home.start().await.unwrap();
     let token = short(&home, &node, 1).await;
@@ -188,7 +185,7 @@ async fn what_is_asked_under_a_token_that_ran_out_is_refused_and_not_done() {
             .unwrap();
         (expired > 0.0).then_some(())
     });
-    expired.await.expect("the token runs out");
+    expired.await.expect("the token expires");
     let to = Target {
         stream: "orders",
         request_id: 1,
@@ -200,16 +197,16 @@ async fn what_is_asked_under_a_token_that_ran_out_is_refused_and_not_done() {
         .unwrap()
         .outcome
         .unwrap_err();
-    assert!(ran_out(&refused), "{refused:?}");
+    assert!(is_expired(&refused), "{refused:?}");
     publishes.incoming.ended().await.unwrap();
     let topology = failure(asks.ask(Message::Topology).await.unwrap());
-    assert!(ran_out(&topology), "{topology:?}");
+    assert!(is_expired(&topology), "{topology:?}");
     asks.incoming.ended().await.unwrap();
     let get = felix_wire::extension::requests::CacheGet { key: "k".into() };
     let Answer::Refused(refused) = calls.call("rooms", get).await.unwrap() else {
-        panic!("not refused")
+        panic!("the request was not refused")
     };
-    assert!(ran_out(&refused.failure), "{refused:?}");
+    assert!(is_expired(&refused.failure), "{refused:?}");
     calls.incoming.ended().await.unwrap();
     assert!(home.payloads("orders").await.unwrap().is_empty());
 }
@@ -234,11 +231,11 @@ async fn a_token_that_nothing_uses_any_more_is_not_counted_as_expired() {
     assert_eq!(expired.await, Some(1.0));
 }
 
-fn ran_out(failure: &Failure) -> bool {
+fn is_expired(failure: &Failure) -> bool {
     failure.code() == Some(Code::Unauthenticated) && failure.reason() == Some("token_expired")
 }
 
-/// The next frame of the extension on a stream that keeps tokens, with what it is about.
+/// Reads the next extension frame from a stream that renews tokens, and returns its correlation id and answer.
 async fn told(stream: &mut Stream) -> (u64, Answer) {
     match stream.incoming.frame().await.unwrap() {
         Some(Incoming::Extension(frame)) => {
@@ -259,7 +256,7 @@ async fn renew(stream: &mut Stream, identity: u64, token: String) -> Answer {
 }
 
 #[tokio::test]
-async fn only_the_same_principal_renews_and_rights_that_are_gone_end_what_needs_them() {
+async fn a_renewal_needs_the_same_principal_and_ends_what_it_no_longer_permits() {
     let home = home();
     let node = home.start().await.unwrap();
     let token = short(&home, &node, 6).await;
@@ -269,10 +266,10 @@ async fn only_the_same_principal_renews_and_rights_that_are_gone_end_what_needs_
     let mut events = events.unwrap();
     let mut asks = wire.authenticated().await.unwrap();
     let (identity, Answer::Expiring(expiring)) = told(&mut keeper).await else {
-        panic!("not told that the token runs out")
+        panic!("the client was not warned that its token expires")
     };
     assert!(expiring.left_ms <= 7_000, "{expiring:?}");
-    // Somebody else's token, a bad one, and one for what is not there.
+    // Another principal's token, a malformed token, and an unknown identity.
     node.bootstrap(
         &home,
         "tenants/other/initialize",
@@ -296,15 +293,15 @@ async fn only_the_same_principal_renews_and_rights_that_are_gone_end_what_needs_
         (identity + 1_000, good, "identity"),
     ] {
         let Answer::Refused(refused) = renew(&mut keeper, identity, token).await else {
-            panic!("not refused: {reason}")
+            panic!("expected a refusal with {reason}")
         };
         assert_eq!(refused.failure.reason(), Some(reason), "{refused:?}");
     }
-    // The same principal with less.
+    // The same principal with fewer permissions.
     let less = json!({"permissions": ["stream.publish:stream:dev/default/orders"]});
     let less = node.token(&home, less).await.unwrap();
     let Answer::Renewed(renewed) = renew(&mut keeper, identity, less).await else {
-        panic!("not renewed")
+        panic!("the token was not renewed")
     };
     assert!(renewed.left_ms > 60_000, "{renewed:?}");
     let (_, last) = to_the_end(&mut events).await;

@@ -416,12 +416,12 @@ async fn a_follower_takes_over_producers_and_commits_from_below_its_snapshot() -
 }
 
 #[tokio::test]
-async fn a_client_of_the_killed_leader_goes_on_with_everything_it_had_open() -> Outcome {
+async fn a_client_keeps_all_its_open_handles_when_the_leader_is_killed() -> Outcome {
     everything_follows_the_leader(Signal::KILL).await
 }
 
 #[tokio::test]
-async fn a_client_of_the_paused_leader_goes_on_with_everything_it_had_open() -> Outcome {
+async fn a_client_keeps_all_its_open_handles_when_the_leader_is_paused() -> Outcome {
     everything_follows_the_leader(Signal::STOP).await
 }
 
@@ -481,8 +481,7 @@ async fn everything_follows_the_leader(fault: Signal) -> Outcome {
 }
 
 #[tokio::test]
-async fn claims_a_waiting_poll_a_schedule_and_a_commit_outlive_the_leader_they_began_at() -> Outcome
-{
+async fn claims_polls_schedules_and_commits_work_across_the_kill_of_the_leader() -> Outcome {
     let (mut cluster, leader, _) = start().await?;
     let client = cluster.client(leader).await?;
     client.publish_batch("s", ["job"; 10]).await?;

@@ -1,10 +1,10 @@
-//! Consumer groups as published clients see them, with a real broker that is really killed.
+//! Tests consumer groups through the published protocol, against a real broker that is killed.
 
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use felix_client::Client;
@@ -46,7 +46,7 @@ async fn poll(wire: &Wire, extra: Value) -> Vec<GroupRecord> {
     }
 }
 
-async fn fine(wire: &Wire, kind: &str, extra: Value) {
+async fn expect_ok(wire: &Wire, kind: &str, extra: Value) {
     let answer = ask(wire, kind, extra).await;
     assert!(matches!(answer, Message::CacheOk(_)), "{kind}: {answer:?}");
 }
@@ -114,7 +114,7 @@ async fn acks_for_claims_made_before_a_kill_are_accepted_and_nothing_comes_again
     assert!(records.iter().all(|record| record.attempts == 1));
     let (node, wire) = restarted(&home, node).await;
     for offset in 0..10 {
-        fine(&wire, "group_ack", json!({ "offset": offset })).await;
+        expect_ok(&wire, "group_ack", json!({ "offset": offset })).await;
     }
     assert_eq!(poll(&wire, json!({})).await, []);
     let group = describe(&wire).await;
@@ -129,7 +129,7 @@ async fn a_worker_that_names_itself_takes_its_own_claims_over_at_once() {
     let (node, first) = started(&home, 3).await;
     let named = json!({ "consumer": "w1", "reclaim": true });
     assert_eq!(offsets(&poll(&first, named.clone()).await), [0, 1, 2]);
-    // Somebody else, and the same connection, get nothing.
+    // Neither another consumer nor the same connection can reclaim the records.
     let second = Wire::connect(node.ready()).await.unwrap();
     let other = json!({ "consumer": "w2", "reclaim": true });
     assert_eq!(poll(&second, other).await, []);
@@ -138,7 +138,7 @@ async fn a_worker_that_names_itself_takes_its_own_claims_over_at_once() {
     let again = poll(&third, named.clone()).await;
     assert_eq!(offsets(&again), [0, 1, 2]);
     assert!(again.iter().all(|record| record.attempts == 2), "{again:?}");
-    // Once for a connection.
+    // A connection reclaims only once.
     assert_eq!(poll(&third, named).await, []);
     node.stop().await.unwrap();
 }
@@ -155,7 +155,7 @@ async fn a_kill_after_every_odd_ack_leaves_exactly_the_even_ones() {
     }
     assert_eq!(seen, (0..1_000).collect::<Vec<_>>());
     for offset in (1..1_000).step_by(2) {
-        fine(&wire, "group_ack", json!({ "offset": offset })).await;
+        expect_ok(&wire, "group_ack", json!({ "offset": offset })).await;
     }
     let (node, wire) = restarted(&home, node).await;
     assert_eq!(describe(&wire).await.owed, 500);
@@ -168,7 +168,7 @@ async fn a_kill_after_every_odd_ack_leaves_exactly_the_even_ones() {
         for record in &records {
             assert_eq!(record.attempts, 2);
             assert_eq!(record.payload, record.offset.to_string());
-            fine(&wire, "group_ack", json!({ "offset": record.offset })).await;
+            expect_ok(&wire, "group_ack", json!({ "offset": record.offset })).await;
         }
         left.extend(offsets(&records));
     }
@@ -178,7 +178,7 @@ async fn a_kill_after_every_odd_ack_leaves_exactly_the_even_ones() {
 }
 
 #[tokio::test]
-async fn poison_is_set_aside_after_five_attempts_and_holds_up_nobody() {
+async fn a_poison_record_is_set_aside_after_five_attempts_and_blocks_no_other() {
     let home = home();
     let (node, wire) = started(&home, 4).await;
     for attempt in 1..=5 {
@@ -186,7 +186,7 @@ async fn poison_is_set_aside_after_five_attempts_and_holds_up_nobody() {
         assert_eq!(offsets(&records), [0]);
         assert_eq!(records.first().unwrap().attempts, attempt);
         let nack = json!({ "offset": 0, "attempts": attempt });
-        fine(&wire, "group_nack", nack).await;
+        expect_ok(&wire, "group_nack", nack).await;
     }
     assert_eq!(dead_letters(&wire).await, [0]);
     assert_eq!(offsets(&poll(&wire, json!({})).await), [1, 2, 3]);
@@ -214,21 +214,21 @@ async fn dead_letters_survive_a_kill_and_are_redriven_or_discarded() {
     let (node, wire) = started(&home, 3).await;
     poll(&wire, json!({})).await;
     for offset in 0..3 {
-        fine(&wire, "group_dead_letter", json!({ "offset": offset })).await;
+        expect_ok(&wire, "group_dead_letter", json!({ "offset": offset })).await;
     }
     let again = refused(&wire, "group_dead_letter", json!({ "offset": 1 })).await;
     assert_eq!(again.code(), Some(Code::InvalidRequest));
-    fine(&wire, "group_discard", json!({ "offset": 0 })).await;
+    expect_ok(&wire, "group_discard", json!({ "offset": 0 })).await;
     let (node, wire) = restarted(&home, node).await;
     assert_eq!(dead_letters(&wire).await, [1, 2]);
-    fine(&wire, "group_redrive", json!({ "offset": 2 })).await;
+    expect_ok(&wire, "group_redrive", json!({ "offset": 2 })).await;
     let gone = refused(&wire, "group_redrive", json!({ "offset": 2 })).await;
     assert_eq!(gone.code(), Some(Code::InvalidRequest));
     let redriven = poll(&wire, json!({})).await;
     assert_eq!(offsets(&redriven), [2]);
     let record = redriven.first().unwrap();
     assert_eq!((record.attempts, &record.payload[..]), (1, &b"2"[..]));
-    fine(&wire, "group_ack", json!({ "offset": 2 })).await;
+    expect_ok(&wire, "group_ack", json!({ "offset": 2 })).await;
     let (node, wire) = restarted(&home, node).await;
     assert_eq!(dead_letters(&wire).await, [1]);
     assert_eq!(poll(&wire, json!({})).await, []);
@@ -238,7 +238,7 @@ async fn dead_letters_survive_a_kill_and_are_redriven_or_discarded() {
 }
 
 #[tokio::test]
-async fn a_seek_voids_claims_and_if_new_moves_only_what_never_was() {
+async fn a_seek_voids_claims_and_if_new_applies_only_to_a_new_group() {
     let home = home();
     let (node, wire) = started(&home, 10).await;
     let created = seek(&wire, json!({ "start": "latest", "if_new": true })).await;
@@ -251,7 +251,7 @@ async fn a_seek_voids_claims_and_if_new_moves_only_what_never_was() {
     seek(&wire, json!({ "start": { "offset": 6 } })).await;
     let stale = refused(&wire, "group_ack", json!({ "offset": 7 })).await;
     assert_eq!(stale.code(), Some(Code::StaleClaim));
-    fine(&wire, "group_ack", json!({ "offset": 5 })).await;
+    expect_ok(&wire, "group_ack", json!({ "offset": 5 })).await;
     let nack = json!({ "offset": 7, "attempts": 1 });
     let stale = refused(&wire, "group_nack", nack).await;
     assert_eq!(stale.code(), Some(Code::StaleClaim));
@@ -264,7 +264,7 @@ async fn a_seek_voids_claims_and_if_new_moves_only_what_never_was() {
 }
 
 #[tokio::test]
-async fn a_claim_is_extended_returned_and_named_by_its_attempts() {
+async fn a_claim_is_identified_by_its_attempt_and_can_be_extended_or_returned() {
     let home = home();
     let (node, wire) = started(&home, 2).await;
     poll(&wire, json!({ "max_records": 1, "visibility_ms": 60_000 })).await;
@@ -282,13 +282,13 @@ async fn a_claim_is_extended_returned_and_named_by_its_attempts() {
         assert_eq!(stale.code(), Some(Code::StaleClaim), "{kind}");
         assert_eq!(stale.retry(), Retry::Fatal, "{kind}");
     }
-    // Given back for an hour: not now, but the next one is.
+    // A record returned with a delay of an hour is skipped, and the next one is delivered.
     let rest = json!({ "offset": 0, "attempts": 1, "delay_ms": 3_600_000 });
-    fine(&wire, "group_nack", rest).await;
+    expect_ok(&wire, "group_nack", rest).await;
     assert_eq!(offsets(&poll(&wire, json!({})).await), [1]);
     let group = describe(&wire).await;
     assert_eq!((group.in_flight, group.owed), (1, 1));
-    // A claim that lapses is owed again, and a poll that waits gets it then.
+    // When a claim expires, a waiting poll gets the record.
     seek(&wire, json!({ "start": "earliest" })).await;
     poll(&wire, json!({ "visibility_ms": 50 })).await;
     let again = poll(&wire, json!({ "wait_ms": 20_000 })).await;
@@ -298,7 +298,7 @@ async fn a_claim_is_extended_returned_and_named_by_its_attempts() {
 }
 
 #[tokio::test]
-async fn a_waiting_poll_gets_what_is_published_and_one_whose_client_left_takes_nothing() {
+async fn a_waiting_poll_gets_new_records_unless_its_client_has_left() {
     let home = home();
     let (node, wire) = started(&home, 0).await;
     let left = Wire::connect(node.ready()).await.unwrap();
@@ -339,7 +339,7 @@ fn frame(request: &Value) -> bytes::Bytes {
     .encode()
 }
 
-/// Polls that wait, as the operator's listing has them.
+/// The number of waiting polls in the admin listener's list of groups.
 async fn waiting(node: &Node) -> u64 {
     let listing: Value = node.admin("groups").await.unwrap().json().await.unwrap();
     let groups = listing["groups"].as_array().unwrap();
@@ -350,11 +350,11 @@ async fn waiting(node: &Node) -> u64 {
 }
 
 #[tokio::test]
-async fn a_deleted_group_begins_anew_and_an_in_memory_stream_has_none() {
+async fn a_deleted_group_starts_over_and_an_in_memory_stream_has_no_groups() {
     let home = home();
     let (node, wire) = started(&home, 2).await;
     poll(&wire, json!({})).await;
-    fine(&wire, "group_ack", json!({ "offset": 0 })).await;
+    expect_ok(&wire, "group_ack", json!({ "offset": 0 })).await;
     for existed in [true, false] {
         match ask(&wire, "group_delete", json!({})).await {
             Message::GroupDeleted(deleted) => assert_eq!(deleted.existed, existed),
@@ -373,7 +373,7 @@ async fn a_deleted_group_begins_anew_and_an_in_memory_stream_has_none() {
     let long = json!({ "group": "x".repeat(129), "max_records": 1, "wait_ms": 0 });
     let failure = refused(&wire, "group_poll", long).await;
     assert_eq!(failure.code(), Some(Code::InvalidRequest));
-    // A stream that is created again under its name has no groups of the earlier one.
+    // A recreated stream does not inherit the old stream's groups.
     home.ok(&["stream", "rm", STREAM, "--yes"]).await.unwrap();
     home.ok(&["stream", "create", STREAM]).await.unwrap();
     publish(&node.client().await.unwrap(), 0..1).await;

@@ -1,6 +1,6 @@
 //! QUIC handshakes that are damaged or never finished.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use felix_e2e::raw::Wire;
 use felix_e2e::said::node_serves;

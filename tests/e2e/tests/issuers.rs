@@ -1,9 +1,9 @@
-//! People of an identity provider, until the provider is not trusted any more.
+//! Tests what happens to an identity provider's users when the provider is removed.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 #[path = "../../../auth/tests/oidc/idp.rs"]
@@ -40,7 +40,7 @@ async fn trust(node: &Node, idp: &Idp) {
     post("/v1/tenants/dev/rbac/groupings", gift).await;
 }
 
-/// Somebody of a provider who signed in.
+/// A signed-in user of an identity provider.
 struct Person {
     upstream: String,
     refresh_token: String,
@@ -76,7 +76,7 @@ async fn refused(node: &Node, bearer: &str, path: &str, body: &Value) -> u16 {
 }
 
 #[tokio::test]
-async fn removing_an_issuer_ends_what_its_people_have_open_and_their_sessions_and_nobody_elses() {
+async fn removing_an_issuer_ends_only_its_own_users_subscriptions_and_sessions() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let key = Key::ec("k1");

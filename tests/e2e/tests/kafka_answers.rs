@@ -1,11 +1,10 @@
-//! Every kind of request in every version that a Kafka listener announces: what is well-formed is answered with bytes
-//! that a client can read, and what is not is answered or ends its connection. Nothing waits for ever, and nothing else
-//! falls over.
+//! Sends every request version that the Kafka listener announces. A valid request must get a decodable answer. An
+//! invalid one must get an answer or close its connection. Nothing may hang or crash.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::time::Duration;
@@ -22,13 +21,13 @@ use tokio::time::timeout;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_felix-e2e");
 
-/// Nothing that is sent here waits for longer than a tenth of a second.
+/// A generous limit: no request here asks to wait for more than a tenth of a second.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Well-formed requests of each version.
 const SAMPLES: usize = 4;
 
-/// Cut and damaged ones of each version.
+/// Truncated and damaged requests of each version.
 const DAMAGED: usize = 12;
 
 const PRODUCE: i16 = 0;
@@ -36,7 +35,7 @@ const API_VERSIONS: i16 = 18;
 const SASL: [i16; 2] = [17, 36];
 const JOIN_GROUP: i16 = 11;
 
-/// The same numbers in every run.
+/// A random generator with a fixed seed.
 struct Numbers(u64);
 
 impl Numbers {
@@ -59,7 +58,7 @@ struct Caller {
 impl Caller {
     fn request(&mut self, key: i16, version: i16) -> Vec<u8> {
         self.asked += 1;
-        // A second member of a group waits for the first, which has gone.
+        // Join a new group each time, because a second member would wait for the first, which has gone.
         let group = match key {
             JOIN_GROUP => format!("group-{}", self.asked),
             _ => "group".to_owned(),
@@ -87,7 +86,7 @@ impl Caller {
         self.ask_all(request, None).await
     }
 
-    /// Sends a request and perhaps another behind it, and takes the first answer.
+    /// Sends a request, optionally followed by another, and returns the first answer.
     async fn ask_all(&mut self, request: &[u8], behind: Option<&[u8]>) -> Option<Bytes> {
         let asked = async {
             let mut connection = match self.connection.take() {
@@ -107,13 +106,13 @@ impl Caller {
             self.connection = Some(connection);
             Some(Bytes::from(answer))
         };
-        timeout(ANSWERED_WITHIN, asked)
-            .await
-            .unwrap_or_else(|_| panic!("no answer and no end: {request:02x?}"))
+        timeout(ANSWERED_WITHIN, asked).await.unwrap_or_else(|_| {
+            panic!("the listener neither answered nor closed the connection: {request:02x?}")
+        })
     }
 }
 
-/// Reads an answer to its end.
+/// Decodes an answer and checks that no bytes are left over.
 fn read(key: i16, version: i16, mut answer: Bytes, request: &[u8]) {
     let api = ApiKey::try_from(key).unwrap();
     let name = || {
@@ -124,22 +123,22 @@ fn read(key: i16, version: i16, mut answer: Bytes, request: &[u8]) {
     };
     let whole = name();
     if key == PRODUCE && version < 3 {
-        // Announced, and refused in a form that no library has any more.
+        // These versions are announced but refused, in a format that the library no longer decodes.
         assert_eq!(answer.get_i32(), 77, "{whole}");
         return;
     }
     let header = ResponseHeader::decode(&mut answer, api.response_header_version(version));
     assert_eq!(header.unwrap().correlation_id, 77, "{whole}");
     ResponseKind::decode(api, &mut answer, version).unwrap_or_else(|why| panic!("{why}: {whole}"));
-    assert!(answer.is_empty(), "something is left over: {whole}");
+    assert!(answer.is_empty(), "the answer has trailing bytes: {whole}");
 }
 
-/// Whether nobody waits for the answer to this one.
+/// Whether this is a produce with `acks=0`, which gets no answer.
 fn is_silent(key: i16, version: i16, request: &[u8]) -> bool {
     if key != PRODUCE {
         return false;
     }
-    // Behind key, version, correlation and the client's name: the transactional id, then how many acknowledge.
+    // The transactional id and then `acks` follow the key, version, correlation id and client name.
     let mut rest = &request[11..];
     if version >= 9 {
         let tags_and_length = usize::from(rest[1]);
@@ -165,7 +164,7 @@ async fn caller(home: &Home) -> Caller {
 }
 
 #[tokio::test]
-async fn every_request_in_every_version_is_answered_with_something_that_can_be_read() {
+async fn every_request_version_gets_a_decodable_answer() {
     let home = Home::new(PROGRAM).unwrap();
     let mut caller = caller(&home).await;
     for (key, min, max) in served() {
@@ -176,7 +175,7 @@ async fn every_request_in_every_version_is_answered_with_something_that_can_be_r
                     continue;
                 }
                 let answer = caller.ask(&request).await;
-                // A login is none, and that is said before the connection ends.
+                // A failed login is also answered before the connection closes.
                 let answer = answer.unwrap_or_else(|| {
                     panic!("{key} {version}: the connection ended: {request:02x?}")
                 });
@@ -198,14 +197,14 @@ async fn a_request_that_is_cut_or_damaged_is_answered_or_ends_its_connection() {
         for version in min..=max {
             for round in 0..DAMAGED {
                 let mut request = caller.request(key, version);
-                // Key and version stay, so that it is this request that is damaged.
+                // Leave the key and version intact, so that the damage tests this kind of request.
                 let at = 4 + caller.numbers.below(request.len() - 4);
                 match round % 3 {
                     0 => request.truncate(at),
                     1 => request[at] ^= 1 << caller.numbers.below(8),
                     _ => request[at] = [0, 0x7f, 0x80, 0xff][caller.numbers.below(4)],
                 }
-                // A produce that wants no answer has none; what comes behind it is answered all the same.
+                // A produce with `acks=0` gets no answer, so send a second request that does.
                 let behind = (key == PRODUCE).then(|| caller.request(API_VERSIONS, 0));
                 let _ = caller.ask_all(&request, behind.as_deref()).await;
                 if behind.is_some() || SASL.contains(&key) {

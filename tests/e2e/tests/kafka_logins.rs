@@ -1,9 +1,6 @@
-//! Who may log in at a Kafka listener, and what the others are told.
+//! Tests logins at the Kafka listener, and what refused clients are told.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use crate::kafka_wire::Wire;
 use base64::Engine as _;
@@ -26,7 +23,7 @@ async fn started() -> (Home, Node) {
     (home, node)
 }
 
-/// A connection that has shown a credential, and what was said of it: the error, and its words.
+/// Logs in, and returns the connection, the error code and the error message.
 async fn login(node: &Node, tenant: &str, secret: &str) -> (Wire, i16, String) {
     let mut wire = Wire::connect(&node.ready().kafka_bootstrap).await;
     let plain = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
@@ -41,7 +38,7 @@ async fn login(node: &Node, tenant: &str, secret: &str) -> (Wire, i16, String) {
 }
 
 #[tokio::test]
-async fn every_bad_token_is_refused_and_none_says_whether_a_tenant_exists() {
+async fn bad_tokens_are_refused_without_revealing_whether_the_tenant_exists() {
     let (_home, node) = started().await;
     let good = node.ready().token.clone();
     let (header, rest) = good.split_once('.').unwrap();
@@ -65,7 +62,7 @@ async fn every_bad_token_is_refused_and_none_says_whether_a_tenant_exists() {
         assert_eq!(code, SASL_AUTHENTICATION_FAILED, "{words}");
         assert!(
             bad.is_empty() || !words.contains(&bad),
-            "it is not repeated"
+            "the error must not repeat the token"
         );
         let all = MetadataRequest::default().with_topics(None);
         let answer: Option<MetadataResponse> = wire.ask(ApiKey::Metadata, 9, &all).await;
@@ -73,7 +70,7 @@ async fn every_bad_token_is_refused_and_none_says_whether_a_tenant_exists() {
         let (_, nobodys, same) = login(&node, "nobody", &bad).await;
         assert_eq!((nobodys, same), (code, words));
     }
-    // Whoever has a token that the tenant signed knows of the tenant, and is told what is wrong with the token.
+    // A token that the tenant signed proves knowledge of the tenant, so the error gives the real reason.
     let (_, code, words) = login(&node, "dev", &node.ready().controlplane_token).await;
     assert_eq!(code, SASL_AUTHENTICATION_FAILED, "{words}");
     assert!(words.contains("audience"), "{words}");
@@ -84,7 +81,7 @@ async fn every_bad_token_is_refused_and_none_says_whether_a_tenant_exists() {
 }
 
 #[tokio::test]
-async fn a_token_of_another_tenant_sees_no_topic_of_this_one_and_is_told_so_as_of_none() {
+async fn another_tenants_token_cannot_tell_this_tenants_topics_from_missing_ones() {
     let (home, node) = started().await;
     let eve = json!({"initial_admin_principals": ["p:eve"]});
     node.bootstrap(&home, "tenants/other/initialize", &eve)
@@ -108,7 +105,7 @@ async fn a_token_of_another_tenant_sees_no_topic_of_this_one_and_is_told_so_as_o
         let name = TopicName(StrBytes::from_static_str(name));
         MetadataRequestTopic::default().with_name(Some(name))
     };
-    // One that this tenant has, under each of its names, and one that nobody has.
+    // An existing topic under each of its names, and a topic that does not exist.
     let names = ["orders", "default.orders", "dev.orders", "nothing"];
     let asked = MetadataRequest::default().with_topics(Some(names.map(named).into()));
     let seen: MetadataResponse = wire.ask(ApiKey::Metadata, 9, &asked).await.unwrap();

@@ -1,9 +1,6 @@
-//! A Kafka listener whose brokers are away answers with codes that clients retry.
+//! Tests that a Kafka listener without brokers answers with codes that clients retry.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use felix_e2e::Home;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};

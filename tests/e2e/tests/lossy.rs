@@ -3,7 +3,7 @@
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use felix_client::Client;
@@ -13,10 +13,10 @@ use felix_e2e::{Home, LossyPath, Node};
 const LOST_OF_THOUSAND: u64 = 20;
 const PAYLOAD_BYTES: usize = 16 * 1024;
 
-/// Records of one round: 8 MiB there, and the same back.
+/// Records per round: 8 MiB in each direction.
 const ROUND: u64 = 512;
 
-/// A path that has not found its datagram size by then does not find it.
+/// MTU discovery must succeed within this many rounds.
 const ROUNDS_MAX: u64 = 12;
 
 async fn path(node: &Node, seed: u64) -> LossyPath {
@@ -47,7 +47,7 @@ fn payload(number: u64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn every_record_passes_once_and_loss_is_not_taken_for_a_narrow_path() {
+async fn packet_loss_loses_no_record_and_does_not_lower_the_mtu() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let path = path(&node, 57).await;
@@ -78,10 +78,10 @@ async fn every_record_passes_once_and_loss_is_not_taken_for_a_narrow_path() {
         tokio::join!(publishing, reading);
         let passed = path.passed();
         lost += passed.iter().map(|way| way.lost).sum::<u64>();
-        // Shares in percent, there and back; acknowledgements are small and are in them.
+        // The percentage of bytes in large datagrams, in each direction. Acks are small and count toward the total.
         let share = passed.map(|way| 100 * way.large_bytes / way.bytes.max(1));
         shares.push(share);
-        // What an operator sees of it: the one connection there is.
+        // The metric describes this connection, because it is the only one.
         mtu = node.metric("felix_broker_path_mtu_bytes").await.unwrap();
         if round > 0 && share.iter().all(|share| *share > 60) && mtu > 1_200.0 {
             break;
@@ -104,7 +104,7 @@ async fn every_record_passes_once_and_loss_is_not_taken_for_a_narrow_path() {
 }
 
 #[tokio::test]
-async fn a_client_that_looks_for_the_size_of_its_path_finds_it_in_spite_of_loss() {
+async fn a_client_discovers_the_path_mtu_despite_packet_loss() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let path = path(&node, 1_200).await;

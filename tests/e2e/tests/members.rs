@@ -1,9 +1,9 @@
-//! Members of a group: each is given shards of the stream, and no record is passed over when they come and go.
+//! Tests that a group's members share the stream's shards, and that no record is skipped as they join and leave.
 
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use felix_wire::extension::requests::{
     Claim, GroupAck, GroupPoll, List, MemberHeartbeat, MemberJoin, MemberLeave, Reply,
 };
 
-/// Sessions in these tests have two seconds; what has not happened after this long does not happen.
+/// Far longer than the two-second sessions in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn home() -> Home {
@@ -57,8 +57,13 @@ fn assigned(answer: Answer) -> (u64, Vec<u32>) {
     }
 }
 
-/// Beats until a member has as many shards as it should, giving back what it is not assigned.
-async fn beats(asks: &mut Stream, member: &str, held: &mut (u64, Vec<u32>), until: usize) {
+/// Sends heartbeats until the member has `until` shards. It releases the shards that it is no longer assigned.
+async fn heartbeat_until(
+    asks: &mut Stream,
+    member: &str,
+    held: &mut (u64, Vec<u32>),
+    until: usize,
+) {
     let beating = async {
         loop {
             let beat = member_beat(member, held.0, &held.1);
@@ -69,11 +74,14 @@ async fn beats(asks: &mut Stream, member: &str, held: &mut (u64, Vec<u32>), unti
         }
     };
     let in_time = tokio::time::timeout(PATIENCE, beating).await;
-    assert!(in_time.is_ok(), "{member} has {held:?}, not {until}");
+    assert!(
+        in_time.is_ok(),
+        "{member} has {held:?}, but should have {until} shards"
+    );
 }
 
 #[tokio::test]
-async fn members_share_the_shards_and_whose_holder_dies_goes_to_the_others() {
+async fn members_share_the_shards_and_take_over_those_of_a_dead_member() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "jobs", 4).await;
@@ -84,18 +92,18 @@ async fn members_share_the_shards_and_whose_holder_dies_goes_to_the_others() {
     let mut a = first.authenticated().await.unwrap();
     let mut b = second.authenticated().await.unwrap();
     let mut has_a = assigned(a.call("jobs", member_join("a", &[])).await.unwrap());
-    beats(&mut a, "a", &mut has_a, 4).await;
+    heartbeat_until(&mut a, "a", &mut has_a, 4).await;
     let mut has_b = assigned(b.call("jobs", member_join("b", &[])).await.unwrap());
     assert_eq!(has_b.1, [0_u32; 0]);
-    beats(&mut a, "a", &mut has_a, 2).await;
-    beats(&mut a, "a", &mut has_a, 2).await;
-    beats(&mut b, "b", &mut has_b, 2).await;
+    heartbeat_until(&mut a, "a", &mut has_a, 2).await;
+    heartbeat_until(&mut a, "a", &mut has_a, 2).await;
+    heartbeat_until(&mut b, "b", &mut has_b, 2).await;
     let mut all = [has_a.1.clone(), has_b.1.clone()].concat();
     all.sort_unstable();
     assert_eq!(all, [0, 1, 2, 3]);
-    // One goes silently; its session is over in two seconds.
+    // One member leaves silently, and its session expires after two seconds.
     second.close().await;
-    beats(&mut a, "a", &mut has_a, 4).await;
+    heartbeat_until(&mut a, "a", &mut has_a, 4).await;
     // Members and their shards outlive the broker.
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
@@ -119,7 +127,7 @@ async fn members_share_the_shards_and_whose_holder_dies_goes_to_the_others() {
     node.stop().await.unwrap();
 }
 
-/// Polls each shard a member has once, and acknowledges what came.
+/// Polls each of a member's shards once, and acknowledges the records.
 async fn work(asks: &mut Stream, shards: &[u32], done: &mut BTreeSet<String>) {
     for &shard in shards {
         let poll = GroupPoll {
@@ -152,13 +160,16 @@ async fn work(asks: &mut Stream, shards: &[u32], done: &mut BTreeSet<String>) {
         }
         for record in records.iter() {
             let payload = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
-            assert!(done.insert(payload), "acknowledged, and handed out again");
+            assert!(
+                done.insert(payload),
+                "an acknowledged record was delivered again"
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn a_worker_that_joins_and_leaves_twenty_times_makes_nobody_pass_over_a_record() {
+async fn no_record_is_skipped_when_a_worker_joins_and_leaves_twenty_times() {
     let home = home();
     let node = home.start().await.unwrap();
     stream(&home, "jobs", 2).await;
@@ -166,7 +177,7 @@ async fn a_worker_that_joins_and_leaves_twenty_times_makes_nobody_pass_over_a_re
     let mut publishes = wire.authenticated().await.unwrap();
     let mut a = wire.authenticated().await.unwrap();
     let mut has_a = assigned(a.call("jobs", member_join("a", &[])).await.unwrap());
-    beats(&mut a, "a", &mut has_a, 2).await;
+    heartbeat_until(&mut a, "a", &mut has_a, 2).await;
     let mut done = BTreeSet::new();
     let mut sent: u64 = 0;
     for _ in 0..20 {
@@ -185,10 +196,10 @@ async fn a_worker_that_joins_and_leaves_twenty_times_makes_nobody_pass_over_a_re
         let mut b = other.authenticated().await.unwrap();
         let mut has_b = assigned(b.call("jobs", member_join("b", &[])).await.unwrap());
         work(&mut a, &has_a.1, &mut done).await;
-        // What it is no longer assigned it has finished: it says so and goes on.
-        beats(&mut a, "a", &mut has_a, 1).await;
-        beats(&mut a, "a", &mut has_a, 1).await;
-        beats(&mut b, "b", &mut has_b, 1).await;
+        // Member `a` has finished its work on the shard that it loses, and releases it with a heartbeat.
+        heartbeat_until(&mut a, "a", &mut has_a, 1).await;
+        heartbeat_until(&mut a, "a", &mut has_a, 1).await;
+        heartbeat_until(&mut b, "b", &mut has_b, 1).await;
         assert_ne!(has_a.1, has_b.1);
         work(&mut b, &has_b.1, &mut done).await;
         let leave = MemberLeave {
@@ -196,7 +207,7 @@ async fn a_worker_that_joins_and_leaves_twenty_times_makes_nobody_pass_over_a_re
             member: "b".into(),
         };
         b.call("jobs", leave).await.unwrap();
-        beats(&mut a, "a", &mut has_a, 2).await;
+        heartbeat_until(&mut a, "a", &mut has_a, 2).await;
     }
     for _ in 0..sent {
         work(&mut a, &has_a.1, &mut done).await;

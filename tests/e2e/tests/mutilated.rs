@@ -1,9 +1,9 @@
-//! Frames that nobody should send: the vectors, turned, cut and repeated.
+//! Sends invalid frames, made by flipping, truncating and repeating bytes of the test vectors.
 
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::path::Path;
@@ -44,11 +44,11 @@ async fn mutilated_frames_never_end_the_process() {
         for _ in 0..random.below(3) + 1 {
             let frame = &frames[random.below(frames.len())];
             let frame = random.mutilate(frame);
-            // The broker may have had enough of this stream.
+            // The broker may already have stopped this stream.
             let _ = stream.write(&frame).await;
         }
         let _ = stream.finish();
-        // Whatever it answers, it comes to an end of the stream.
+        // The broker must end the stream, whatever it answers.
         while let Ok(Some(_)) = stream.incoming.frame().await {}
         open = Some(here);
     }
@@ -73,7 +73,7 @@ impl Random {
         usize::try_from(self.next() % bound as u64).unwrap()
     }
 
-    /// Turns bits, cuts, repeats or leaves alone.
+    /// Flips bits, replaces, truncates or repeats bytes, or leaves the frame unchanged.
     fn mutilate(&mut self, frame: &[u8]) -> Vec<u8> {
         let mut bytes = frame.to_vec();
         for _ in 0..self.below(4) {

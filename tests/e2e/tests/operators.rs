@@ -1,9 +1,9 @@
-//! What an operator does to accounts and sessions by the command line, against a live node.
+//! Tests the commands for service accounts and sessions against a live node.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use felix_client::{ReadFailed, Start};
@@ -25,12 +25,12 @@ async fn reader(home: &Home) {
 
 async fn shown(home: &Home, command: &[&str]) -> Value {
     let text = home.ok(&[command, &["--json"]].concat()).await.unwrap();
-    // Some say more in front of the document.
+    // Some commands print text before the JSON document.
     let document = text.find('{').map_or("", |at| &text[at..]);
     serde_json::from_str(document).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
-/// A field of the only item, wherever it stands in the document.
+/// Finds a field at the top of the document or in its first item.
 fn field(document: &Value, name: &str) -> String {
     let places = [&document[name], &document["items"][0][name]];
     let found = places.into_iter().find_map(Value::as_str);
@@ -39,7 +39,7 @@ fn field(document: &Value, name: &str) -> String {
         .to_owned()
 }
 
-/// Tokens for a key of an account; nothing where it is refused.
+/// Exchanges an account's key for tokens. Returns `None` if the key is refused.
 async fn exchange(node: &Node, key: &str) -> Option<Value> {
     let path = "/v1/tenants/dev/token/exchange";
     let answer = node
@@ -59,7 +59,7 @@ async fn exchange(node: &Node, key: &str) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn keys_of_an_account_come_and_go_and_it_is_disabled_enabled_and_removed() {
+async fn a_key_works_only_while_it_exists_and_its_account_is_enabled() {
     let home = home();
     let node = home.start().await.unwrap();
     reader(&home).await;
@@ -108,8 +108,7 @@ async fn keys_of_an_account_come_and_go_and_it_is_disabled_enabled_and_removed()
 }
 
 #[tokio::test]
-async fn a_session_that_is_ended_takes_its_subscription_with_it_and_the_audit_tells_while_it_happens()
- {
+async fn ending_a_session_ends_its_subscription_and_shows_in_the_audit_tail() {
     let home = home();
     let node = home.start().await.unwrap();
     reader(&home).await;
@@ -132,7 +131,7 @@ async fn a_session_that_is_ended_takes_its_subscription_with_it_and_the_audit_te
         .await
         .unwrap();
 
-    // The tail begins at some moment after it was started: sessions are ended until it has told of one.
+    // The tail may start late, so keep ending sessions until it reports one.
     let listed = shown(&home, &["session", "ls", "--principal", "sa:worker"]).await;
     let session = field(&listed, "session_id");
     home.ok(&["session", "end", &session, "--yes"])
@@ -148,7 +147,11 @@ async fn a_session_that_is_ended_takes_its_subscription_with_it_and_the_audit_te
     );
     let told = async {
         loop {
-            let line = lines.next_line().await.unwrap().expect("the tail goes on");
+            let line = lines
+                .next_line()
+                .await
+                .unwrap()
+                .expect("the audit tail keeps running");
             let line: Value = serde_json::from_str(&line).unwrap();
             if line["what"]
                 .as_str()

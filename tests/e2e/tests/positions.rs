@@ -10,7 +10,7 @@ use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
 
 #[tokio::test]
-async fn a_stored_position_resumes_at_the_cut_and_one_below_it_is_not_disturbed() {
+async fn only_positions_past_a_truncation_are_reset_to_it() {
     let home = home();
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
@@ -21,7 +21,7 @@ async fn a_stored_position_resumes_at_the_cut_and_one_below_it_is_not_disturbed(
 
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
-    // The log ends below the position, and then has grown past it.
+    // First the log ends below the position, and then it grows past it.
     for records in [0, 8] {
         let end = publish(&client, "new", records).await;
         assert!(end.log.generation > kept.log.generation);
@@ -136,7 +136,9 @@ async fn an_accepted_loss_that_keeps_unacknowledged_writes_resets_later_readers(
         let is_live = !cluster.run(&info).await?.contains("down");
         let down = cluster.run("broker ls").await?.matches("down").count();
         let is_judged = is_live && down == 2;
-        Ok(is_judged.then_some(()).ok_or("no verdicts yet")?)
+        Ok(is_judged
+            .then_some(())
+            .ok_or("the brokers' states have not changed yet")?)
     })
     .await?;
     cluster.run("shard promote orders --accept-loss").await?;
@@ -320,7 +322,7 @@ async fn signals(watch: &mut Watched, count: usize) -> Vec<String> {
     signals
 }
 
-/// Tears the tail off a log, as a power cut does.
+/// Cuts off a log's tail, as a power cut does.
 fn keep_tenths(home: &Home, log: &str, tenths: u64) {
     let segment = home.segments(log).unwrap().pop().unwrap();
     let file = std::fs::File::options().write(true).open(segment).unwrap();

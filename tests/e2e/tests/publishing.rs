@@ -1,10 +1,10 @@
-//! Every way of publishing, and what each is answered with.
+//! Tests every form of publish and its answers.
 
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use base64::Engine as _;
@@ -46,7 +46,7 @@ fn b64(payload: &str) -> String {
 fn offset(answer: &Message) -> Option<u64> {
     match answer {
         Message::PublishOk(ok) => ok.offset,
-        other => panic!("not published: {other:?}"),
+        other => panic!("expected `publish_ok`, got {other:?}"),
     }
 }
 
@@ -54,7 +54,7 @@ fn offset(answer: &Message) -> Option<u64> {
 fn reason(answer: Message) -> RefusedReason {
     match answer {
         Message::PublishRefused(refused) => refused.reason,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected `publish_refused`, got {other:?}"),
     }
 }
 
@@ -77,14 +77,14 @@ async fn shard(node: &Node, stream: &str, shard: u32) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn json_publishes_are_answered_as_they_ask_to_be() {
+async fn json_publishes_are_answered_according_to_their_ack_mode() {
     let home = home();
     let node = home.start().await.unwrap();
     let mut stream = stream_of(&node).await;
     for more in [
         json!({"payload": b64("a")}),
         json!({"payload": b64("b"), "ack": "none", "request_id": 1}),
-        // Never answered, not even to be refused.
+        // This publish gets no answer, even though it is refused.
         json!({"payload": b64("x"), "shard": 7, "ack": "none"}),
     ] {
         let silent = ask("publish", "orders", &more).to_string();
@@ -112,7 +112,7 @@ async fn json_publishes_are_answered_as_they_ask_to_be() {
         .await
         .unwrap();
     let Message::Error(refused) = answer else {
-        panic!("an ack was asked for without a request: {answer:?}");
+        panic!("an ack without a request id was not refused: {answer:?}");
     };
     assert_eq!(refused.code(), Some(Code::InvalidRequest));
     let more = json!({"payloads": [], "ack": "per_batch", "request_id": 4});
@@ -135,7 +135,7 @@ async fn json_publishes_are_answered_as_they_ask_to_be() {
 }
 
 #[tokio::test]
-async fn a_named_shard_is_written_to_and_one_that_is_not_there_is_refused() {
+async fn a_publish_goes_to_the_named_shard_and_a_missing_shard_is_refused() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", "wide", "--shards", "4"])
@@ -158,7 +158,7 @@ async fn a_named_shard_is_written_to_and_one_that_is_not_there_is_refused() {
     let refused = failure(answer);
     assert_eq!(refused.code(), Some(Code::InvalidRequest));
     assert_eq!(refused.retry(), Retry::Fatal);
-    // By key: the shards of the protocol's own examples, over 4.
+    // These keys and their shards are the protocol's own examples, for a width of 4.
     for (key, expected) in [("order-1", 3), ("customer-2", 2), ("k7", 0)] {
         let target = Target {
             key: Some(key.as_bytes()),
@@ -173,7 +173,7 @@ async fn a_named_shard_is_written_to_and_one_that_is_not_there_is_refused() {
 }
 
 #[tokio::test]
-async fn a_key_that_was_routed_over_another_width_is_refused_and_may_be_tried_again() {
+async fn a_keyed_publish_with_a_stale_width_is_refused_as_retryable() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", "wide", "--shards", "4"])
@@ -209,7 +209,7 @@ async fn a_key_that_was_routed_over_another_width_is_refused_and_may_be_tried_ag
             .await
             .unwrap();
         assert_eq!(failure(answer).code(), Some(Code::StaleWidth));
-        // Without a key there is nothing to route, and other streams are not meant.
+        // The declared width affects neither unkeyed publishes nor other streams.
         let ack = stream.publish(&to("wide", 3), &[b"unkeyed"]).await.unwrap();
         assert!(ack.outcome.is_ok());
         let other = Target {
@@ -265,10 +265,10 @@ async fn a_conditional_publish_appends_at_the_expected_offset_or_names_the_real_
     assert_eq!(failure(answer).code(), Some(Code::InvalidRequest));
     let answer = stream.ask_json(&publish_if("memory", 0, &["x"])).await;
     let Message::Error(refused) = answer.unwrap() else {
-        panic!("a condition on a stream without offsets");
+        panic!("a condition on an in-memory stream was not refused");
     };
     assert_eq!(refused.code(), Some(Code::InvalidRequest));
-    // Of many that expect the same offset, one wins.
+    // Exactly one of several publishes that expect the same offset succeeds.
     let client = node.client().await.unwrap();
     let mut racers = tokio::task::JoinSet::new();
     for racer in 0..8 {
@@ -312,7 +312,7 @@ async fn text(stream: &mut Stream, id: u64, sequence: u64, payload: &str) -> Mes
 }
 
 #[tokio::test]
-async fn an_idempotent_batch_is_appended_once_whatever_its_form_also_across_a_kill() {
+async fn an_idempotent_batch_is_appended_once_in_either_form_even_across_a_kill() {
     let home = home();
     let node = home.start().await.unwrap();
     let mut stream = stream_of(&node).await;
@@ -320,7 +320,7 @@ async fn an_idempotent_batch_is_appended_once_whatever_its_form_also_across_a_ki
     assert_ne!(producer(&mut stream).await, id);
     assert_eq!(offset(&binary(&mut stream, id, 0, "a").await), Some(0));
     assert_eq!(offset(&text(&mut stream, id, 1, "b").await), Some(1));
-    // Sent again, in the other form, each is answered with where it went the first time.
+    // A retry in the other form gets the original offset.
     assert_eq!(offset(&text(&mut stream, id, 0, "a").await), Some(0));
     assert_eq!(offset(&binary(&mut stream, id, 1, "b").await), Some(1));
     refusals(&mut stream, id, 2).await;
@@ -361,13 +361,13 @@ async fn the_same_payload_under_another_key_is_not_a_duplicate_also_across_a_kil
 }
 
 #[tokio::test]
-async fn producers_are_known_without_reading_the_whole_log_unless_it_lost_records() {
+async fn a_restart_recovers_producers_without_a_full_scan_unless_records_were_lost() {
     use std::os::unix::fs::FileExt;
     let home = home();
     let node = home.start().await.unwrap();
     let mut stream = stream_of(&node).await;
     let id = producer(&mut stream).await;
-    // More than recovery checks by itself.
+    // Write more than recovery verifies at startup.
     let large = "x".repeat(1_000_000);
     for sequence in 0..10 {
         assert_eq!(
@@ -424,7 +424,7 @@ async fn a_stream_that_was_just_missed_is_usable_as_soon_as_it_is_created() {
     }
 }
 
-/// What is refused of a producer whose next sequence is `next`.
+/// Checks the refusals of a producer whose next sequence is `next`.
 async fn refusals(stream: &mut Stream, id: u64, next: u64) {
     let gap = RefusedReason::SequenceGap { expected: next };
     assert_eq!(reason(binary(stream, id, next + 3, "x").await), gap);
@@ -436,7 +436,7 @@ async fn refusals(stream: &mut Stream, id: u64, next: u64) {
 }
 
 #[tokio::test]
-async fn a_batch_older_than_what_is_remembered_is_refused_and_not_appended() {
+async fn a_batch_older_than_the_producers_window_is_refused() {
     let home = home();
     let node = home.start().await.unwrap();
     let mut stream = stream_of(&node).await;
@@ -462,7 +462,7 @@ async fn answers_leave_in_the_order_of_their_requests_in_every_form() {
         .await
         .unwrap();
     let mut stream = stream_of(&node).await;
-    // Written at once, fast and slow, good and bad, and answered only then.
+    // Send fast, slow, valid and invalid requests before reading any answer.
     for id in 0..REQUESTS {
         match id % 6 {
             0 => stream.send(&to("slow", id), &[b"slow"]).await.unwrap(),
@@ -559,7 +559,10 @@ async fn a_tenant_over_its_rate_is_told_how_long_to_wait_and_then_goes_on() {
             }
         }
     }
-    assert!(taken >= 1 && refused >= 1, "{taken} and {refused}");
+    assert!(
+        taken >= 1 && refused >= 1,
+        "{taken} publishes were accepted and {refused} refused"
+    );
     assert!(
         node.metric("felix_tenant_publish_throttled_total")
             .await
@@ -573,7 +576,7 @@ async fn a_tenant_over_its_rate_is_told_how_long_to_wait_and_then_goes_on() {
 }
 
 #[tokio::test]
-async fn acks_on_acceptance_guess_no_offset_and_a_client_may_insist_on_the_write() {
+async fn an_early_ack_never_guesses_an_offset_and_a_client_can_ask_for_commit_acks() {
     let home = home().variable("FELIX_ACK_ON_COMMIT", "0");
     let node = home.start().await.unwrap();
     let wire = Wire::connect(node.ready()).await.unwrap();
@@ -582,7 +585,7 @@ async fn acks_on_acceptance_guess_no_offset_and_a_client_may_insist_on_the_write
     let mut stream = wire.authenticated_with(&easy).await.unwrap();
     for id in 0..50 {
         let ack = stream.publish(&to("orders", id), &[b"x"]).await.unwrap();
-        // The write may be quicker than the answer; then the offset is known, and never guessed.
+        // If the write finishes before the answer, the ack carries the real offset.
         assert!(
             ack.outcome == Ok(None) || ack.outcome == Ok(Some(id)),
             "{ack:?}"
@@ -591,7 +594,7 @@ async fn acks_on_acceptance_guess_no_offset_and_a_client_may_insist_on_the_write
     let mut strict = wire.authenticated().await.unwrap();
     let ack = strict.publish(&to("orders", 1), &[b"y"]).await.unwrap();
     assert!(matches!(ack.outcome, Ok(Some(_))), "{ack:?}");
-    // What depends on the outcome waits for it.
+    // An idempotent publish always waits for the outcome.
     let id = producer(&mut stream).await;
     assert!(offset(&binary(&mut stream, id, 0, "z").await).is_some());
     node.stop().await.unwrap();
@@ -601,7 +604,7 @@ async fn acks_on_acceptance_guess_no_offset_and_a_client_may_insist_on_the_write
 }
 
 #[tokio::test]
-async fn keys_headers_and_times_come_out_as_they_went_in_and_payloads_do_for_everybody() {
+async fn keys_headers_and_timestamps_round_trip_and_plain_readers_get_the_payloads() {
     let home = home();
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
@@ -653,7 +656,7 @@ async fn keys_headers_and_times_come_out_as_they_went_in_and_payloads_do_for_eve
         );
         assert_eq!(event.key, None);
     }
-    // In memory as well.
+    // In-memory streams keep keys and headers too.
     home.ok(&["stream", "create", "memory", "--durable", "false"])
         .await
         .unwrap();

@@ -1,10 +1,10 @@
-//! What a quota of the catalogue does on a node, and that it is lifted with the quota.
+//! Tests that a node enforces the catalogue's quotas, and stops when they are lifted.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use felix_e2e::raw::{Stream, Target, Wire};
@@ -20,11 +20,11 @@ async fn limit(node: &Node, limits: &Value) {
     limit_of(node, "", limits).await;
 }
 
-/// Sets a quota of the tenant, or of what the path behind it names.
+/// Sets the tenant's quota, or that of the namespace or principal that the path suffix `whose` names.
 async fn limit_of(node: &Node, whose: &str, limits: &Value) {
     let base = &node.ready().controlplane_url;
     let url = format!("{base}/v1/tenants/dev/quotas{whose}");
-    // It fails when that was said before, which is as good.
+    // This fails only if a provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let answer = reqwest::Client::new()
         .put(url)
@@ -34,8 +34,8 @@ async fn limit_of(node: &Node, whose: &str, limits: &Value) {
     answer.await.unwrap().error_for_status().unwrap();
 }
 
-/// Waits until the broker has followed: what it lists for the tenant says so.
-async fn followed(node: &Node, bound: &str, limit: u64) {
+/// Waits until the broker lists this limit for the tenant.
+async fn wait_for_limit(node: &Node, bound: &str, limit: u64) {
     let seen = eventually(|| async {
         let listed: Value = node.admin("quotas").await.unwrap().json().await.unwrap();
         let tenants = listed["tenants"].as_array().unwrap().clone();
@@ -78,13 +78,13 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
         Message::Subscribed(_)
     ));
 
-    // A rate so low that one write pays for a long time.
+    // The rate is so low that one write uses up the quota for a long time.
     limit(
         &node,
         &json!({"publish_bytes_per_second": 1, "subscriptions": 1}),
     )
     .await;
-    followed(&node, "subscriptions", 1).await;
+    wait_for_limit(&node, "subscriptions", 1).await;
     is_exceeded(&failure(subscribe(&mut stream).await));
     let to = Target {
         stream: "orders",
@@ -106,7 +106,7 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
         condition: None,
     };
     let Answer::Refused(refused) = stream.call("rooms", put("k")).await.unwrap() else {
-        panic!("the write was taken")
+        panic!("the write was not refused")
     };
     is_exceeded(&refused.failure);
     let add = json!({"type": "counter_add", "tenant_id": "dev", "namespace": "default",
@@ -121,7 +121,7 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
     }
 
     limit(&node, &json!({"cache_bytes": 10})).await;
-    followed(&node, "cache_bytes", 10).await;
+    wait_for_limit(&node, "cache_bytes", 10).await;
     assert_eq!(
         stream.publish(&to, &[b"x"]).await.unwrap().outcome,
         Ok(Some(1))
@@ -130,7 +130,7 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
         panic!("the write was refused")
     };
     let Answer::Refused(refused) = stream.call("rooms", put("a-longer-key")).await.unwrap() else {
-        panic!("the write was taken")
+        panic!("the write was not refused")
     };
     is_exceeded(&refused.failure);
     assert!(node.metric("felix_quota_refused_total").await.unwrap() >= 5.0);
@@ -138,7 +138,7 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
 }
 
 #[tokio::test]
-async fn a_namespaces_and_a_principals_quota_hold_for_them_and_for_nobody_else() {
+async fn namespace_and_principal_quotas_apply_only_to_their_owners() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let admin = node.ready().controlplane_token.clone();

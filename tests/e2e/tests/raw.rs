@@ -1,4 +1,4 @@
-//! Batches appended and fetched as they are, against a real broker, and read by everybody else.
+//! Tests appending and fetching raw batches on a real broker, and reading them with other clients.
 
 #![expect(
     clippy::unwrap_used,
@@ -105,7 +105,7 @@ fn from(stream: &str, offset: u64, wait_ms: u32) -> RawFetch {
     }
 }
 
-/// The same by a reader whose last record is of a generation.
+/// A fetch by a reader whose last record is from this generation.
 fn behind(stream: &str, offset: u64, generation: u64) -> RawFetch {
     let mut fetch = from(stream, offset, 0);
     let shard = FetchShard {
@@ -143,7 +143,7 @@ async fn fetched(raw: &Raw, stream: &str, offset: u64) -> Vec<Bytes> {
     batches(&fetch.await.unwrap().unwrap())
 }
 
-/// What a batch would be at an offset.
+/// The batch as it would be stored at this offset.
 fn placed(batch: &Bytes, offset: u64) -> Bytes {
     let mut placed = BytesMut::from(&batch[..]);
     felix_model::patch(
@@ -154,7 +154,7 @@ fn placed(batch: &Bytes, offset: u64) -> Bytes {
     placed.freeze()
 }
 
-/// What a subscriber of whole records reads from the start.
+/// Subscribes from the start and reads `count` whole records.
 async fn read(client: &Client, stream: &str, count: usize) -> Vec<Event> {
     let mut subscription = client
         .subscribe(stream)
@@ -171,7 +171,7 @@ async fn read(client: &Client, stream: &str, count: usize) -> Vec<Event> {
 }
 
 #[tokio::test]
-async fn a_batch_of_every_codec_is_stored_as_it_came_and_read_by_everybody() {
+async fn a_batch_of_any_codec_is_stored_unchanged_and_readable_by_native_clients() {
     let (home, _node, client) = started().await;
     home.ok(&["stream", "create", "codecs"]).await.unwrap();
     let raw = client.raw();
@@ -196,7 +196,7 @@ async fn a_batch_of_every_codec_is_stored_as_it_came_and_read_by_everybody() {
         sent.push(placed(&batch, place * 2));
     }
     assert_eq!(fetched(&raw, "codecs", 0).await, sent);
-    // From inside a batch on, that batch comes whole.
+    // A fetch from the middle of a batch returns the whole batch.
     assert_eq!(fetched(&raw, "codecs", 3).await, sent[1..]);
     let events = read(&client, "codecs", 10).await;
     for (place, event) in (0..).zip(&events) {
@@ -218,7 +218,7 @@ async fn a_batch_of_every_codec_is_stored_as_it_came_and_read_by_everybody() {
 }
 
 #[tokio::test]
-async fn what_was_published_natively_is_fetched_as_batches() {
+async fn native_publishes_can_be_fetched_as_batches() {
     let (home, _node, client) = started().await;
     home.ok(&["stream", "create", "native"]).await.unwrap();
     let record = Record::new("rich").key("k").header("h", "v");
@@ -231,7 +231,7 @@ async fn what_was_published_natively_is_fetched_as_batches() {
     assert_eq!(batches.len(), 3);
     for batch in &batches {
         let header = verify(batch).unwrap();
-        // What the broker keeps beside a record is no reader's.
+        // Readers never see the broker's internal headers.
         assert!(!header.is_internal());
     }
     let records: Vec<_> = felix_model::Records::new(&batches[1]).unwrap().collect();
@@ -285,7 +285,7 @@ async fn a_batch_sent_again_is_answered_with_its_first_offset_also_after_a_kill(
 }
 
 #[tokio::test]
-async fn what_breaks_a_rule_is_refused_with_the_error_of_the_kafka_protocol() {
+async fn an_invalid_append_is_refused_with_the_matching_kafka_error() {
     let (home, _node, client) = started().await;
     home.ok(&["stream", "create", "strict"]).await.unwrap();
     home.ok(&["stream", "create", "keyed", "--cleanup", "compact"])
@@ -360,7 +360,7 @@ async fn a_fetch_waits_for_the_commit_and_no_longer() {
     assert_eq!(batches(&fetched), [placed(&batch, 0)]);
     let (shard, _) = fetched.iter().next().unwrap();
     assert_eq!((shard.high_watermark, shard.start), (1, 0));
-    // At the end there is nothing, which is no error; beyond it there is one.
+    // A fetch at the end is empty. A fetch past the end is an error.
     assert!(fetched_none(&raw, 1).await.is_none());
     assert_eq!(
         fetched_none(&raw, 2).await,
@@ -413,13 +413,13 @@ async fn fetched_none(raw: &Raw, offset: u64) -> Option<RawError> {
 }
 
 #[tokio::test]
-async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
+async fn offset_and_generation_lookups_stay_correct_after_a_deletion_and_a_kill() {
     let (home, node, client) = started().await;
     home.ok(&["stream", "create", "times", "--sync", "none"])
         .await
         .unwrap();
     let stream = client.raw().stream("default", "times").unwrap();
-    // Times go back and forth.
+    // The timestamps are out of order.
     for times in [[10, 12], [30, 5], [20, 21]] {
         let records: Vec<_> = times.iter().map(|time| (TIME + time, None, "v")).collect();
         stream
@@ -480,7 +480,7 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
     let end = stream.epoch_end(ends).await.unwrap().ends;
     let end = end.iter().next().unwrap();
     assert_eq!((end.error, end.generation, end.end), (0, 0, 7));
-    // A reader that has more of the old generation than there is of it here is told where they part, and no records.
+    // A reader past the end of the old generation gets the point of divergence, and no records.
     let parted = async |offset| {
         let fetched = client
             .raw()
@@ -512,7 +512,7 @@ async fn a_stream_may_give_records_the_time_of_their_append() {
         .map(|record| record.unwrap().timestamp_ms)
         .collect();
     assert_eq!(times, [appended.append_time_ms; 2]);
-    // It can be changed, and what is there keeps its time.
+    // The setting can be changed later.
     let set = ["stream", "set", "ours", "--timestamps", "create"];
     home.ok(&set).await.unwrap();
 }

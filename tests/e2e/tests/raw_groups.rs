@@ -47,7 +47,7 @@ fn joining(member: &str) -> KafkaJoin {
     }
 }
 
-/// Joins as a member of today does: it is told its id first.
+/// Joins as current Kafka clients do, by first asking for a member id.
 async fn joined(raw: &Raw) -> KafkaJoined {
     let told = raw.group(joining(""), WAIT).await.unwrap();
     assert_eq!(told.error, RawError::MemberIdRequired.number());
@@ -106,7 +106,7 @@ async fn commit(raw: &Raw, member: &str, generation: i64, offset: u64) -> Option
     RawError::from_number(committed.errors.iter().next().unwrap())
 }
 
-/// Offset and metadata of the shards that were asked for, or of every one.
+/// Fetches the committed offsets and metadata of shards 0 and 1 if `named`, or else of all shards.
 async fn positions(raw: &Raw, named: bool) -> Vec<(u32, i64, String)> {
     let of = ShardsOf {
         namespace: "default".into(),
@@ -130,7 +130,7 @@ async fn positions(raw: &Raw, named: bool) -> Vec<(u32, i64, String)> {
 }
 
 #[tokio::test]
-async fn members_share_out_among_themselves_and_what_is_stale_is_fenced() {
+async fn classic_members_assign_partitions_and_stale_commits_are_fenced() {
     let (_home, _node, client) = started().await;
     let raw = client.raw();
     let first = joined(&raw).await;
@@ -157,7 +157,7 @@ async fn members_share_out_among_themselves_and_what_is_stale_is_fenced() {
         }
         tokio::task::yield_now().await;
     }
-    // What it has done it commits before it gives anything up.
+    // The member commits its progress before it gives up any partition.
     assert_eq!(commit(&raw, first.member.as_str(), 1, 6).await, None);
     let again = raw.group(joining(first.member.as_str()), WAIT);
     let again = again.await.unwrap();
@@ -207,7 +207,7 @@ async fn members_share_out_among_themselves_and_what_is_stale_is_fenced() {
 }
 
 #[tokio::test]
-async fn a_position_that_was_answered_is_there_after_a_kill() {
+async fn an_acknowledged_offset_commit_survives_a_kill() {
     let (home, node, client) = started().await;
     let raw = client.raw();
     assert_eq!(commit(&raw, "", -1, 41).await, None);
@@ -228,7 +228,7 @@ async fn a_position_that_was_answered_is_there_after_a_kill() {
     let listed = raw.group(list, Duration::ZERO).await.unwrap().groups;
     let listed: Vec<_> = listed.iter().map(|it| it.group.to_string()).collect();
     assert_eq!(listed, ["g"]);
-    // The stream it is in is nobody's: neither its name nor its place can be asked for.
+    // Clients can reach neither the `_groups` stream nor its namespace.
     assert!(client.publish("_groups", "x").await.is_err());
     assert!(client.in_namespace("_system").is_err());
 }
@@ -255,7 +255,7 @@ fn beating(member: &str, epoch: i64) -> ConsumerHeartbeat {
 }
 
 #[tokio::test]
-async fn the_broker_shares_out_where_members_leave_it_to_it() {
+async fn the_broker_assigns_partitions_in_the_consumer_protocol() {
     let (_home, _node, client) = started().await;
     let raw = client.raw();
     let beat = async |beat: ConsumerHeartbeat| raw.group(beat, Duration::ZERO).await.unwrap();
@@ -272,7 +272,7 @@ async fn the_broker_shares_out_where_members_leave_it_to_it() {
     assert!(shards(&two).is_empty());
     let less = beat(beating("one", one.epoch)).await;
     assert_eq!(shards(&less).len(), 2);
-    // Until it says that it gave the others back, nobody gets them.
+    // The second member gets no shards until the first confirms that it has released them.
     assert!(shards(&beat(beating("two", two.epoch)).await).is_empty());
     let mut given_back = beating("one", less.epoch);
     given_back.held = less.assigned.clone();
@@ -294,7 +294,7 @@ async fn the_broker_shares_out_where_members_leave_it_to_it() {
 }
 
 #[tokio::test]
-async fn a_member_that_would_take_much_room_is_refused_and_is_no_member() {
+async fn an_oversized_member_is_refused_and_does_not_join() {
     let (_home, _node, client) = started().await;
     let raw = client.raw();
     let beat = async |beat: ConsumerHeartbeat| raw.group(beat, Duration::ZERO).await.unwrap();
@@ -329,7 +329,7 @@ async fn a_member_that_would_take_much_room_is_refused_and_is_no_member() {
 }
 
 #[tokio::test]
-async fn nobody_deletes_positions_in_a_stream_that_is_not_his() {
+async fn deleting_a_groups_offsets_needs_permission_on_their_stream() {
     let (home, node, client) = started().await;
     home.ok(&["stream", "create", "other"]).await.unwrap();
     let raw = client.raw();
@@ -353,7 +353,7 @@ async fn nobody_deletes_positions_in_a_stream_that_is_not_his() {
 }
 
 #[tokio::test]
-async fn members_of_the_consumer_protocol_keep_what_they_have_through_a_kill() {
+async fn members_of_the_consumer_protocol_keep_their_shards_across_a_kill() {
     let (home, node, client) = started().await;
     let raw = client.raw();
     let beat = async |raw: &Raw, beat| raw.group(beat, Duration::ZERO).await.unwrap();
@@ -372,7 +372,7 @@ async fn members_of_the_consumer_protocol_keep_what_they_have_through_a_kill() {
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
     let raw = client.raw();
-    // The first that is heard is a new one: it gets nothing of those that are not heard yet.
+    // A new member sends the first heartbeat. It gets no shards from the members that have not reconnected yet.
     let three = beat(&raw, beating("three", 0)).await;
     assert_eq!((three.error, three.assigned.unwrap().len()), (0, 0));
     assert!(three.epoch > two.epoch);

@@ -1,9 +1,9 @@
-//! Where reading begins, what is handed out, and how a subscription ends.
+//! Tests where reads start, what they return, and how subscriptions end.
 
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::sync::Arc;
@@ -40,14 +40,14 @@ fn ask(stream: &str, start: Start) -> Subscribe {
 async fn subscribe(wire: &Wire, ask: Subscribe) -> (Subscribed, Listener) {
     match wire.subscribe(ask).await.unwrap() {
         (Message::Subscribed(subscribed), Some(events)) => (subscribed, events),
-        (other, _) => panic!("not subscribed: {other:?}"),
+        (other, _) => panic!("expected `subscribed`, got {other:?}"),
     }
 }
 
 async fn cursor_error(wire: &Wire, ask: Subscribe) -> SubscribeCursorError {
     match wire.subscribe(ask).await.unwrap() {
         (Message::SubscribeCursorError(error), None) => error,
-        (other, _) => panic!("subscribed: {other:?}"),
+        (other, _) => panic!("expected a cursor error, got {other:?}"),
     }
 }
 
@@ -58,7 +58,7 @@ async fn publish_numbers(node: &Node, stream: &str, numbers: std::ops::Range<u64
     }
 }
 
-/// Reads up to an offset (exclusive) and expects every offset from the first on, each with its number.
+/// Reads this range of offsets, and checks that each payload is its offset.
 async fn expect_numbers(events: &mut Listener, numbers: std::ops::Range<u64>) {
     let mut next = numbers.start;
     while next < numbers.end {
@@ -94,7 +94,7 @@ async fn a_subscription_is_told_where_it_begins_and_where_history_ends() {
     let error = cursor_error(&wire, ask("orders", Start::Offset(11))).await;
     assert_eq!(error.reason, CursorReason::InFuture);
     assert_eq!((error.requested, error.available), (11, 10));
-    // Of an empty stream, offset 0 is the next one.
+    // In an empty stream, offset 0 is the next offset.
     home.ok(&["stream", "create", "empty"]).await.unwrap();
     let (subscribed, _) = subscribe(&wire, ask("empty", Start::Offset(0))).await;
     assert_eq!(
@@ -142,18 +142,18 @@ async fn an_in_memory_stream_shows_no_offsets() {
         let ask = json!({"type": kind, "tenant_id": "dev", "namespace": "default",
             "stream": "memory", "shard": 0, "from": 0, "at_micros": 0, "request_id": 2});
         let Message::Error(failure) = stream.ask_json(&ask).await.unwrap() else {
-            panic!("{kind} of a stream without a log");
+            panic!("{kind} on an in-memory stream was not refused");
         };
         assert_eq!(failure.code(), Some(Code::InvalidRequest));
     }
     node.stop().await.unwrap();
 }
 
-/// Records that a reader of the test below reads.
+/// The number of records that each subscription reads in the test below.
 const RUN: u64 = 80;
 
 #[tokio::test]
-async fn whoever_joins_while_everything_flows_misses_nothing_and_sees_nothing_twice() {
+async fn a_reader_that_joins_under_load_misses_and_repeats_nothing() {
     const READERS: u64 = 10;
     const JOINS_EACH: u64 = 100;
     let home = home();
@@ -161,7 +161,7 @@ async fn whoever_joins_while_everything_flows_misses_nothing_and_sees_nothing_tw
     let publisher = node.client().await.unwrap().publisher("orders").unwrap();
     let acknowledged = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicBool::new(false));
-    let load = tokio::spawn(flat_out(
+    let load = tokio::spawn(publish_until_done(
         publisher,
         Arc::clone(&acknowledged),
         Arc::clone(&done),
@@ -173,7 +173,7 @@ async fn whoever_joins_while_everything_flows_misses_nothing_and_sees_nothing_tw
         readers.spawn(async move {
             for join in 0..JOINS_EACH {
                 let before = acknowledged.load(Ordering::Acquire);
-                // History across the join, the very tail, and whatever is newest, in turn.
+                // Start in turn in the history, at the last acknowledged offset, and at the live end.
                 let from = match (reader + join) % 3 {
                     0 => Some(before.saturating_sub(RUN / 2)),
                     1 => Some(before),
@@ -208,7 +208,7 @@ async fn whoever_joins_while_everything_flows_misses_nothing_and_sees_nothing_tw
 }
 
 /// Publishes numbers, several in flight, until told to stop. Number n has offset n.
-async fn flat_out(
+async fn publish_until_done(
     publisher: felix_client::Publisher,
     acknowledged: Arc<AtomicU64>,
     done: Arc<AtomicBool>,
@@ -230,7 +230,7 @@ async fn flat_out(
 }
 
 #[tokio::test]
-async fn an_offset_that_retention_took_is_answered_with_the_oldest_there_is() {
+async fn reading_an_offset_removed_by_retention_reports_the_oldest_offset() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", "short", "--retention-size", "1MiB"])
@@ -248,7 +248,7 @@ async fn an_offset_that_retention_took_is_answered_with_the_oldest_there_is() {
             .find(|shard| shard["stream"] == "dev/default/short")?;
         short["start"].as_u64().filter(|start| *start > 0)
     });
-    let oldest = oldest.await.expect("retention takes something");
+    let oldest = oldest.await.expect("retention removes some records");
     match client.subscribe("short").from_offset(0).await {
         Err(ReadFailed::TooOld {
             requested: 0,
@@ -351,7 +351,7 @@ async fn a_time_is_turned_into_the_first_offset_at_or_after_it() {
 }
 
 #[tokio::test]
-async fn a_deleted_stream_ends_its_readers_and_one_of_the_same_name_begins_anew() {
+async fn deleting_a_stream_ends_its_readers_and_a_recreated_one_starts_empty() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", "brief"]).await.unwrap();
@@ -379,7 +379,7 @@ async fn a_deleted_stream_ends_its_readers_and_one_of_the_same_name_begins_anew(
         other => panic!("{other:?}"),
     }
     events.ended().await.unwrap();
-    // The handle that this stream has is of the one that is gone.
+    // This QUIC stream still holds a handle to the deleted stream.
     let refused = stream.publish(&target, &[b"x"]).await.unwrap().outcome;
     assert_eq!(refused.unwrap_err().code(), Some(Code::NotFound));
     home.ok(&["stream", "create", "brief"]).await.unwrap();
@@ -436,7 +436,7 @@ async fn a_subscription_is_over_once_the_client_stops_its_stream() {
     assert_eq!(left.await.unwrap(), [second.subscription_id]);
     publish_numbers(&node, "orders", 0..1).await;
     expect_numbers(&mut other, 0..1).await;
-    // With the connection, the rest goes.
+    // Closing the connection ends the remaining subscription.
     wire.close().await;
     let left = eventually(|| async { ids().await.is_empty().then_some(()) });
     assert!(left.await.is_some());
@@ -448,7 +448,7 @@ async fn a_subscription_is_over_once_the_client_stops_its_stream() {
 }
 
 #[tokio::test]
-async fn the_inside_of_a_node_is_for_those_who_may_view_it() {
+async fn inspecting_a_node_needs_permission() {
     let home = home();
     let node = home.start().await.unwrap();
     publish_numbers(&node, "orders", 0..3).await;

@@ -1,5 +1,4 @@
-//! The other readings of a stream through the Rust client: caches, counters, watches, groups, commits and scheduled
-//! records, against a real broker.
+//! Tests caches, counters, watches, groups, commits and schedules through the Rust client, against a real broker.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test may panic")]
 
@@ -62,7 +61,7 @@ async fn a_cache_keeps_versions_lists_its_keys_and_reads_many_at_once() {
     assert_eq!(cache.get("user-03").await.unwrap(), None);
 }
 
-/// Case B49: the current version is there without asking again.
+/// The caller gets the current version without another request.
 #[tokio::test]
 async fn a_refused_condition_carries_the_current_version() {
     let (_home, _node, client) = started().await;
@@ -107,9 +106,8 @@ async fn a_counter_counts_a_repeated_add_once() {
     assert_eq!(counter.get("hits").await.unwrap(), Some(3));
 }
 
-/// Case B50: a watch by prefix sees the changes of every shard.
 #[tokio::test]
-async fn a_prefix_is_watched_over_all_four_shards_and_forty_keys_come() {
+async fn a_prefix_watch_sees_the_changes_of_all_four_shards() {
     let (home, _node, client) = started().await;
     home.ok(&["cache", "create", "wide", "--shards", "4"])
         .await
@@ -244,7 +242,7 @@ async fn worker(group: &Group, name: &str) -> felix_client::Consumer {
 }
 
 #[tokio::test]
-async fn what_was_not_acknowledged_comes_again_and_a_position_can_be_moved() {
+async fn unacknowledged_records_are_redelivered_and_a_group_can_seek() {
     let (_home, _node, client) = started().await;
     for value in ["a", "b", "c"] {
         client.publish("orders", value).await.unwrap();
@@ -270,7 +268,6 @@ async fn what_was_not_acknowledged_comes_again_and_a_position_can_be_moved() {
     assert_eq!(all.first().map(|it| it.offset), Some(0));
 }
 
-/// Case B45: an idle worker takes work again when there is some, also after its broker was killed.
 #[tokio::test]
 async fn an_idle_worker_goes_on_when_its_broker_was_killed() {
     let home = home().on_fixed_ports().unwrap();
@@ -287,7 +284,7 @@ async fn an_idle_worker_goes_on_when_its_broker_was_killed() {
     after.publish("orders", "two").await.unwrap();
     let two = async {
         loop {
-            // A poll that failed for good while the broker was away is told, and is tried again all the same.
+            // The consumer reports a poll that failed while the broker was down, and still polls again.
             if let Ok(Some(delivery)) = consumer.next().await {
                 break delivery;
             }
@@ -298,7 +295,7 @@ async fn an_idle_worker_goes_on_when_its_broker_was_killed() {
     two.ack().await.unwrap();
 }
 
-/// Case B51: shards change hands twenty times, and every record is acknowledged by somebody.
+/// The shards change owners twenty times, and every record must be acknowledged.
 #[tokio::test]
 async fn workers_come_and_go_and_no_record_is_skipped() {
     const RECORDS: u64 = 400;
@@ -337,7 +334,7 @@ async fn workers_come_and_go_and_no_record_is_skipped() {
     }
 }
 
-/// Acknowledges records, this many or without end; a guest that gets none goes after a while.
+/// Acknowledges up to `most` records, or runs forever. A worker with a limit also stops after a while without records.
 async fn work(
     group: Group,
     name: &str,
@@ -365,7 +362,7 @@ async fn work(
 }
 
 #[tokio::test]
-async fn a_record_becomes_visible_at_its_time_unless_it_was_taken_back() {
+async fn a_scheduled_record_appears_at_its_time_unless_it_is_cancelled() {
     let (_home, _node, client) = started().await;
     let schedule = client.schedule("orders").unwrap();
     let soon = SystemTime::now() + Duration::from_millis(300);

@@ -1,4 +1,4 @@
-//! What a client sees of a node that is killed and comes back on the same ports.
+//! Tests what a client sees when a node is killed and restarts on the same ports.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn a_subscription_goes_on_where_it_was_after_a_kill() {
     }
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
-    // Published by another client, so that only the subscription has to find its way back.
+    // Publish with another client, so that only the subscription has to reconnect.
     for _ in 0..5 {
         home.ok(&["pub", "orders", "after"]).await.unwrap();
     }
@@ -55,7 +55,7 @@ async fn a_subscription_goes_on_where_it_was_after_a_kill() {
     node.stop().await.unwrap();
 }
 
-/// What became of a publish, with its payload.
+/// A payload and the outcome of its publish.
 type Outcome = (String, Result<Option<u64>, PublishFailed>);
 
 async fn publish(publisher: &Publisher, payload: String) -> Outcome {
@@ -64,8 +64,7 @@ async fn publish(publisher: &Publisher, payload: String) -> Outcome {
 }
 
 #[tokio::test]
-async fn while_the_one_node_is_away_publishes_fail_as_retryable_or_wait_and_nothing_acked_is_lost()
-{
+async fn publishes_wait_or_fail_as_retryable_while_the_only_node_is_down() {
     const BEFORE: u64 = 50;
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))
         .unwrap()
@@ -94,7 +93,7 @@ async fn while_the_one_node_is_away_publishes_fail_as_retryable_or_wait_and_noth
         let (_, published) = publish(publisher, format!("before {number}")).await;
         assert_eq!(published.unwrap(), Some(number));
     }
-    // Seen by somebody else, so that the clients under test are surprised.
+    // Watch the shutdown on another connection, so that the clients under test do not expect it.
     let watch = Wire::connect(node.ready()).await.unwrap();
     assert!(node.stop().await.unwrap().success());
     watch.connection.closed().await;
@@ -114,7 +113,7 @@ async fn while_the_one_node_is_away_publishes_fail_as_retryable_or_wait_and_noth
         (payload.as_str(), outcome.unwrap()),
         ("waits", Some(BEFORE))
     );
-    // The impatient one finds the node, too, without being told.
+    // The impatient client also reconnects by itself.
     let mut tries = 0;
     let after = loop {
         let (payload, outcome) = publish(&impatient, format!("after {tries}")).await;
@@ -123,19 +122,19 @@ async fn while_the_one_node_is_away_publishes_fail_as_retryable_or_wait_and_noth
             Err(failed) => assert_retryable(&payload, &failed),
         }
         tries += 1;
-        assert!(tries < 1_000, "it does not find the node again");
+        assert!(tries < 1_000, "the client did not reconnect");
     };
     assert_eq!(after.1, Some(BEFORE + 1));
     let mut expected: Vec<_> = (0..BEFORE)
         .map(|number| format!("before {number}"))
         .collect();
-    // Nothing was sent while nobody was there.
+    // None of the publishes that failed during the outage was stored.
     expected.extend(["waits".to_owned(), after.0]);
     assert_eq!(home.payloads("safe").await.unwrap(), expected);
     node.stop().await.unwrap();
 }
 
-/// A publish that nobody took is typed, and says whether sending it again can do it twice.
+/// Checks that the failure is a typed call error that says whether a retry could duplicate the record.
 fn assert_retryable(payload: &str, failed: &PublishFailed) {
     let is_typed = matches!(failed, PublishFailed::Call(_));
     let in_doubt = matches!(failed, PublishFailed::Call(CallFailed::Unanswered { .. }));
@@ -145,12 +144,12 @@ fn assert_retryable(payload: &str, failed: &PublishFailed) {
 }
 
 #[tokio::test]
-async fn a_reader_that_stops_holds_up_nobody_and_catches_up_completely() {
+async fn a_stopped_reader_blocks_no_other_client_and_catches_up() {
     const RECORDS: u64 = 3_000;
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     let client = node.client().await.unwrap();
-    // Each on a connection of its own, as two people would be; the first does not read for now.
+    // Each reader has its own connection. The first does not read yet.
     let stopped = node.client().await.unwrap();
     let mut stopped = stopped.subscribe("orders").from_earliest().await.unwrap();
     let reading = node.client().await.unwrap();

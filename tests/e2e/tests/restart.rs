@@ -1,4 +1,4 @@
-//! What a node keeps when it is stopped, killed and started again.
+//! Tests what a node keeps when it is stopped, killed and restarted.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -26,7 +26,7 @@ async fn stop(node: Node) {
 }
 
 #[tokio::test]
-async fn a_stop_ends_well_and_keeps_everything() {
+async fn a_clean_stop_exits_successfully_and_keeps_every_record() {
     let home = home();
     let node = home.start().await.unwrap();
     publish_numbers(&home, "orders", 0..5).await;
@@ -42,7 +42,7 @@ async fn a_stop_ends_well_and_keeps_everything() {
 }
 
 #[tokio::test]
-async fn streams_are_not_forgotten_by_kills_and_offsets_go_on() {
+async fn streams_and_offsets_survive_kills() {
     let home = home();
     let mut expected = Vec::new();
     for round in 0..4 {
@@ -83,7 +83,7 @@ fn files(below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn a_log_that_no_catalogue_knows_is_told_of_and_kept_as_it_is() {
+async fn an_orphaned_log_is_reported_and_left_unchanged() {
     let home = home();
     let node = home.start().await.unwrap();
     publish_numbers(&home, "orders", 0..3).await;
@@ -116,7 +116,7 @@ async fn a_log_that_no_catalogue_knows_is_told_of_and_kept_as_it_is() {
         .map(|it| it["state"].as_str().unwrap())
         .collect();
     assert_eq!(states, ["orphan"]);
-    // A stream of that name is another one.
+    // A new stream with the same name does not adopt the orphaned log.
     home.ok(&["stream", "create", "stray"]).await.unwrap();
     publish_numbers(&home, "stray", 7..8).await;
     assert_eq!(home.payloads("stray").await.unwrap(), ["7"]);
@@ -126,13 +126,13 @@ async fn a_log_that_no_catalogue_knows_is_told_of_and_kept_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_is_in_use_is_refused_in_words() {
+async fn a_data_directory_that_is_in_use_is_refused_with_a_reason() {
     let home = home();
     let node = home.start().await.unwrap();
     publish_numbers(&home, "orders", 0..1).await;
     match home.start().await {
         Err(NodeFailed::NotReady { log }) => assert!(log.contains("use"), "{log}"),
-        other => panic!("a second node on one directory: {other:?}"),
+        other => panic!("a second node on the same directory was not refused: {other:?}"),
     }
     assert_eq!(home.payloads("orders").await.unwrap(), ["0"]);
     stop(node).await;
@@ -151,9 +151,9 @@ async fn nothing_acknowledged_is_lost_by_a_few_kills_under_load() {
     );
 }
 
-/// The campaign is believed because it notices this: acknowledged records that vanish while the node is down.
+/// Shows that the campaign can fail, by removing acknowledged records while the node is down.
 #[tokio::test]
-async fn a_campaign_notices_a_log_that_was_cut_behind_its_back() {
+async fn a_campaign_notices_a_truncated_log() {
     let home = home();
     let cut = |round: u32, _: &kills::Summary| {
         if round > 0 {
@@ -163,7 +163,7 @@ async fn a_campaign_notices_a_log_that_was_cut_behind_its_back() {
     let outcome = kills::run(&home, 4, kills::Random::new(2), cut).await;
     match outcome {
         Err(CampaignFailed::Lost { .. } | CampaignFailed::Refused { .. }) => {}
-        other => panic!("records were cut off and nobody noticed: {other:?}"),
+        other => panic!("the campaign did not notice the missing records: {other:?}"),
     }
 }
 

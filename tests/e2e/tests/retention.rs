@@ -26,7 +26,7 @@ async fn lowered_bounds_free_the_disk_whatever_the_timestamps_and_commits() {
         }
         home.ok(&["stream", "set", stream, bound]).await.unwrap();
     }
-    // In records of 100 kB.
+    // Sizes are in units of 100 kB, which is one record.
     let on_disk = |stream: &str| {
         let segments = home.segments(stream).ok()?.into_iter();
         let bytes = segments.map(|path| Some(path.metadata().ok()?.len()));

@@ -1,9 +1,6 @@
-//! What was revoked ends what is open, and opens nothing any more.
+//! Tests that a revocation ends open streams and refuses new ones.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use felix_client::{ReadFailed, Start};
 use felix_e2e::raw::{Listener, Stream, Target, Wire, offer};
@@ -66,7 +63,7 @@ fn is_revoked(failure: &Failure, word: &str) {
     assert_eq!(failure.reason(), Some(word), "{failure:?}");
 }
 
-/// The last word of a stream that ends so.
+/// Checks that the stream ends with `revoked` and this reason.
 async fn ends_revoked(listener: &mut Listener, word: &str) {
     is_revoked(&failure(listener.message().await.unwrap()), word);
     listener.ended().await.unwrap();
@@ -93,7 +90,7 @@ async fn is_refused(node: &Node, token: &str, word: &str) {
 }
 
 #[tokio::test]
-async fn everything_a_principal_has_open_ends_and_others_go_on() {
+async fn revoking_a_principal_ends_all_its_streams_and_no_others() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["cache", "create", "rooms"]).await.unwrap();
@@ -127,7 +124,7 @@ async fn everything_a_principal_has_open_ends_and_others_go_on() {
         held: List::build([0_u32; 0]).unwrap(),
     };
     let Answer::Reply(_) = member.call("orders", join).await.unwrap() else {
-        panic!("not joined")
+        panic!("the member did not join")
     };
     let mut polls = alice.authenticated().await.unwrap();
     polls.call("work", poll(0)).await.unwrap();
@@ -139,9 +136,9 @@ async fn everything_a_principal_has_open_ends_and_others_go_on() {
     let (polled, revoked) =
         tokio::join!(polling, revocation::revoke(&node, Kind::Principal, &token));
     revoked.unwrap();
-    // It is taken back, and gives nothing.
+    // The waiting poll is cancelled and returns no records.
     let Answer::Reply(Reply::GroupPoll(polled)) = polled.unwrap() else {
-        panic!("the poll was not taken back")
+        panic!("the poll was not cancelled")
     };
     assert_eq!(polled.records.iter().count(), 0);
     ends_revoked(&mut polls.incoming, "principal").await;
@@ -164,7 +161,7 @@ async fn everything_a_principal_has_open_ends_and_others_go_on() {
     ends_revoked(&mut member.incoming, "principal").await;
     is_refused(&node, &token, "principal").await;
     still_serves(&mut other).await;
-    // Whoever joins under the member's name now is the first to do so.
+    // The group has removed the revoked member.
     let again = MemberHeartbeat {
         group: "team".into(),
         member: "a".into(),
@@ -172,7 +169,7 @@ async fn everything_a_principal_has_open_ends_and_others_go_on() {
         held: List::build([0_u32; 0]).unwrap(),
     };
     let Answer::Refused(refused) = other.call("orders", again).await.unwrap() else {
-        panic!("the member is in")
+        panic!("the member is still in the group")
     };
     assert_eq!(refused.failure.reason(), Some("unknown_member"));
     assert!(
@@ -185,7 +182,7 @@ async fn everything_a_principal_has_open_ends_and_others_go_on() {
 }
 
 #[tokio::test]
-async fn our_clients_subscription_ends_with_the_code_whatever_was_revoked() {
+async fn every_kind_of_revocation_ends_our_clients_subscription_with_revoked() {
     for (kind, word) in [
         (Kind::Key, "key_retired"),
         (Kind::Role, "role"),

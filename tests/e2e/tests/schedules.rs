@@ -1,10 +1,6 @@
-//! Records that become visible at a given time, and batches of acks, by our own client and a broker that is really
-//! killed.
+//! Tests scheduled records and batched acks with our client, against a real broker that is killed.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::time::{Duration, SystemTime};
 
@@ -53,7 +49,7 @@ async fn scheduled_records_appear_once_in_the_order_of_their_times_through_kills
     let again = schedule.add_named("never", now, "never").await.unwrap();
     assert!(again.repeated);
     assert!(again.due_ms > 0);
-    // Killed before, amid and after: each is there once all the same.
+    // Kill the node before, while and after the records fall due. Each must still appear once.
     for wanted in [0, 10, 25, 40] {
         let reached = async || (payloads(&home).await.len() >= wanted).then_some(());
         eventually(reached).await.unwrap();
@@ -63,10 +59,13 @@ async fn scheduled_records_appear_once_in_the_order_of_their_times_through_kills
     assert_eq!(payloads(&home).await, expected);
     let schedule = node.client().await.unwrap().schedule(STREAM).unwrap();
     let known = schedule.add_named("s7", now, "7").await.unwrap();
-    assert!(known.repeated, "appended a short time ago");
+    assert!(
+        known.repeated,
+        "the id of a recently fired schedule is still known"
+    );
     assert!(schedule.cancel("never").await.unwrap());
     assert!(!schedule.cancel("never").await.unwrap());
-    // In the past it is due at once.
+    // A schedule in the past fires at once.
     schedule.add(now, "late").await.unwrap();
     let late = async || (payloads(&home).await.len() == 41).then_some(());
     eventually(late).await.unwrap();
@@ -76,7 +75,7 @@ async fn scheduled_records_appear_once_in_the_order_of_their_times_through_kills
 }
 
 #[tokio::test]
-async fn a_batch_of_acks_finishes_what_stands_and_names_what_does_not() {
+async fn a_batch_of_acks_settles_valid_claims_and_returns_the_others() {
     let home = home();
     let node = home.start().await.unwrap();
     home.ok(&["stream", "create", STREAM]).await.unwrap();
@@ -92,7 +91,7 @@ async fn a_batch_of_acks_finishes_what_stands_and_names_what_does_not() {
     let records = group.poll(0, &options).await.unwrap();
     assert_eq!(records.len(), 60);
     let claims: Vec<Claim> = records.iter().map(claim).collect();
-    // Another consumer's claims are not his to finish.
+    // A consumer cannot acknowledge another consumer's claims.
     let foreign = group.ack(0, &claims, Some("w2")).await.unwrap();
     assert_eq!(foreign.len(), 60);
     let (odd, even): (Vec<Claim>, Vec<Claim>) =
@@ -101,7 +100,7 @@ async fn a_batch_of_acks_finishes_what_stands_and_names_what_does_not() {
     let node = restarted(&home, node).await;
     let client = node.client().await.unwrap();
     let group = client.group(STREAM, "g").unwrap();
-    // Nobody got them since, so their deliveries can still be finished.
+    // The records have not been redelivered, so the old claims are still valid.
     assert_eq!(group.ack(0, &even[..10], Some("w1")).await.unwrap(), []);
     let mut left = Vec::new();
     loop {

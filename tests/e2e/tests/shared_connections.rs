@@ -1,9 +1,6 @@
-//! Many people over one connection, as a gateway serves them: each stream is judged by its own token.
+//! Tests several users on one connection, as a gateway has them. Each QUIC stream is authorised by its own token.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +13,7 @@ use felix_e2e::{Home, Node};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// What has not happened after this long does not happen.
+/// Far longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn started() -> (Home, Node) {
@@ -34,7 +31,7 @@ async fn two(home: &Home, node: &Node, alice: TokenSource) -> (Client, Client) {
 }
 
 #[tokio::test]
-async fn two_people_on_one_connection_do_what_each_may_and_no_more() {
+async fn two_users_on_one_connection_each_have_their_own_permissions() {
     let (home, node) = started().await;
     let token = revocation::alice(&home, &node).await.unwrap();
     let before = node.metric("felix_broker_connections").await.unwrap();
@@ -46,20 +43,20 @@ async fn two_people_on_one_connection_do_what_each_may_and_no_more() {
         let event = timeout(PATIENCE, events.next()).await.unwrap().unwrap();
         assert_eq!(event.unwrap().payload, expected.as_bytes());
     }
-    // She reads caches, and writes none.
+    // Alice may read caches but not write them.
     dev.cache("rooms").unwrap().put("1", "a").await.unwrap();
     let rooms = alice.cache("rooms").unwrap();
     assert!(rooms.get("1").await.unwrap().is_some());
     let refused = rooms.put("1", "b").await.unwrap_err();
     assert!(refused.to_string().contains("cache.write"), "{refused}");
-    // A refusal ends nothing.
+    // A refusal does not close her client.
     alice.publish("orders", "again").await.unwrap();
     let connections = node.metric("felix_broker_connections").await.unwrap();
     assert!(connections <= before + 1.0, "{connections} connections");
 }
 
 #[tokio::test]
-async fn whoever_leaves_a_shared_connection_leaves_it_to_the_others() {
+async fn closing_one_client_leaves_a_shared_connection_open_for_the_others() {
     let (home, node) = started().await;
     let token = revocation::alice(&home, &node).await.unwrap();
     let (dev, alice) = two(&home, &node, TokenSource::fixed(token.as_str())).await;
@@ -74,7 +71,7 @@ async fn whoever_leaves_a_shared_connection_leaves_it_to_the_others() {
 }
 
 #[tokio::test]
-async fn an_idle_person_who_is_revoked_is_noticed_at_his_token_source_and_others_go_on() {
+async fn a_revoked_idle_client_asks_for_a_new_token_and_others_are_unaffected() {
     let (home, node) = started().await;
     let token = revocation::alice(&home, &node).await.unwrap();
     let (asked, again) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
@@ -85,7 +82,9 @@ async fn an_idle_person_who_is_revoked_is_noticed_at_his_token_source_and_others
             if !first {
                 again.notify_one();
             }
-            let token = first.then(|| token.clone()).ok_or("there is no other");
+            let token = first
+                .then(|| token.clone())
+                .ok_or("there is no second token");
             async move { token }
         }
     });

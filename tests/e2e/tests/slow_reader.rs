@@ -3,7 +3,7 @@
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::collections::BTreeSet;
@@ -14,10 +14,10 @@ use felix_e2e::raw::{Listener, Wire};
 use felix_e2e::{Home, Node, eventually};
 use felix_wire::message::{Message, Start, Subscribe};
 
-/// Large, so that what is in flight inside QUIC is soon a small part of it.
+/// Large, so that QUIC's buffers soon hold only a small part of the backlog.
 const PAYLOAD_BYTES: usize = 256 * 1024;
 
-/// Between two records while the stopped reader catches up: few enough not to overflow it again.
+/// The pause between records while the stopped reader catches up. It is long enough to avoid another overflow.
 const TRICKLE: Duration = Duration::from_millis(50);
 
 fn home() -> Home {
@@ -68,7 +68,7 @@ async fn a_durable_stream_keeps_everything_for_a_reader_that_stopped() {
     let client = node.client().await.unwrap();
     let mut beside = client.subscribe("orders").await.unwrap();
     for expected in 0..RECORDS {
-        // Each is acknowledged and delivered to the other before the next: nobody waits for the stopped one.
+        // Each record is acknowledged and delivered before the next, so neither client waits for the stopped reader.
         let published = client.publish("orders", payload(expected)).await.unwrap();
         assert_eq!(published.offset, Some(expected));
         let event = beside.next().await.unwrap().unwrap();
@@ -95,19 +95,19 @@ async fn a_durable_stream_keeps_everything_for_a_reader_that_stopped() {
 }
 
 #[tokio::test]
-async fn an_in_memory_stream_that_drops_the_new_tells_how_many_were_lost() {
+async fn an_in_memory_stream_with_drop_new_reports_how_many_records_were_lost() {
     let seen = overflow("drop_new").await;
-    // What was owed before the overflow is there without a hole.
+    // The records queued before the overflow arrive without a gap.
     let first: Vec<u64> = seen.iter().copied().take(100).collect();
     assert_eq!(first, (0..100).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn an_in_memory_stream_that_drops_the_old_tells_how_many_were_lost() {
+async fn an_in_memory_stream_with_drop_old_reports_how_many_records_were_lost() {
     overflow("drop_old").await;
 }
 
-/// Overflows a reader that stopped and reads on afterwards. Gives what it saw.
+/// Overflows a stopped reader's queue, lets it catch up, and returns the numbers that it received.
 async fn overflow(policy: &str) -> BTreeSet<u64> {
     let home = home();
     let node = home.start().await.unwrap();
@@ -138,9 +138,12 @@ async fn overflow(policy: &str) -> BTreeSet<u64> {
                 break;
             }
         }
-        assert!(published < 2_000, "nothing is lost and nothing is bounded");
+        assert!(
+            published < 2_000,
+            "the stopped reader's queue never overflowed"
+        );
     }
-    // It reads on, beside a trickle of records, until it is at the tail.
+    // The reader catches up while records keep trickling in.
     let mut trickle = tokio::time::interval(TRICKLE);
     let mut seen = BTreeSet::new();
     let mut last = None;
@@ -154,7 +157,10 @@ async fn overflow(policy: &str) -> BTreeSet<u64> {
                 continue;
             }
         };
-        assert_eq!(batch.base_offset, None, "an offset of an in-memory stream");
+        assert_eq!(
+            batch.base_offset, None,
+            "an in-memory stream must not show offsets"
+        );
         for event in batch.events() {
             let found = number(&event.payload);
             assert!(
@@ -175,7 +181,7 @@ async fn overflow(policy: &str) -> BTreeSet<u64> {
         (metric >= lost as f64).then_some(metric)
     });
     assert_eq!(metric.await, Some(lost as f64));
-    // The one beside it lost nothing.
+    // The other reader lost nothing.
     assert_eq!(beside.lost(), 0);
     node.stop().await.unwrap();
     seen

@@ -1,11 +1,11 @@
-//! What a node makes of peers that it does not know, and of requests that it does not serve.
+//! Tests how a node treats unauthenticated peers and unsupported requests.
 
 #![expect(
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use felix_e2e::raw::{Target, Wire, offer};
@@ -52,7 +52,7 @@ async fn one_port_takes_clients_with_and_without_the_protocol_name_and_refuses_o
 }
 
 #[tokio::test]
-async fn a_stream_that_does_not_begin_with_auth_is_refused_by_name_and_ended() {
+async fn a_stream_that_does_not_begin_with_auth_is_refused_and_ended() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;
@@ -69,14 +69,14 @@ async fn a_stream_that_does_not_begin_with_auth_is_refused_by_name_and_ended() {
     let answer = stream.message().await.unwrap();
     assert_eq!(code(answer), Some(Code::Unauthenticated));
     stream.incoming.ended().await.unwrap();
-    // The connection is not to blame.
+    // The connection stays usable.
     still_serves(&mut wire.authenticated().await.unwrap()).await;
     assert!(home.payloads("orders").await.unwrap().is_empty());
     node.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_long_frame_of_a_stranger_is_refused_before_its_payload_is_sent() {
+async fn an_oversized_frame_before_auth_is_refused_from_its_header() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;
@@ -85,19 +85,19 @@ async fn a_long_frame_of_a_stranger_is_refused_before_its_payload_is_sent() {
         length,
     };
     let mut stream = wire.open().await.unwrap();
-    // Only the header: whoever waits for the payload waits for ever.
+    // Send only the header. A broker that waited for the payload would hang.
     stream.write(&header(64 * 1024 + 1).encode()).await.unwrap();
     let refused = failure(stream.message().await.unwrap());
     assert_eq!(refused.code(), Some(Code::InvalidRequest), "{refused:?}");
     stream.incoming.ended().await.unwrap();
-    // Of the very limit, it is read, and then it is no message.
+    // A frame exactly at the limit is read, and then refused as an invalid message.
     let mut stream = wire.open().await.unwrap();
     stream.write(&header(64 * 1024).encode()).await.unwrap();
     stream.write(&[b'x'; 64 * 1024]).await.unwrap();
     let refused = failure(stream.message().await.unwrap());
     assert_eq!(refused.code(), Some(Code::InvalidRequest), "{refused:?}");
     assert!(!refused.message.contains("65536"), "{refused:?}");
-    // Somebody known may send more.
+    // An authenticated client may send larger frames.
     let mut stream = wire.authenticated().await.unwrap();
     let target = Target {
         stream: "orders",
@@ -151,7 +151,7 @@ async fn a_second_auth_is_refused_and_the_stream_goes_on() {
 }
 
 #[tokio::test]
-async fn a_client_older_than_negotiation_is_answered_with_ok_and_with_words_it_reads() {
+async fn a_client_that_predates_negotiation_gets_only_answers_it_understands() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;
@@ -174,18 +174,21 @@ async fn a_client_older_than_negotiation_is_answered_with_ok_and_with_words_it_r
     let ask = json!({"type": "stream_read", "tenant_id": "dev", "namespace": "default",
         "stream": "nothing", "shard": 0, "from": 0, "request_id": 9});
     let refused = failure(stream.ask_json(&ask).await.unwrap());
-    assert_eq!(refused.code, None, "a code for a client that reads none");
+    assert_eq!(
+        refused.code, None,
+        "a client that cannot read codes got one"
+    );
     node.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn one_address_gets_as_many_connections_as_it_may_and_one_more_when_one_goes() {
+async fn the_connection_limit_per_address_is_enforced() {
     let home = home().variable("FELIX_MAX_CONNECTIONS_PER_IP", "3");
     limited_to_three(&home).await;
 }
 
 #[tokio::test]
-async fn all_addresses_together_get_as_many_connections_as_they_may() {
+async fn the_total_connection_limit_is_enforced() {
     let home = home().variable("FELIX_MAX_CLIENT_CONNECTIONS", "3");
     limited_to_three(&home).await;
 }
@@ -212,14 +215,14 @@ async fn limited_to_three(home: &Home) {
             .unwrap(),
         1.0
     );
-    // Those who are in do not notice.
+    // Existing connections are unaffected.
     still_serves(&mut open[0].authenticated().await.unwrap()).await;
     open.pop().unwrap().close().await;
     let ready = node.ready();
     let again = eventually(|| async { Wire::connect(ready).await.ok() }).await;
     still_serves(
         &mut again
-            .expect("a place is free")
+            .expect("a connection slot is free again")
             .authenticated()
             .await
             .unwrap(),
@@ -232,11 +235,11 @@ async fn limited_to_three(home: &Home) {
 }
 
 #[tokio::test]
-async fn a_connection_on_which_nobody_says_who_he_is_is_closed_with_code_one() {
+async fn a_connection_that_never_authenticates_is_closed_with_code_one() {
     let home = home();
     let node = home.start().await.unwrap();
     let silent = wire(&node).await;
-    // Half a frame is no word either.
+    // Half a frame does not stop the timeout.
     let mut half = silent.open().await.unwrap();
     half.write(b"FLX1").await.unwrap();
     let known = wire(&node).await;
@@ -252,17 +255,17 @@ async fn a_connection_on_which_nobody_says_who_he_is_is_closed_with_code_one() {
         node.metric("felix_quic_auth_timeout_total").await.unwrap(),
         1.0
     );
-    // One that spoke up stays, however quiet it is afterwards.
+    // An authenticated connection stays open even when idle.
     still_serves(&mut stream).await;
     node.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn strangers_streams_wait_for_each_other_and_not_for_ever() {
+async fn unauthenticated_streams_over_the_limit_wait_for_their_turn() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;
-    // As many as are read at once, each with the beginning of a frame.
+    // Open as many streams as the broker reads at once, each with a partial frame.
     let mut waiting = Vec::new();
     for _ in 0..16 {
         let mut stream = wire.open().await.unwrap();
@@ -271,7 +274,7 @@ async fn strangers_streams_wait_for_each_other_and_not_for_ever() {
     }
     let mut next = wire.open().await.unwrap();
     next.say(as_auth(&node, &node.ready().token)).await.unwrap();
-    // The first ones end, each in its way; then the next one's turn comes.
+    // End those streams in two different ways, so that the next one gets its turn.
     for (index, mut stream) in waiting.into_iter().enumerate() {
         if index % 2 == 0 {
             stream.finish().unwrap();
@@ -286,7 +289,7 @@ async fn strangers_streams_wait_for_each_other_and_not_for_ever() {
     let answer = next.message().await.unwrap();
     assert!(matches!(answer, Message::AuthOk(_)), "{answer:?}");
     still_serves(&mut next).await;
-    // Streams that are known do not count: forty of them at once are usual.
+    // Authenticated streams do not count toward the limit. Forty at once is normal.
     let mut many = Vec::new();
     for _ in 0..40 {
         many.push(wire.authenticated().await.unwrap());
@@ -298,7 +301,7 @@ async fn strangers_streams_wait_for_each_other_and_not_for_ever() {
 }
 
 #[tokio::test]
-async fn an_announcement_on_a_one_way_stream_is_taken_and_makes_the_connection_known() {
+async fn auth_on_a_one_way_stream_authenticates_the_connection() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;
@@ -316,7 +319,7 @@ async fn an_announcement_on_a_one_way_stream_is_taken_and_makes_the_connection_k
         .await
         .unwrap();
     announce.finish().unwrap();
-    // A stranger, opened after the announcement, would be closed with the connection.
+    // Open an unauthenticated connection later. If the auth was ignored, the first one times out before it.
     let closed = wire.connection.closed();
     tokio::pin!(closed);
     let other = self::wire(&node).await;
@@ -324,14 +327,14 @@ async fn an_announcement_on_a_one_way_stream_is_taken_and_makes_the_connection_k
         closed = &mut closed => Err(closed),
         closed = other.connection.closed() => Ok(closed),
     };
-    // The connection opened later is gone first: the announced one was known.
+    // The later connection closed first, so the first one was authenticated.
     assert!(outcome.is_ok(), "{outcome:?}");
     still_serves(&mut wire.authenticated().await.unwrap()).await;
     node.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_request_nobody_knows_is_answered_with_its_own_name() {
+async fn an_unknown_request_is_answered_as_unsupported_with_its_name() {
     let home = home();
     let node = home.start().await.unwrap();
     let wire = wire(&node).await;

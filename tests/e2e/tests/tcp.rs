@@ -1,4 +1,4 @@
-//! What is particular to TCP. The steps `over-tcp` and `long-over-tcp` also run the other tests over it.
+//! Tests behaviour specific to TCP. The steps `over-tcp` and `long-over-tcp` also run the other tests over TCP.
 
 use std::future::poll_fn;
 use std::net::{TcpListener, UdpSocket};
@@ -69,7 +69,7 @@ async fn a_broker_whose_tcp_port_is_taken_warns_and_serves_quic() -> Outcome {
 }
 
 #[tokio::test]
-async fn a_socket_that_says_nothing_is_closed() -> Outcome {
+async fn a_silent_socket_is_closed() -> Outcome {
     let home = home()?;
     let node = home.start().await?;
     let mut silent = TcpStream::connect(node.ready().brokers.concat()).await?;

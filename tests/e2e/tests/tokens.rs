@@ -1,9 +1,9 @@
-//! Which tokens open what, and what the others are told.
+//! Tests what tokens permit, and what refused clients are told.
 
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "a test may panic"
 )]
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -32,7 +32,7 @@ fn as_auth(node: &Node, token: &str) -> Auth {
 }
 
 #[tokio::test]
-async fn every_bad_token_is_refused_with_a_word_of_its_own() {
+async fn every_bad_token_is_refused_with_a_specific_reason() {
     let home = home();
     let node = home.start().await.unwrap();
     let good = node.ready().token.clone();
@@ -64,12 +64,12 @@ async fn every_bad_token_is_refused_with_a_word_of_its_own() {
         assert_eq!(refused.reason(), Some(reason), "{refused:?}");
         stream.incoming.ended().await.unwrap();
     }
-    // A tenant that does not exist is spoken of as one whose key is not known.
+    // An unknown tenant gets the same reason as an unknown key.
     let mut stream = wire.open().await.unwrap();
     let auth = offer().auth("nobody", good.as_str());
     let refused = failure(stream.ask(auth).await.unwrap());
     assert_eq!(refused.reason(), Some("token_unknown_key"), "{refused:?}");
-    // The client says it in a type of its own, at once.
+    // Our client reports the refusal at once, when it connects.
     let failed = node.client_with(&stranger).await.unwrap_err();
     assert!(failed.to_string().contains("unauthenticated"), "{failed}");
     still_serves(&mut wire.authenticated().await.unwrap()).await;
@@ -91,7 +91,7 @@ async fn a_token_that_has_run_out_is_refused() {
             answer => Some(failure(answer)),
         }
     });
-    let refused = refused.await.expect("the token runs out");
+    let refused = refused.await.expect("the token expires");
     assert_eq!(refused.code(), Some(Code::Unauthenticated));
     assert_eq!(refused.reason(), Some("token_expired"), "{refused:?}");
 }
@@ -114,7 +114,7 @@ async fn a_token_of_another_tenant_opens_nothing_of_this_one() {
     let mut stream = wire.open().await.unwrap();
     let refused = failure(stream.ask(as_auth(&node, token)).await.unwrap());
     assert_eq!(refused.code(), Some(Code::Unauthenticated), "{refused:?}");
-    // With its own tenant it is welcome, and may still not name the other.
+    // The token works for its own tenant, but still cannot reach the other one.
     let mut stream = wire.open().await.unwrap();
     let answer = stream.ask(offer().auth("other", token)).await.unwrap();
     assert!(matches!(answer, Message::AuthOk(_)), "{answer:?}");
@@ -178,7 +178,7 @@ async fn a_token_allows_what_it_says_and_nothing_else() {
         let answer = stream.ask_json(ask).await.unwrap();
         assert_eq!(code(answer), Some(Code::Forbidden), "{ask}");
     }
-    // Another stream is out of reach, whether it exists or not, in the same words.
+    // The refusal for another stream is the same whether or not that stream exists.
     home.ok(&["stream", "create", "secret"]).await.unwrap();
     let mut said = Vec::new();
     for name in ["secret", "absent"] {
@@ -225,7 +225,7 @@ fn header_of(token: &str) -> serde_json::Value {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).unwrap()).unwrap()
 }
 
-/// A token for tenant `dev` that says everything right, signed by nobody in particular.
+/// A token for tenant `dev` with valid claims, signed by an unknown key.
 fn stranger_token() -> String {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)

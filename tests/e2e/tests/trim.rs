@@ -1,9 +1,6 @@
 //! `trim_before` of the published protocol.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use felix_e2e::raw::Wire;
 use felix_e2e::{Home, Node};

@@ -1,9 +1,9 @@
-//! What a person is told who asks for something that is not there or not allowed.
+//! Tests the errors that the command line gives for misspelt names and invalid input.
 
 use felix_e2e::Home;
 
 #[tokio::test]
-async fn a_misspelt_stream_fails_at_once_with_the_close_name() {
+async fn a_misspelt_stream_fails_at_once_and_suggests_the_right_name() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
     for command in ["sub", "read"] {
@@ -32,7 +32,7 @@ async fn a_name_of_dots_reaches_no_other_route() {
 }
 
 #[tokio::test]
-async fn a_command_line_that_makes_no_sense_is_told_apart_from_a_refusal() {
+async fn a_usage_error_has_its_own_exit_status() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let output = home.felixctl(&["pub"]).await.unwrap();
     assert_eq!(output.status.code(), Some(2));

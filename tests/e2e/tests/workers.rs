@@ -1,9 +1,6 @@
-//! Work queues as their users meet them: `felixctl group` and the Rust client against a real node.
+//! Tests work queues through `felixctl group` and the Rust client, against a real node.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that meets anything else has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -177,7 +174,7 @@ async fn retries_follow_the_policy_of_the_group_after_a_crash() {
 }
 
 #[tokio::test]
-async fn an_impossible_policy_is_refused_by_value_and_changes_nothing() {
+async fn an_invalid_policy_is_refused_with_the_bad_value_and_changes_nothing() {
     let queue = Queue::with_jobs(0).await;
     for (flag, value) in [
         ("attempts", "0"),
@@ -198,7 +195,7 @@ async fn an_impossible_policy_is_refused_by_value_and_changes_nothing() {
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("attempts is 0"), "{refused}");
-    // The refusal answered only its own request: the same client goes on.
+    // The refusal affects only that request, so the same client still works.
     assert_eq!(queue.client.groups("orders", 0).await.unwrap(), []);
 }
 
@@ -216,7 +213,7 @@ async fn a_misspelt_group_is_not_found_and_the_right_one_is_suggested() {
 }
 
 #[tokio::test]
-async fn a_time_that_is_cut_is_reported() {
+async fn a_duration_over_the_limit_is_capped_with_a_warning() {
     let queue = Queue::with_jobs(1).await;
     for line in [
         "poll --visibility 2d",
@@ -232,7 +229,7 @@ async fn a_time_that_is_cut_is_reported() {
 }
 
 #[tokio::test]
-async fn redrive_moves_every_dead_letter_and_a_cut_list_says_so() {
+async fn redrive_moves_every_dead_letter_and_a_truncated_list_says_so() {
     let Queue {
         node: _node,
         home,

@@ -1,4 +1,4 @@
-//! A connection to a Kafka listener: one request after the other, each with its answer.
+//! A connection to a Kafka listener that sends one request at a time.
 
 use bytes::{Bytes, BytesMut};
 use felix_model::{BatchBuilder, BatchOptions};
@@ -10,7 +10,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-/// Version of Produce that is asked.
+/// The version of Produce to send.
 const PRODUCE: i16 = 9;
 
 pub(crate) struct Wire(TcpStream);
@@ -47,7 +47,7 @@ impl Wire {
         Some(A::decode(&mut answer, version).unwrap())
     }
 
-    /// What is said of a record that is produced to a topic: 0, or the number of the error.
+    /// Produces one record to a topic and returns the Kafka error code, or 0.
     pub(crate) async fn produce(&mut self, topic: &str, text: &str) -> i16 {
         let mut batch = BatchBuilder::new(BatchOptions::default());
         batch.push(1, None, Some(text.as_bytes()), &[]).unwrap();
