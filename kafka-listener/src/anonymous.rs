@@ -1,4 +1,4 @@
-//! Who connections from this machine are without a login, in a process that embeds the listener for development.
+//! Gives local connections an identity without a login, in a process that embeds the listener for development.
 
 use std::sync::Arc;
 
@@ -12,31 +12,31 @@ use crate::names::Names;
 use crate::upstream::Upstream;
 use crate::who::{Logins, Tokens, Who};
 
-/// Who connections from this machine are without a login. For development: only a process that embeds the listener
-/// can have it so.
+/// The identity of local connections that have not logged in. It is meant for development, and only a process that
+/// embeds the listener can set it.
 #[derive(Debug)]
 pub struct Anonymous {
     /// The tenant.
     pub tenant: String,
-    /// Token for brokers. Whoever gave it holds another one in time.
+    /// The token for brokers. The embedding process replaces it before it expires.
     pub token: Held,
-    /// Token for the control plane, likewise.
+    /// The token for the control plane. The embedding process replaces it too.
     pub controlplane_token: Held,
 }
 
-/// The one without a name, as he is now.
+/// The current login of anonymous connections.
 #[derive(Debug)]
-pub(crate) struct Nameless {
+pub(crate) struct AnonymousLogin {
     given: Anonymous,
     tenant: TenantId,
     now: Mutex<(Arc<str>, Arc<Who>)>,
 }
 
-impl Nameless {
-    /// Finds out who he is.
+impl AnonymousLogin {
+    /// Verifies the anonymous token.
     ///
     /// # Errors
-    /// [`StartRefused::Anonymous`] when his token is not good.
+    /// [`StartRefused::Anonymous`] if the tenant name or the token is invalid.
     pub(crate) fn new(
         given: Anonymous,
         names: &Names,
@@ -49,15 +49,15 @@ impl Nameless {
         Ok(Self { given, tenant, now })
     }
 
-    /// Who he is now: with another token he is another one, whose login stands longer. Until the keys are known here
-    /// that verify it he stays who he was, and his connections end as his login does.
+    /// Returns the current login. A replaced token gives a new login, which expires later. Until the listener has the
+    /// keys to verify the new token, it keeps the old login, whose connections close when it expires.
     pub(crate) fn who(&self, names: &Names, upstream: &Upstream) -> Arc<Who> {
         let mut now = self.now.lock();
         if *self.given.token.token() != *now.0 {
             match who(&self.given, &self.tenant, names, upstream) {
                 Ok(other) => *now = other,
                 Err(error) => {
-                    tracing::warn!(%error, "the next token of connections without a login is not good yet");
+                    tracing::warn!(%error, "cannot verify the new anonymous token yet; keeping the old one");
                 }
             }
         }
@@ -78,5 +78,5 @@ fn who(
         broker: Arc::clone(&token),
         control: Some(given.controlplane_token.token()),
     };
-    Ok((token, Logins::nameless(principal, tokens, upstream)))
+    Ok((token, Logins::anonymous(principal, tokens, upstream)))
 }

@@ -1,4 +1,4 @@
-//! Everything an operator can decide about a Kafka listener: defaults, then the file, then the environment.
+//! The listener's configuration. The file overrides the defaults, and the environment overrides the file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where Kafka clients connect (TCP). Port 0 picks a free one.
+    /// The TCP address for Kafka clients. Port 0 picks a free one.
     pub listen: SocketAddr,
-    /// The `host:port` that clients are told in metadata; the listen address when absent. Set it when clients reach
-    /// the listener under another name or through a NAT.
+    /// The `host:port` that Metadata responses give to clients. Defaults to the listen address. Set it when clients
+    /// reach the listener under another name or through a NAT.
     pub advertise: Option<String>,
-    /// Where `/live`, `/ready` and `/metrics` answer over plain HTTP without authentication: keep it private.
+    /// The address of `/live`, `/ready` and `/metrics`. They use plain HTTP without authentication, so keep it private.
     pub metrics_listen: SocketAddr,
-    /// Brokers to begin with, `host:port`; more are learned from them. In the environment with commas between.
+    /// Seed brokers, as `host:port`. The listener discovers the others from them. Comma-separated in the environment.
     #[serde(deserialize_with = "list")]
     pub brokers: Vec<String>,
-    /// PEM file with the roots for the certificates of brokers and of an https control plane. Absent: the machine's own for
-    /// brokers, and of control planes only plain http on loopback is trusted.
+    /// PEM file of root certificates for verifying brokers and an https control plane. Without it, brokers are verified
+    /// with the system's roots, and the control plane must use plain http on loopback.
     pub broker_ca: Option<PathBuf>,
-    /// Name in the brokers' certificates, when it is not the one they are reached by.
+    /// The name in the brokers' certificates, if it differs from their host name.
     pub broker_name: Option<String>,
     /// PEM certificate chain that the listener presents to brokers, and to an https control plane that asks for one. Read
     /// again for every connection to a broker.
@@ -35,24 +35,25 @@ pub struct Config {
     pub controlplane_url: String,
     /// File that holds this listener's token for the control plane.
     pub node_token_file: Option<PathBuf>,
-    /// File that holds a refresh token of the token above. The listener renews the token at two thirds of its life and
-    /// writes the next refresh token there each time, readable by its owner only. Without it somebody else renews.
+    /// File that holds a refresh token for `node_token_file`. The listener renews its token after two thirds of the
+    /// token's lifetime, and writes each new refresh token to this file, readable only by its owner. Without it,
+    /// another process must renew the token.
     pub node_refresh_token_file: Option<PathBuf>,
     /// PEM certificate chain shown to clients. Without it the listener speaks plain TCP, on loopback only.
     pub tls_cert: Option<PathBuf>,
     /// PEM private key of `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// `true`: plain TCP is served beyond loopback, where anybody on the way reads passwords and tokens. For
-    /// networks that are encrypted below.
+    /// `true` allows plain TCP on addresses other than loopback. Passwords and tokens then travel unencrypted, so use
+    /// it only on a network that encrypts its traffic.
     #[serde(deserialize_with = "flag")]
     pub plaintext: bool,
-    /// `true`: a topic that a client asks for and that does not exist is made, if the client allows it and may.
+    /// `true` creates a missing topic when a client asks for it, if the client allows auto-creation and has permission.
     #[serde(deserialize_with = "flag")]
     pub auto_create_topics: bool,
-    /// Client connections of one remote address. Raise it when many clients sit behind one NAT.
+    /// Maximum client connections from one IP address. Raise it when many clients sit behind one NAT.
     pub connections_per_ip: usize,
-    /// Bytes of requests that are read and not answered yet, over all connections; one tenant has half of it at most. Reading
-    /// waits when it is spent.
+    /// Maximum bytes of unanswered requests, across all connections. One tenant may use at most half. At the limit, the
+    /// listener stops reading.
     #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: usize,
 }
@@ -108,10 +109,10 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
 /// Why the configuration was refused. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigRefused {
-    /// A key or the file.
+    /// The file cannot be read, or a key is invalid.
     #[error(transparent)]
     Load(#[from] LoadRefused),
-    /// Two settings do not go together.
+    /// A setting is out of range or conflicts with another.
     #[error("{0}")]
     Conflict(&'static str),
 }
@@ -120,14 +121,14 @@ impl Config {
     /// Reads defaults, then the file, then the environment. Later wins.
     ///
     /// # Errors
-    /// [`ConfigRefused`] names the key and where it stands.
+    /// [`ConfigRefused`] names the invalid key and where it was set.
     pub fn load(file: Option<&Path>) -> Result<Self, ConfigRefused> {
         let config: Self = felix_process::load(file, ENVIRONMENT)?;
         config.check()?;
         Ok(config)
     }
 
-    /// Refuses settings that do not go together.
+    /// Refuses settings that are out of range or conflict.
     pub fn check(&self) -> Result<(), ConfigRefused> {
         let conflict = |wrong: bool, what| {
             if wrong {
@@ -148,7 +149,10 @@ impl Config {
             self.tls_cert.is_none() && !self.plaintext && !self.listen.ip().is_loopback(),
             "without tls_cert only loopback is served: set tls_cert and tls_key, or plaintext = true",
         )?;
-        conflict(self.brokers.is_empty(), "brokers must name at least one")?;
+        conflict(
+            self.brokers.is_empty(),
+            "brokers must name at least one broker",
+        )?;
         conflict(
             self.connections_per_ip == 0,
             "connections_per_ip must be at least 1",
@@ -159,7 +163,7 @@ impl Config {
         )
     }
 
-    /// The result as TOML, as `--print-config` shows it. It holds paths of secrets, never secrets.
+    /// The configuration as TOML, as `--print-config` shows it. It holds paths of secrets, never secrets.
     pub fn to_toml(&self) -> String {
         felix_process::to_toml(self)
     }
@@ -178,7 +182,7 @@ impl Config {
     }
 }
 
-/// The variable that names the file itself.
+/// The variable that names the configuration file.
 const CONFIG: &str = "FELIX_KAFKA_CONFIG";
 
 #[cfg(test)]
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_are_a_list_in_the_file_and_have_commas_between_in_the_environment() {
+    fn brokers_can_be_a_list_or_a_comma_separated_string() {
         for text in [
             "brokers = ['a:5000', 'b:5000']",
             "brokers = 'a:5000, b:5000'",
@@ -224,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn there_are_no_more_keys_than_a_person_keeps_in_mind() {
-        // Fifteen, and the certificate with its key (docs/adr/0029).
+    fn the_configuration_has_at_most_17_keys() {
+        // The budget is fifteen keys, plus the client certificate and its key (docs/adr/0029).
         assert!(ENVIRONMENT.len() <= 17, "{}", ENVIRONMENT.len());
     }
 
     #[test]
-    fn a_certificate_for_brokers_comes_with_its_key() {
+    fn client_cert_requires_client_key() {
         let half = from_toml("client_cert = 'a.pem'").unwrap();
         let refused = half.check().unwrap_err().to_string();
         assert!(refused.contains("client_key"), "{refused}");
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_can_be_read_back() {
+    fn the_printed_configuration_can_be_read_back() {
         let config = Config {
             advertise: Some("kafka.example:9092".into()),
             ..Config::default()
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_nobody_reads_is_found() {
+    fn an_unknown_variable_is_reported() {
         let set = ["FELIX_KAFKA_BIND", "FELIX_KAFKA_BIN", CONFIG].map(String::from);
         assert_eq!(
             Config::unknown_variables(set.into_iter()),

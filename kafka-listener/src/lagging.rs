@@ -1,4 +1,4 @@
-//! Learns from the control plane which copies are not current, for the in-sync lists in Metadata.
+//! Asks the control plane which replicas are lagging, for the in-sync lists in Metadata.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use tokio::time::{Instant, timeout};
 /// How long an answer is used. Leaders report about as often.
 const KEPT: Duration = Duration::from_secs(1);
 /// How long Metadata waits for the control plane.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the last answer is used after a failure.
 const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 pub(crate) type Copies = HashSet<(ResourceId, ShardIndex, BrokerId)>;
 
-/// Asks only while clients ask for Metadata.
+/// Caches the lagging replicas. It calls the control plane only when a client asks for Metadata.
 #[derive(Debug)]
 pub(crate) struct Lagging {
     api: Api,
@@ -36,7 +36,7 @@ impl Lagging {
     pub(crate) async fn copies(&self) -> Arc<Copies> {
         let (copies, due) = &mut *self.known.lock().await;
         if *due <= Instant::now() {
-            let answer = timeout(PATIENCE, Box::pin(self.api.lagging_copies())).await;
+            let answer = timeout(TIMEOUT, Box::pin(self.api.lagging_copies())).await;
             *due = Instant::now() + KEPT_AFTER_FAILURE;
             if let Ok(Ok(answer)) = answer {
                 let all = answer.items.iter().flat_map(|it| {

@@ -1,15 +1,15 @@
-//! The Kafka listener: Kafka clients in front, the native protocol behind.
+//! The Kafka listener: translates the Kafka protocol into Felix's native protocol.
 //!
-//! What lives here: connections of Kafka clients and what they send (`conn`, `wire`), their logins (`sasl`), one file
-//! for each request that is served (`api`), and which stream is which topic (`topics.rs`). Whatever a client asks is
-//! asked of brokers and control plane with the client's own token; the listener decides nothing by itself and keeps
-//! nothing that outlives it, so any number of them can run.
+//! This crate handles client connections (`conn`, `wire`), logins (`sasl`), the supported APIs (`api`, one file each)
+//! and the mapping from topics to streams (`topics.rs`). It forwards each request to the brokers or the control plane
+//! with the client's own token. It makes no decisions of its own and stores nothing, so any number of listeners can
+//! run.
 //!
-//! What never does: records. Batches pass as they are; they are opened by those who read them. And no request is
-//! decoded whose counts and lengths were not held against its bytes before (`wire/guard.rs`).
+//! It never parses records: batches pass through unchanged. It never decodes a request before checking the request's
+//! counts and lengths against its size (`wire/guard.rs`).
 //!
-//! Begin with [`start`], then follow a request: `conn/mod.rs` hears it, `api/mod.rs` finds who answers it, and
-//! `api/produce.rs` or `api/fetch.rs` is what most of them come to.
+//! Begin with [`start`], then follow a request: `conn/mod.rs` reads it, `api/mod.rs` dispatches it, and most requests
+//! end in `api/produce/` or `api/fetch/`.
 
 mod anonymous;
 mod api;

@@ -1,24 +1,24 @@
-//! Bounds that nobody turns: each with the reason for its value.
+//! Fixed limits, each with the reason for its value.
 
 use std::time::Duration;
 
-/// Frame that is read before a connection authenticated. A token of 16 KiB and its framing fit many times.
+/// Largest frame before a connection logs in. It holds a 16 KiB token with plenty to spare.
 pub(crate) const FRAME_BYTES_BEFORE_AUTH: usize = 64 * 1024;
 
-/// Largest frame of an authenticated connection: what librdkafka and the Java client send at most by themselves
-/// (`socket.request.max.bytes` of Kafka).
+/// Largest frame after login. It equals Kafka's `socket.request.max.bytes`, which librdkafka and the Java client stay
+/// within by default.
 pub(crate) const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 /// Largest frame of a request that carries no records: 100,000 partitions of an offset commit fit.
 pub(crate) const CONTROL_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Elements of all arrays of one request together. A fetch of 50,000 partitions has half of it.
+/// Most array elements in one request, in total. A fetch of 50,000 partitions uses half of them.
 pub(crate) const ELEMENTS_PER_REQUEST_MAX: usize = 100_000;
 
-/// Partitions in one answer that names them all, about 200 bytes of memory each. A broker is built for 10,000 shards.
+/// Most partitions in one Metadata response. Each takes about 200 bytes, and a broker is built for 10,000 shards.
 pub(crate) const ANSWER_PARTITIONS_MAX: usize = 100_000;
 
-/// Parts of one request, its topics or groups, that are asked for at the same time.
+/// Most topics or groups of one request that are handled concurrently.
 pub(crate) const GATHERED_AT_ONCE: usize = 64;
 
 /// Topics in one describe call to a broker. The reply fits a frame even if each has the most partitions.
@@ -27,34 +27,32 @@ pub(crate) const DESCRIBED_AT_ONCE: usize = 256;
 /// How long Metadata waits for leader epochs before it reports partitions as leaderless. Clients then ask again.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Requests of one connection that are not answered yet. librdkafka has a million by default and a handful in fact.
+/// Most unanswered requests on one connection. librdkafka allows a million by default, but sends only a few.
 pub(crate) const UNANSWERED_MAX: usize = 64;
 
-/// Answers of one connection that wait to be sent, or for those before them, in bytes, before no more is read from it
-/// and nothing more begins.
+/// Most bytes of unsent responses on one connection. At this limit, the connection stops reading and starting requests.
 pub(crate) const UNSENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Room that is made ahead of what a connection sends. A frame takes memory as its bytes come in.
+/// Buffer space reserved ahead of the received bytes. Beyond it, a frame takes memory only as its bytes arrive.
 pub(crate) const READ_AHEAD_BYTES: usize = 64 * 1024;
 
-/// A frame must be whole this long after its first byte, and after room for it was had, beside what it may take for its
-/// length.
+/// Time for a frame to arrive, counted from its first byte or from its memory reservation. Long frames get extra time.
 pub(crate) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Slowest that a long frame may come in: two megabits a second. The largest one has seven minutes.
+/// Slowest accepted rate for a long frame: two megabits a second. The largest frame gets seven minutes.
 pub(crate) const FRAME_BYTES_PER_SECOND_MIN: usize = 256 * 1024;
 
-/// An answer must make way for this long at most before the connection is given up.
+/// A connection is closed if sending makes no progress for this long.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a client sent before it ended its side is carried out for this long.
+/// How long the listener keeps running a client's requests after the client has closed its side.
 pub(crate) const LEFT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection on which nothing happens is closed after this long, as Kafka does (`connections.max.idle.ms`).
+/// An idle connection is closed after this long, as in Kafka (`connections.max.idle.ms`).
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Client connections in total; more are closed at once. What they may make the listener hold is bounded by itself
-/// (`inflight_bytes`), so this guards descriptors alone, of which there is one for each.
+/// Most client connections; further ones are closed at once. This limits only file descriptors, because
+/// `inflight_bytes` limits memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 
 /// TLS handshake and authentication must be done after this long.
@@ -63,59 +61,59 @@ pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A refused login is answered after this long, so that guessing is slow.
 pub(crate) const REFUSED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// Sessions of fetches that are remembered, over all connections. A fetch without one names all its partitions each time.
+/// Most fetch sessions across all connections. A fetch without a session lists all its partitions each time.
 pub(crate) const FETCH_SESSIONS_MAX: usize = 2_000;
 
-/// Of them those of one tenant.
+/// Most fetch sessions of one tenant.
 pub(crate) const FETCH_SESSIONS_PER_TENANT_MAX: usize = 1_000;
 
-/// Partitions of all fetch sessions together, about 300 bytes each, and of those of one tenant.
+/// Most partitions in all fetch sessions, and in one tenant's sessions. Each takes about 300 bytes.
 pub(crate) const FETCH_SESSIONS_PARTITIONS_MAX: usize = 400_000;
 pub(crate) const FETCH_SESSIONS_PARTITIONS_PER_TENANT_MAX: usize = 200_000;
 
-/// A fetch session that was not used for so long goes when another one needs its room, as Kafka does
+/// A fetch session that is idle for this long may be evicted for a new one, as in Kafka
 /// (`min.incremental.fetch.session.eviction.ms`).
 pub(crate) const FETCH_SESSION_IDLE: Duration = Duration::from_secs(120);
 
-/// Partitions of one fetch session. Without a session a fetch names them all each time.
+/// Most partitions in one fetch session. A larger fetch gets no session.
 pub(crate) const FETCH_SESSION_PARTITIONS_MAX: usize = 10_000;
 
-/// Longest that a fetch waits. Clients ask for half a second; what waits holds an answer back.
+/// Longest wait of a fetch, which delays the responses behind it. Clients usually ask for half a second.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Longest wait of a fetch that spans brokers. Once one of them has records, the calls to the others are abandoned and
 /// linger there for this long.
 pub(crate) const SPLIT_FETCH_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Bytes of one fetch answer, below what the native protocol carries in one frame.
+/// Most bytes in one fetch response. It must fit one frame of the native protocol.
 pub(crate) const FETCH_BYTES_MAX: u32 = 15 * 1024 * 1024;
 
 /// Largest record batch (`max.message.bytes` of Kafka).
 pub(crate) const BATCH_BYTES_MAX: usize = 1_048_588;
 
-/// Largest batch of a stream that allows larger records, below what the native protocol carries in one frame.
+/// Largest batch of a stream that allows larger records. It must fit one frame of the native protocol.
 pub(crate) const BATCH_BYTES_CEILING: usize = 15 * 1024 * 1024;
 
-/// Longest answer to a login, either way.
+/// Largest SASL message.
 pub(crate) const SASL_BYTES_MAX: usize = 32 * 1024;
 
 /// Bytes of an offset's metadata (`offset.metadata.max.bytes` of Kafka).
 pub(crate) const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 
-/// Logins whose connections to brokers are kept for others with the same token.
+/// Most logins that are cached, so that clients with the same token share connections to brokers.
 pub(crate) const LOGINS_SHARED_MAX: usize = 8192;
 
 /// How long a listener that stops waits for accepted requests to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Longest that a refused quota is told to wait.
+/// Longest throttle time that a client is given.
 pub(crate) const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
-/// Longest life of a login before it must be renewed, whatever its token says.
+/// Longest time before a login must be renewed, even if its token lives longer.
 pub(crate) const LOGIN_LIFE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Partitions of a topic that is made without saying how many.
+/// Partitions of a new topic when the client gives no count.
 pub(crate) const PARTITIONS_DEFAULT: u32 = 1;
 
-/// Streams whose names are kept encoded for one login.
+/// Most stream handles, with their encoded names, that one login caches.
 pub(crate) const STREAMS_KEPT_MAX: usize = 4096;

@@ -1,4 +1,4 @@
-//! The life of a listener: start, serve, drain, stop.
+//! Starts, runs and shuts down a listener.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::anonymous::{Anonymous, Nameless};
+use crate::anonymous::{Anonymous, AnonymousLogin};
 use crate::api::fetch::FetchSessions;
 use crate::config::{Config, ConfigRefused};
 use crate::conn::{self, Rooms};
@@ -30,18 +30,18 @@ use crate::routes::Node;
 use crate::upstream::{RootsRefused, Upstream};
 use crate::who::{Logins, Who};
 
-/// How often histograms are folded.
+/// How often the exporter merges histogram samples.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long is waited after the system had no room for a connection.
+/// How long to pause after `accept` fails.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 type Tls = Reloading<Arc<rustls::ServerConfig>>;
 
-/// First byte of a TLS greeting.
+/// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// What all connections of a listener share.
+/// The state that all connections of a listener share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -51,68 +51,68 @@ pub(crate) struct Shared {
     pub(crate) upstream: Upstream,
     pub(crate) logins: Logins,
     pub(crate) fetch_sessions: FetchSessions,
-    /// Bytes of requests that may still be read.
+    /// The memory budget for requests.
     pub(crate) rooms: Rooms,
-    /// The id and address that clients are told.
+    /// The id and address that the listener advertises.
     pub(crate) node: Node,
     /// Cancelled when the listener drains.
     pub(crate) draining: CancellationToken,
-    /// Who a connection from this machine is before it logs in.
-    pub(crate) anonymous: Option<Nameless>,
+    /// The identity of local connections that have not logged in.
+    pub(crate) anonymous: Option<AnonymousLogin>,
     secure: bool,
     serving: AtomicBool,
 }
 
-/// What a listener is started with beside its configuration, by a process that embeds it.
+/// Extra options for a process that embeds the listener.
 #[derive(Debug, Default)]
 pub struct Embedding {
-    /// The listener's token for the control plane, in place of the file the configuration names. Unless there is a
-    /// refresh token beside it, whoever gave it holds another one in time.
+    /// The listener's token for the control plane, used instead of `node_token_file`. Without a refresh token, the
+    /// embedding process must replace it before it expires.
     pub token: Option<Held>,
-    /// The broker in whose process this is: calls reach it without a connection.
+    /// The broker in the same process. Calls reach it without a network connection.
     pub near: Option<Arc<dyn felix_client::Near>>,
-    /// Who needs no login.
+    /// The identity of local connections that have not logged in.
     pub anonymous: Option<Anonymous>,
 }
 
 /// Why a listener did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartRefused {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigRefused),
-    /// The certificate.
+    /// The TLS certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
-    /// Trusted roots.
+    /// The root certificates or the client certificate cannot be read.
     #[error(transparent)]
     Roots(#[from] RootsRefused),
-    /// The control plane.
-    #[error("the catalogue cannot be had from the control plane: {0}")]
+    /// The catalogue could not be fetched.
+    #[error("cannot fetch the catalogue from the control plane: {0}")]
     ControlPlane(#[from] CallFailed),
-    /// The control plane's address.
+    /// The control plane's URL cannot be used.
     #[error("controlplane_url: {0}")]
     Endpoint(String),
-    /// The address that clients are told.
+    /// The advertised address is invalid.
     #[error("advertise: {0:?} is not host:port")]
     Advertise(String),
-    /// The listener's own credential.
+    /// The listener has no usable credential for the control plane.
     #[error("the listener's credential for the control plane: {0}")]
     Credential(#[from] NoCredential),
-    /// The anonymous principal's token.
-    #[error("the token of connections without a login is refused: {0}")]
+    /// The anonymous token is invalid.
+    #[error("the token for anonymous connections was refused: {0}")]
     Anonymous(String),
-    /// A listener.
+    /// A socket cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// A running listener. Dropping it without [`Running::shutdown`] is a crash as far as clients can tell.
+/// A running listener. To clients, dropping it without [`Running::shutdown`] looks like a crash.
 #[derive(Debug)]
 pub struct Running {
     shared: Arc<Shared>,
@@ -156,7 +156,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let logins = Logins::default();
     let anonymous = embedding
         .anonymous
-        .map(|given| Nameless::new(given, &names, &upstream))
+        .map(|given| AnonymousLogin::new(given, &names, &upstream))
         .transpose()?;
     let advertised = config
         .advertise
@@ -192,19 +192,19 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
 }
 
 impl Running {
-    /// Where Kafka clients connect.
+    /// The address that Kafka clients connect to.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where the operator's listener answers.
+    /// The address of `/live`, `/ready` and `/metrics`.
     #[must_use]
     pub fn metrics_address(&self) -> SocketAddr {
         self.metrics_address
     }
 
-    /// Takes no more requests, answers those it has, closes. `true` when all were answered in time.
+    /// Stops reading requests, answers the pending ones and closes. Returns `true` if all were answered in time.
     pub async fn shutdown(self) -> bool {
         self.shared.serving.store(false, Ordering::Relaxed);
         self.shared.draining.cancel();
@@ -235,7 +235,7 @@ impl Running {
 }
 
 impl Running {
-    /// Keeps the listener's own credential fresh, if that is the listener's to do.
+    /// Spawns the task that renews the listener's credential, if it has a refresh token.
     fn keep(&self, credential: Option<Credential>) {
         let Some(credential) = credential else {
             return;
@@ -249,14 +249,14 @@ impl Running {
 }
 
 impl Shared {
-    /// Why no new client should come, if so.
+    /// Fails with the reason if the listener should get no new clients.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if !self.serving.load(Ordering::Relaxed) {
             return Err("the listener is shutting down".into());
         }
         match self.names.state() {
             FollowerState::TooOld { why } => Err(why),
-            // The copy that is held serves on.
+            // While it retries, the listener keeps serving from its copy of the catalogue.
             FollowerState::Following | FollowerState::Retrying { .. } => Ok(()),
         }
     }
@@ -272,11 +272,11 @@ impl Shared {
         self.metrics.ready.set(ready);
     }
 
-    /// Whether a connection may go on without TLS and a login of its own.
+    /// Returns the anonymous login, if one is set, the peer is on loopback and the listener has no TLS.
     pub(crate) fn anonymous_for(&self, peer: SocketAddr) -> Option<Arc<Who>> {
         let near = peer.ip().to_canonical().is_loopback();
-        let nameless = self.anonymous.as_ref().filter(|_| near && !self.secure)?;
-        Some(nameless.who(&self.names, &self.upstream))
+        let anonymous = self.anonymous.as_ref().filter(|_| near && !self.secure)?;
+        Some(anonymous.who(&self.names, &self.upstream))
     }
 }
 
@@ -326,7 +326,7 @@ async fn accept(
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // The system has no room; it has when others close.
+                    // The system is out of resources until other connections close.
                     tracing::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
@@ -339,7 +339,7 @@ async fn accept(
             shared.metrics.connections_refused.increment(1);
             continue;
         };
-        // A small answer must not wait for the acknowledgement of the one before it.
+        // Disable Nagle's algorithm, so that a small response does not wait for the previous one's TCP ack.
         let _ = stream.set_nodelay(true);
         let (shared, tls) = (Arc::clone(&shared), tls.clone());
         connections.spawn(async move {
@@ -382,7 +382,8 @@ async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Arc<Tls>>, share
     }
 }
 
-/// Whether the first byte is that of a TLS greeting; no request of the size it would mean is ever taken.
+/// Whether the first byte starts a TLS handshake. A Kafka request that began with this byte would be over the size
+/// limit.
 async fn greets_with_tls(stream: &TcpStream) -> bool {
     let mut first = [0];
     let peeked = tokio::time::timeout(AUTHENTICATION_TIMEOUT, stream.peek(&mut first)).await;

@@ -14,10 +14,10 @@ const PROGRAM: &str = "felix-kafka";
 #[derive(Debug, Parser)]
 #[command(version, about)]
 struct Cli {
-    /// TOML file; its keys are in docs/reference/configuration.md, and an unknown one is refused.
+    /// TOML configuration file. Its keys are listed in docs/reference/configuration.md; unknown keys are refused.
     #[arg(long, env = "FELIX_KAFKA_CONFIG")]
     config: Option<PathBuf>,
-    /// Shows the configuration that would be used, and stops.
+    /// Print the effective configuration and exit.
     #[arg(long)]
     print_config: bool,
 }

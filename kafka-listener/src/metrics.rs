@@ -1,4 +1,4 @@
-//! What a Kafka listener counts. Labels are bounded: none.
+//! The Kafka listener's metrics. None of them has labels.
 
 use felix_controlplane_client::CredentialEvent;
 
@@ -10,25 +10,25 @@ felix_process::metrics! {
     connections_refused = "counter" "felix_kafka_connections_refused_total"
         "Connections closed at once because a limit was reached.";
     handshake_failures = "counter" "felix_kafka_handshake_failures_total"
-        "TLS handshakes that failed, and TLS greetings on a plain port.";
+        "Failed TLS handshakes, including attempts on a plaintext port.";
     logins_refused = "counter" "felix_kafka_logins_refused_total"
         "Logins whose credentials were refused.";
     sessions_expired = "counter" "felix_kafka_sessions_expired_total"
-        "Connections closed because their login ran out and was not renewed, or was revoked.";
+        "Connections closed because their login expired or was revoked.";
     credential_renewals = "counter" "felix_kafka_node_credential_renewals_total"
         "Renewals of this listener's credential for the control plane.";
     credential_failures = "counter" "felix_kafka_node_credential_failures_total"
-        "Renewals of this listener's credential that failed or were refused. What is known of the catalogue is served on.";
+        "Failed renewals of this listener's credential. The listener keeps serving from its copy of the catalogue.";
     requests = "counter" "felix_kafka_requests_total"
-        "Requests heard.";
+        "Requests received.";
     malformed = "counter" "felix_kafka_requests_malformed_total"
-        "Requests whose bytes are not what the protocol says; the connection is closed.";
+        "Malformed requests. Each one closes its connection.";
     unserved = "counter" "felix_kafka_requests_unserved_total"
-        "Requests of a kind or version that is not served.";
+        "Requests for an unsupported API or version.";
     unencodable = "counter" "felix_kafka_answers_unencodable_total"
-        "Answers that could not be written in the version asked for. A defect: each is logged.";
+        "Responses that could not be encoded in the requested version. Each one is a bug and is logged.";
     throttled = "counter" "felix_kafka_requests_throttled_total"
-        "Requests answered with a time to wait because a quota is used up.";
+        "Requests that were throttled because a quota was used up.";
     produced_batches = "counter" "felix_kafka_produced_batches_total"
         "Record batches accepted from clients.";
     produced_bytes = "counter" "felix_kafka_produced_bytes_total"
@@ -38,9 +38,9 @@ felix_process::metrics! {
     fetched_bytes = "counter" "felix_kafka_fetched_bytes_total"
         "Bytes of record batches handed to clients.";
     fetch_sessions = "gauge" "felix_kafka_fetch_sessions"
-        "Fetch sessions remembered now.";
+        "Fetch sessions open now.";
     request_seconds = "histogram" "felix_kafka_request_seconds"
-        "From hearing a request to its answer being ready, those that wait for records or members included.";
+        "Time from receiving a request until its response is ready, including waits for records or group members.";
     inflight_bytes = "gauge" "felix_kafka_inflight_bytes"
         "Bytes of requests read and not answered yet.";
     ready = "gauge" "felix_kafka_ready_state"
@@ -48,7 +48,7 @@ felix_process::metrics! {
 }
 
 impl Metrics {
-    /// Counts what became of a renewal of the listener's credential.
+    /// Counts a successful or failed renewal of the listener's credential.
     pub(crate) fn credential(&self, event: CredentialEvent) {
         match event {
             CredentialEvent::Renewed => self.credential_renewals.increment(1),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::topics::{NewStream, Topic, Topics, place};
 
-/// Names, through the catalogue this listener follows.
+/// The listener's copy of the catalogue, with each tenant's topics cached.
 #[derive(Debug)]
 pub(crate) struct Names {
     pub(crate) lookups: Lookups,
@@ -41,7 +41,8 @@ impl Names {
         }
     }
 
-    /// Whether half of a partition's replicas or more are down. While the control plane is silent, they may be back.
+    /// Whether at least half of a partition's replicas are down. Returns `false` while the control plane is
+    /// unreachable, because they may have recovered.
     pub(crate) fn lacks_majority(&self, catalogue: &Catalogue, topic: &Topic, shard: u32) -> bool {
         let cluster = catalogue.cluster();
         let Some(assignment) = cluster.assignment(&topic.resource, ShardIndex(shard)) else {
@@ -54,7 +55,7 @@ impl Names {
         2 * live.count() <= assignment.replicas.len() && self.state() == FollowerState::Following
     }
 
-    /// The topics of a tenant as far as they are known here; none for a tenant nobody knows.
+    /// A tenant's topics in the listener's copy of the catalogue. An unknown tenant has none.
     pub(crate) fn topics(&self, tenant: &TenantId) -> Arc<Topics> {
         let catalogue = self.catalogue();
         let Some(entry) = catalogue.tenant(tenant.as_str()) else {
@@ -70,13 +71,13 @@ impl Names {
         topics
     }
 
-    /// Where a topic that does not exist belongs; `None` when no stream can have its name.
+    /// The namespace and stream name for a new topic, or `None` if the name is invalid.
     pub(crate) fn place(&self, tenant: &TenantId, topic: &str) -> Option<NewStream> {
         place(self.catalogue().tenant(tenant.as_str())?, topic).ok()
     }
 
-    /// The topics of a tenant, after asking the control plane if one of these is not known here: what was created a
-    /// moment ago is there. Lookups share their requests, so misspelt names cost one request at a time.
+    /// A tenant's topics. If one of `names` is unknown, refreshes the catalogue first, so that a new topic is found.
+    /// Lookups share a refresh, so misspelt names cause at most one request at a time.
     pub(crate) async fn topics_with<'a>(
         &self,
         tenant: &TenantId,
@@ -90,7 +91,7 @@ impl Names {
         self.topics(tenant)
     }
 
-    /// Whether a catalogue is held that this build understands.
+    /// Whether the listener is following the catalogue, retrying, or too old to understand it.
     pub(crate) fn state(&self) -> FollowerState {
         self.lookups.follower().state().borrow().clone()
     }

@@ -1,7 +1,7 @@
-//! Finds the broker that leads a partition or coordinates a group, and the listener that stands for that broker.
+//! Finds the broker that leads a partition or coordinates a group, and the listener that represents that broker.
 //!
-//! A listener stands for the broker beside it. For a broker without one, the listener that was asked does. This only
-//! saves a hop: every listener serves every partition and group.
+//! Each listener represents the broker that it runs beside. A broker without a listener is represented by whichever
+//! listener the client asked. This only saves a hop: every listener serves every partition and group.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Routes<'_> {
         Some(self.assignment(topic, shard)?.leader)
     }
 
-    /// The leader comes first, because Kafka's tools take the first replica for the preferred one.
+    /// A partition's replicas. The leader comes first, because Kafka's tools treat the first replica as preferred.
     pub(crate) fn replicas(&self, topic: &Topic, shard: u32) -> Vec<Target> {
         let Some(assignment) = self.assignment(topic, shard) else {
             return vec![None];
@@ -70,7 +70,7 @@ impl Routes<'_> {
         replicas.into_iter().map(Some).collect()
     }
 
-    /// The ids of the listeners that stand for these brokers, each once and in their order.
+    /// The ids of the listeners that represent these brokers, in order and without duplicates.
     pub(crate) fn node_ids<T: From<i32>>(
         &self,
         brokers: impl IntoIterator<Item = Target>,
@@ -87,7 +87,7 @@ impl Routes<'_> {
         ))
     }
 
-    /// The coordinators that this listener stands for.
+    /// The coordinators that this listener represents.
     pub(crate) fn own_coordinators(&self) -> BTreeSet<Target> {
         let all = (0..felix_model::routing::KAFKA_GROUP_SHARDS)
             .map(|shard| self.coordinator_at(ShardIndex(shard)));
@@ -99,7 +99,7 @@ impl Routes<'_> {
         broker.is_none_or(|id| self.catalogue.cluster().is_live(id))
     }
 
-    /// The listener that stands for a broker.
+    /// The listener that represents a broker.
     pub(crate) fn listener(&self, broker: Target) -> Node {
         let broker = broker.and_then(|id| self.catalogue.cluster().broker(id));
         broker

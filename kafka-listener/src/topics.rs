@@ -1,8 +1,7 @@
-//! Topics are streams: under which name a Kafka client sees which stream, and by which id.
+//! Gives each stream the topic name and id that Kafka clients see.
 //!
-//! A stream of the default namespace has its own name. One of another namespace is `namespace.stream`, as long as no
-//! stream of the default namespace has that whole name; so every stream has one name at most, and a name means one
-//! stream.
+//! A stream in the default namespace keeps its name. Any other stream is called `namespace.stream`, unless a stream in
+//! the default namespace already has that name. So each stream has at most one name, and each name means one stream.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +16,7 @@ pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 /// Longest name of a topic in the Kafka protocol.
 pub(crate) const TOPIC_BYTES_MAX: usize = 249;
 
-/// An id of a topic, as it stands on the wire.
+/// A topic id in its wire format.
 pub(crate) type TopicId = [u8; 16];
 
 /// One topic.
@@ -25,11 +24,11 @@ pub(crate) type TopicId = [u8; 16];
 pub(crate) struct Topic {
     /// The name that Kafka clients use.
     pub(crate) name: String,
-    /// Another one for every stream that ever had the name.
+    /// Changes when a stream is deleted and created again.
     pub(crate) id: TopicId,
-    /// What brokers call the stream where they share out its shards.
+    /// The number by which brokers identify the stream in group assignments.
     pub(crate) number: u64,
-    /// The key of its assignments.
+    /// The stream's key in the cluster's shard assignments.
     pub(crate) resource: ResourceId,
     /// The stream.
     pub(crate) stream: Arc<StreamRecord>,
@@ -43,7 +42,7 @@ pub(crate) struct Topics {
     by_number: HashMap<u64, Arc<Topic>>,
 }
 
-/// Where a topic that does not exist would be made.
+/// The namespace and stream name for a topic that does not exist yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NewStream {
     pub(crate) namespace: Namespace,
@@ -52,7 +51,7 @@ pub(crate) struct NewStream {
 
 /// No topic can have this name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no topic can be called that: {0}")]
+#[error("invalid topic name: {0}")]
 pub(crate) struct BadTopic(pub(crate) String);
 
 impl Topics {
@@ -69,7 +68,7 @@ impl Topics {
                     format!("{namespace}.{name}")
                 };
                 let hidden = namespace.as_str() != DEFAULT_NAMESPACE && taken(&topic);
-                // Two namespaces may give one name, `a` with `b.c` and `a.b` with `c`; the shorter one has it.
+                // Two streams can map to one name: `a` with `b.c`, and `a.b` with `c`. The shorter namespace wins.
                 if hidden || topic.len() > TOPIC_BYTES_MAX || topics.by_name.contains_key(&topic) {
                     continue;
                 }
@@ -92,17 +91,17 @@ impl Topics {
         topics
     }
 
-    /// The topic of a name.
+    /// Finds a topic by name.
     pub(crate) fn named(&self, name: &str) -> Option<&Arc<Topic>> {
         self.by_name.get(name)
     }
 
-    /// The topic of an id.
+    /// Finds a topic by id.
     pub(crate) fn with_id(&self, id: &TopicId) -> Option<&Arc<Topic>> {
         self.by_id.get(id)
     }
 
-    /// The topic of a stream that a broker names by its number.
+    /// Finds a topic by the number that brokers use for its stream.
     pub(crate) fn numbered(&self, number: u64) -> Option<&Arc<Topic>> {
         self.by_number.get(&number)
     }
@@ -112,7 +111,7 @@ impl Topics {
         self.by_name.values()
     }
 
-    /// The name of a stream that a broker speaks of.
+    /// Finds a topic by its stream's namespace and name.
     pub(crate) fn of_stream(&self, namespace: &str, stream: &str) -> Option<&Arc<Topic>> {
         let plain = namespace == DEFAULT_NAMESPACE;
         let joined = if plain {
@@ -126,8 +125,7 @@ impl Topics {
     }
 }
 
-/// Where a topic of this name belongs: in the namespace that its first part names, if there is one, else in the
-/// default one.
+/// Chooses the namespace for a new topic: the part before the first dot if that namespace exists, or else the default.
 ///
 /// # Errors
 /// [`BadTopic`] when no stream can have the name.
@@ -144,8 +142,8 @@ pub(crate) fn place(tenant: &TenantEntry, topic: &str) -> Result<NewStream, BadT
     })
 }
 
-/// An id that a stream keeps as long as it exists and that no other stream has: a digest of where it is and of what
-/// tells it from earlier ones of its name, in the form of a version 8 UUID.
+/// A topic id that is unique and stable for the life of the stream. It is a hash of the tenant, namespace, name and
+/// incarnation, formatted as a version 8 UUID.
 fn id_of(stream: &StreamRecord) -> TopicId {
     let mut hash = Sha256::new();
     for part in [
@@ -208,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_stream_of_another_namespace_is_called_by_both_names() {
+    fn a_topic_outside_the_default_namespace_has_a_namespace_prefix() {
         let topics = Topics::of(&tenant(&[("default", "orders"), ("shop", "orders")]));
         let names: Vec<_> = topics.iter().map(|topic| topic.name.as_str()).collect();
         assert_eq!(names, ["orders", "shop.orders"]);
@@ -229,7 +227,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_whole_name_of_the_default_namespace_comes_first() {
+    fn the_default_namespace_wins_a_name_clash() {
         let topics = Topics::of(&tenant(&[("default", "shop.orders"), ("shop", "orders")]));
         let topic = topics.named("shop.orders").unwrap();
         assert_eq!(topic.stream.namespace.as_str(), "default");
@@ -238,7 +236,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn streams_that_were_created_together_are_told_apart() {
+    fn streams_created_together_have_different_ids_and_numbers() {
         let topics = Topics::of(&tenant(&[
             ("default", "a"),
             ("default", "b"),
@@ -251,7 +249,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_id_is_of_one_incarnation() {
+    fn a_recreated_stream_gets_a_new_topic_id() {
         let (first, second) = (stream("default", "a", 1), stream("default", "a", 2));
         assert_eq!(id_of(&first), id_of(&first));
         assert_ne!(id_of(&first), id_of(&second));
@@ -260,7 +258,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_topic_goes_where_its_first_part_says() {
+    fn a_new_topic_goes_to_the_namespace_in_its_prefix() {
         let tenant = tenant(&[("shop", "x")]);
         let there = place(&tenant, "shop.orders").unwrap();
         assert_eq!(

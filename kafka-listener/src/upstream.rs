@@ -1,4 +1,4 @@
-//! Where brokers and control plane are, and how connections to them are made.
+//! Connects to the brokers and the control plane.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,26 +13,26 @@ use felix_process::tls::{converted_identity, is_plain_pem, read_pem};
 
 use crate::config::Config;
 
-/// The addresses behind the listener, with what is trusted of them.
+/// The addresses and TLS settings of the brokers and the control plane.
 #[derive(Clone, Debug)]
 pub(crate) struct Upstream {
     brokers: Vec<String>,
     broker_ca: Option<Vec<u8>>,
-    /// Takes the place of `broker_ca` if clients can follow the file themselves.
+    /// Used instead of `broker_ca` when the client library can reload the file itself.
     broker_ca_file: Option<PathBuf>,
     broker_name: Option<String>,
-    /// Certificate chain and key that are presented, as files.
+    /// The files of the client certificate chain and its key.
     identity: Option<(PathBuf, PathBuf)>,
-    /// What the control plane is trusted by, and what is presented to it.
+    /// The roots and client certificate for the control plane.
     trust: Trust,
     controlplane_url: String,
-    /// Whether the log has been told that brokers want another certificate.
-    told: Arc<AtomicBool>,
-    /// The broker in whose process this is.
+    /// Whether a refusal of the client certificate has been logged.
+    logged: Arc<AtomicBool>,
+    /// The broker in the same process, if there is one.
     near: Option<Arc<dyn Near>>,
 }
 
-/// A file of trusted roots, or of the certificate to present, cannot be read.
+/// A root certificate, client certificate or key file cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {source}")]
 pub struct RootsRefused {
@@ -41,7 +41,7 @@ pub struct RootsRefused {
 }
 
 impl Upstream {
-    /// Reads what the configuration names.
+    /// Reads the certificate files that the configuration names.
     pub(crate) fn read(config: &Config, near: Option<Arc<dyn Near>>) -> Result<Self, RootsRefused> {
         let read = |path: &Path| {
             read_pem(path).map_err(|source| RootsRefused {
@@ -71,7 +71,7 @@ impl Upstream {
             identity,
             trust,
             controlplane_url: config.controlplane_url.clone(),
-            told: Arc::default(),
+            logged: Arc::default(),
             near,
         })
     }
@@ -81,10 +81,10 @@ impl Upstream {
         self.near.is_some()
     }
 
-    /// Connects to the brokers in the name of a token.
+    /// Connects to the brokers with a client's token.
     ///
     /// # Errors
-    /// When no broker answers or takes the token.
+    /// If no broker answers or accepts the token.
     pub(crate) async fn connect(
         &self,
         tenant: &TenantId,
@@ -112,17 +112,17 @@ impl Upstream {
             builder = builder.near(Arc::clone(near));
         }
         let connected = builder.connect().await;
-        self.tell(&connected);
+        self.log_certificate_error(&connected);
         connected
     }
 
-    /// Says once that brokers want another certificate: Kafka's protocol has no words for it, so that the log is where
-    /// somebody learns what to change. Once more when it was mended in between.
-    fn tell(&self, connected: &Result<Client, ConnectFailed>) {
+    /// Logs that the brokers refuse the listener's client certificate, because the Kafka protocol cannot report it.
+    /// Logs only once, until a connection succeeds again.
+    fn log_certificate_error(&self, connected: &Result<Client, ConnectFailed>) {
         match connected {
-            Ok(_) => self.told.store(false, Ordering::Relaxed),
+            Ok(_) => self.logged.store(false, Ordering::Relaxed),
             Err(failed @ ConnectFailed::Certificate { .. }) => {
-                if !self.told.swap(true, Ordering::Relaxed) {
+                if !self.logged.swap(true, Ordering::Relaxed) {
                     tracing::error!(
                         code = failed.code(),
                         %failed,
@@ -134,7 +134,7 @@ impl Upstream {
         }
     }
 
-    /// The source of the listener's own tokens, and what keeps it fresh.
+    /// Returns the source of the listener's own token, and the credential that renews it.
     pub(crate) fn credential(
         &self,
         given: Given,
@@ -142,12 +142,12 @@ impl Upstream {
         given.source(&self.controlplane_url, &self.trust)
     }
 
-    /// Calls to the control plane with a token; `None` when its address cannot be used, which is found out at start.
+    /// Returns a control plane client that uses `token`, or `None` if the URL is unusable, which start-up rules out.
     pub(crate) fn control(&self, token: TokenSource) -> Option<ControlPlane> {
         self.try_control(token).ok()
     }
 
-    /// Calls to the control plane with a token.
+    /// Returns a control plane client that uses `token`.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address or the roots cannot be used.

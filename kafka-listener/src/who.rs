@@ -1,4 +1,4 @@
-//! Who a connection speaks for, and the connections to brokers and control plane that speak for him.
+//! A connection's login: its principal, and its clients for the brokers and the control plane.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,18 +23,18 @@ use crate::upstream::Upstream;
 /// A topic, and the address of the broker that its calls go to.
 type StreamKey = (TopicId, Option<String>);
 
-/// Somebody who logged in. Connections with the same token share one.
+/// A login. Connections with the same token share one.
 pub(crate) struct Who {
     pub(crate) principal: Principal,
-    /// Nobody logged in: this is who connections are before.
-    pub(crate) nameless: bool,
+    /// Whether this is the identity of connections that have not logged in.
+    pub(crate) anonymous: bool,
     token: Arc<str>,
-    /// His token for the control plane, if his credential gave one.
+    /// A control plane client, if the credential gave a token for it.
     control: Option<ControlPlane>,
     raw: OnceCell<Raw>,
-    /// What the login rested on when it was found to stand.
+    /// The tenant's keys and revocations when the login last passed its check.
     judged: Mutex<Option<TenantAuth>>,
-    /// Streams that were used.
+    /// Cached stream handles.
     streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Debug for Who {
     }
 }
 
-/// What a credential came to: the tokens that speak for its principal.
+/// The tokens that a credential was exchanged for.
 pub(crate) struct Tokens {
     /// For brokers.
     pub(crate) broker: Arc<str>,
@@ -68,7 +68,7 @@ impl Who {
             .and_then(|token| upstream.control(TokenSource::Fixed(token)));
         Self {
             principal,
-            nameless: false,
+            anonymous: false,
             token: tokens.broker,
             control,
             raw: OnceCell::new(),
@@ -81,7 +81,7 @@ impl Who {
         &self.principal.tenant
     }
 
-    /// Calls to the broker at `address`, or to a configured one. The connection is made when first needed.
+    /// Returns a client for the broker at `address`, or for a configured broker. Connects on first use.
     ///
     /// # Errors
     /// When no broker answers; the next call tries again.
@@ -98,7 +98,7 @@ impl Who {
         address.map_or_else(|| Ok(raw.clone()), |address| raw.at(address))
     }
 
-    /// Calls about the stream of a topic.
+    /// Returns a client for a topic's stream.
     pub(crate) async fn stream(
         &self,
         upstream: &Upstream,
@@ -120,12 +120,12 @@ impl Who {
         Ok(stream)
     }
 
-    /// Calls to the control plane in his name; `None` when his credential is good for brokers only.
+    /// The login's control plane client, or `None` if its credential is valid only for brokers.
     pub(crate) fn control(&self) -> Option<&ControlPlane> {
         self.control.as_ref()
     }
 
-    /// Whether he may do this to a stream.
+    /// Whether the principal may perform `action` on a stream.
     pub(crate) fn may(&self, action: Action, stream: &StreamRecord) -> bool {
         self.principal.allows(
             action,
@@ -137,7 +137,7 @@ impl Who {
         )
     }
 
-    /// Whether he may know that a stream exists.
+    /// Whether the principal may know that a stream exists.
     pub(crate) fn may_see(&self, stream: &StreamRecord) -> bool {
         [
             Action::StreamSubscribe,
@@ -148,14 +148,14 @@ impl Who {
         .any(|action| self.may(action, stream))
     }
 
-    /// Whether his login has run out.
+    /// Whether the login has expired.
     pub(crate) fn is_expired(&self, now: TimeMs) -> bool {
         self.principal.is_expired(now)
     }
 
-    /// Whether what his login rests on is still there. Judged again only when keys or revocations of the tenant
-    /// changed since it was judged last.
-    pub(crate) fn stands(&self, names: &Names, now: TimeMs) -> bool {
+    /// Whether the token still verifies and is not revoked. The check runs again only after the tenant's keys or
+    /// revocations change.
+    pub(crate) fn is_valid(&self, names: &Names, now: TimeMs) -> bool {
         let Some(tenant_auth) = names.lookups.tenant_auth(self.tenant()) else {
             return false;
         };
@@ -173,25 +173,26 @@ impl Who {
             &tenant_auth.keys,
             now,
         );
-        let stands = verified.is_ok() && tenant_auth.revocations.covers(&self.principal).is_none();
-        if stands {
+        let is_valid =
+            verified.is_ok() && tenant_auth.revocations.covers(&self.principal).is_none();
+        if is_valid {
             *judged = Some(tenant_auth);
         }
-        stands
+        is_valid
     }
 }
 
-/// Those who are logged in, by a digest of their token.
+/// The current logins, by a hash of their tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     known: Mutex<HashMap<[u8; 32], Weak<Who>>>,
-    /// Credentials that were exchanged, by their digest.
+    /// Logins from exchanged credentials, by a hash of the credential.
     credentials: Mutex<HashMap<[u8; 32], Weak<Who>>>,
 }
 
 impl Logins {
-    /// Whom a credential was exchanged for, while a connection speaks for him and more than half of the token's life
-    /// is left.
+    /// Returns the login that a credential was exchanged for, if a connection still uses it and its token has over half
+    /// of its lifetime left.
     pub(crate) fn of_credential(
         &self,
         tenant: &TenantId,
@@ -208,7 +209,7 @@ impl Logins {
         (now.0 < from + to.saturating_sub(from) / 2).then_some(who)
     }
 
-    /// Remembers whom a credential was exchanged for.
+    /// Caches the login that a credential was exchanged for.
     pub(crate) fn remember_credential(&self, tenant: &TenantId, secret: &str, who: &Arc<Who>) {
         let digest = digest_of([tenant.as_str(), secret, ""]);
         let mut known = self.credentials.lock();
@@ -220,14 +221,14 @@ impl Logins {
         }
     }
 
-    /// Who connections are without a login. Nobody who logs in with the same token is the same.
-    pub(crate) fn nameless(principal: Principal, tokens: Tokens, upstream: &Upstream) -> Arc<Who> {
+    /// Creates the anonymous login. It is never shared with a client that logs in with the same token.
+    pub(crate) fn anonymous(principal: Principal, tokens: Tokens, upstream: &Upstream) -> Arc<Who> {
         let mut who = Who::new(principal, tokens, upstream);
-        who.nameless = true;
+        who.anonymous = true;
         Arc::new(who)
     }
 
-    /// The one this token speaks for. Whoever calls has verified it.
+    /// Returns the shared login for these tokens, and creates it if needed. The caller must have verified the token.
     pub(crate) fn share(
         &self,
         principal: Principal,
@@ -255,7 +256,7 @@ fn digest(tenant: &str, tokens: &Tokens) -> [u8; 32] {
     digest_of([tenant, &tokens.broker, control])
 }
 
-/// What a secret is remembered by, so that its text is not kept.
+/// Hashes a secret, so that the cache does not store its text.
 fn digest_of(parts: [&str; 3]) -> [u8; 32] {
     let mut hash = Sha256::new();
     for part in parts {

@@ -1,6 +1,6 @@
-//! Replays the committed corpus of the fuzz target on stable Rust, whole, cut and damaged; and runs the target that makes
-//! requests on drawn bytes. For longer than a moment: `FELIX_FUZZ_SECONDS=3600 cargo test --release -p felix-kafka --test
-//! fuzz_replay drawn -- --nocapture`.
+//! Replays the fuzz corpus on stable Rust: intact, truncated and corrupted. Also runs the request generator on random
+//! bytes. For a long run:
+//! `FELIX_FUZZ_SECONDS=3600 cargo test --release -p felix-kafka --test fuzz_replay drawn -- --nocapture`.
 
 #[cfg(test)]
 mod entry;
@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send_is_read_and_what_they_do_not_is_refused() {
+    fn valid_corpus_inputs_are_decoded_and_invalid_ones_are_refused() {
         for (name, bytes) in corpus() {
             entry::run(&bytes);
             let refused = name.starts_with("bad-") || name.starts_with("found-");
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_what_clients_send_is_refused() {
+    fn every_truncated_corpus_input_is_refused() {
         for (name, bytes) in corpus()
             .iter()
             .filter(|(name, _)| !name.starts_with("found-"))
@@ -58,7 +58,7 @@ mod tests {
         }
     }
 
-    /// Numbers of xorshift.
+    /// An xorshift random number generator.
     struct Numbers(u64);
 
     impl Numbers {
@@ -75,9 +75,9 @@ mod tests {
         }
     }
 
-    /// Without a time to run for it runs the same inputs each time, else others.
+    /// Uses a fixed seed, unless `FELIX_FUZZ_SECONDS` is set.
     #[test]
-    fn drawn_requests_of_every_version_are_read_and_damaged_ones_make_nothing_fall_over() {
+    fn drawn_requests_decode_and_corrupted_ones_cause_no_panic() {
         let seconds = std::env::var_os("FELIX_FUZZ_SECONDS");
         let seconds: Option<u64> =
             seconds.map(|seconds| seconds.to_str().unwrap().parse().unwrap());
@@ -87,7 +87,7 @@ mod tests {
         let corpus = corpus();
         let mut inputs = 0_u64;
         loop {
-            // What a failing input needs to be run again.
+            // Keep the generator's state, so that a failure can be reproduced.
             let state = numbers.0;
             let outcome = std::panic::catch_unwind(|| {
                 let mut numbers = Numbers(state);
@@ -103,7 +103,9 @@ mod tests {
                 }
                 numbers.0
             });
-            numbers.0 = outcome.unwrap_or_else(|_| panic!("from state {state:#x} on"));
+            numbers.0 = outcome.unwrap_or_else(|_| {
+                panic!("an input failed; reproduce it from generator state {state:#x}")
+            });
             inputs += 2_000;
             let more = seconds.is_some_and(|seconds| began.elapsed().as_secs() < seconds);
             if !more && inputs >= 20_000 {
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_anywhere_makes_nothing_fall_over() {
+    fn corrupting_any_byte_causes_no_panic() {
         for (_, bytes) in corpus() {
             for at in 0..bytes.len() {
                 for value in [0, 1, 0x7f, 0x80, 0xff] {

@@ -1,7 +1,7 @@
-//! What requests cost in memory before they are understood, by a counting allocator. One test, because tests of one binary
-//! run side by side and would be counted together.
+//! Measures the memory that decoding a request allocates. There is only one test, because tests in one binary run
+//! concurrently and the allocator would count them together.
 //!
-//! Counted is everything that was ever allocated, also when it was given back, so the bounds hold for the peak all the more.
+//! The count includes memory that was freed again, so it is also an upper bound on the peak.
 
 #[cfg(test)]
 mod tests {
@@ -15,9 +15,9 @@ mod tests {
     #[global_allocator]
     static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-    /// What a request takes beside its elements.
+    /// The fixed overhead allowed for each request.
     const SLACK: usize = 2 * 1024;
-    /// What an element is in memory, against the least that it is on the wire.
+    /// The most memory allowed for each byte of a request.
     const TIMES: usize = 256;
 
     fn spent(request: &[u8]) -> usize {
@@ -36,15 +36,15 @@ mod tests {
     }
 
     #[test]
-    fn a_request_takes_memory_for_the_bytes_that_came_and_not_for_what_it_says() {
-        a_claim_of_two_billion_records_costs_what_it_weighs();
-        no_input_of_the_corpus_costs_more_than_it_weighs();
-        no_count_in_any_request_is_believed();
-        no_request_has_more_elements_than_any_needs();
+    fn memory_use_depends_on_a_requests_size_and_not_on_its_declared_counts() {
+        a_declared_count_of_two_billion_records_allocates_little();
+        corpus_inputs_allocate_in_proportion_to_their_size();
+        huge_counts_cause_no_large_allocation();
+        too_many_elements_are_refused_before_allocating();
     }
 
     /// One record batch of 66 bytes, in a request that is otherwise well-formed.
-    fn a_claim_of_two_billion_records_costs_what_it_weighs() {
+    fn a_declared_count_of_two_billion_records_allocates_little() {
         let mut batch = vec![0; 66];
         batch[8..12].copy_from_slice(&54_i32.to_be_bytes());
         batch[16] = 2;
@@ -58,7 +58,7 @@ mod tests {
         assert!(spent <= SLACK, "{spent} bytes");
     }
 
-    fn no_input_of_the_corpus_costs_more_than_it_weighs() {
+    fn corpus_inputs_allocate_in_proportion_to_their_size() {
         let corpus = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/fuzz/kafka");
         let mut inputs = 0;
         for entry in fs::read_dir(&corpus).unwrap() {
@@ -69,8 +69,8 @@ mod tests {
         assert!(inputs >= 30, "{inputs}");
     }
 
-    /// Every place of requests of every kind and version says that two billion follow, in either form of counts.
-    fn no_count_in_any_request_is_believed() {
+    /// Overwrites each position of every API's requests with a count of two billion, in both encodings.
+    fn huge_counts_cause_no_large_allocation() {
         for (key, min, max) in served() {
             for version in min..=max {
                 let mut turn = 0;
@@ -98,15 +98,14 @@ mod tests {
         }
     }
 
-    /// A mebibyte of topics without a name or a partition, in the requests that are read by hand. What they would be in
-    /// memory is many times as long.
-    fn no_request_has_more_elements_than_any_needs() {
+    /// Sends a mebibyte of empty topics to the hand-written decoders. Decoded, they would take many times that memory.
+    fn too_many_elements_are_refused_before_allocating() {
         const BYTES: usize = 1 << 20;
         let head = |key: u8, version: u8| [0, key, 0, version, 0, 0, 0, 1, 0, 1, b'r'];
         let count = u32::try_from(BYTES / 6).unwrap().to_be_bytes();
         let produce = [&head(0, 7)[..], b"\xff\xff\xff\xff\0\0\x13\x88"].concat();
         let fetch = [&head(1, 4)[..], &[0; 17]].concat();
-        // The forgotten ones stand behind none that is wanted.
+        // No fetched topics, so the count is that of the forgotten topics.
         let session = [&head(1, 11)[..], &[0; 29]].concat();
         for start in [produce, fetch, session] {
             let mut request = [&start[..], &count].concat();

@@ -1,4 +1,4 @@
-//! DescribeAcls: the rules of the tenant in the form that Kafka has for them. They are changed at the control plane.
+//! DescribeAcls: shows the tenant's policies as Kafka ACLs. Policies are changed at the control plane.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use super::admin::{self, Refused};
 use super::{Ctx, Head, text};
 use crate::topics::DEFAULT_NAMESPACE;
 
-/// Whatever a filter compares.
+/// The filter value that matches everything.
 const ANY: i8 = 1;
-/// A pattern of names that a filter's name matches.
+/// The pattern type that selects every ACL whose pattern matches the filter's name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
@@ -25,7 +25,7 @@ const CLUSTER: i8 = 4;
 
 const ALLOW: i8 = 3;
 
-/// Rights that Kafka has something like, in the numbers of its operations.
+/// The Felix actions that have a Kafka equivalent, with Kafka's operation code.
 const OPERATIONS: [(Action, i8); 7] = [
     (Action::TenantManage, 2),
     (Action::StreamSubscribe, 3),
@@ -36,7 +36,7 @@ const OPERATIONS: [(Action, i8); 7] = [
     (Action::StreamManage, 7),
 ];
 
-/// What a rule is about: kind of resource, name, kind of pattern.
+/// The resource of an ACL: its type, name and pattern type.
 type About = (i8, String, i8);
 
 pub(super) async fn answer(
@@ -121,7 +121,7 @@ fn matches_resource(request: &DescribeAclsRequest, (kind, name, pattern): &About
     }
 }
 
-/// What a rule is about and which operation it allows; `None` for rules that Kafka has nothing like.
+/// Converts a policy to a Kafka resource and operation. Returns `None` if Kafka has no equivalent.
 fn kafka_form(rule: &Policy) -> Option<(About, i8)> {
     let action: Action = rule.action.parse().ok()?;
     let object: Object = rule.object.parse().ok()?;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_about_streams_are_shown_as_those_of_topics() {
+    fn stream_policies_are_shown_as_topic_acls() {
         let about =
             |object: &str| kafka_form(&rule("stream.publish", object)).map(|(about, _)| about);
         let topic = |name: &str, pattern| Some((TOPIC, name.to_owned(), pattern));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_pick_what_they_say() {
+    fn a_filter_selects_only_matching_acls() {
         let rules = [rule("stream.publish", "stream:acme/default/orders")];
         let filter = DescribeAclsRequest::default()
             .with_resource_type_filter(ANY)

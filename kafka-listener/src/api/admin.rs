@@ -1,4 +1,4 @@
-//! Changes to topics, made at the control plane in the name of who asks.
+//! Creates, changes and deletes topics at the control plane, with the client's token.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::wire::codes::{
     UNKNOWN_TOPIC_OR_PARTITION,
 };
 
-/// Why a change was not made.
+/// Why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refused {
     pub(super) code: i16,
@@ -33,7 +33,7 @@ impl Refused {
     }
 }
 
-/// What a topic is made with; what is left out takes its default.
+/// The options of a new topic. `None` means the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NewTopic {
     pub(super) partitions: Option<u32>,
@@ -46,9 +46,9 @@ pub(super) struct NewTopic {
 pub(super) struct Settings {
     pub(super) cleanup: Option<Cleanup>,
     pub(super) timestamps: Option<Timestamps>,
-    /// Seconds, or for ever.
+    /// The retention in seconds. `Some(None)` means no limit.
     pub(super) max_age: Option<Option<u64>>,
-    /// Bytes, or without bound.
+    /// The retention in bytes. `Some(None)` means no limit.
     pub(super) max_size: Option<Option<u64>>,
     pub(super) max_record_bytes: Option<u32>,
     /// Every setting as the client wrote it; `None` resets one.
@@ -78,10 +78,10 @@ pub(super) fn retention_default(ctx: &Ctx, namespace: &Namespace) -> Retention {
     }
 }
 
-/// Makes a topic. Native publishes choose partitions as Kafka clients do.
+/// Creates a topic. Its stream routes keys with murmur2, so native and Kafka clients choose the same partition.
 ///
 /// # Errors
-/// [`Refused`] with the code and the words of the control plane.
+/// [`Refused`] with the control plane's message and the matching Kafka error code.
 pub(super) async fn create(
     ctx: &Ctx,
     place: &NewStream,
@@ -112,7 +112,7 @@ pub(super) async fn create(
     if made.created {
         Ok(made.item)
     } else {
-        // It was there, just as asked for.
+        // The stream already existed with the same settings.
         Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"))
     }
 }
@@ -129,7 +129,7 @@ pub(super) fn replicas_default(ctx: &Ctx) -> u32 {
 /// Deletes a topic and its records.
 ///
 /// # Errors
-/// [`Refused`] with the code and the words of the control plane.
+/// [`Refused`] with the control plane's message and the matching Kafka error code.
 pub(super) async fn delete(ctx: &Ctx, stream: &StreamRecord) -> Result<(), Refused> {
     control(ctx)?
         .delete_stream(ctx.who.tenant(), &stream.namespace, &stream.stream)
@@ -142,7 +142,7 @@ pub(super) async fn delete(ctx: &Ctx, stream: &StreamRecord) -> Result<(), Refus
 /// Changes settings of a topic.
 ///
 /// # Errors
-/// [`Refused`] with the code and the words of the control plane.
+/// [`Refused`] with the control plane's message and the matching Kafka error code.
 pub(super) async fn change(
     ctx: &Ctx,
     stream: &StreamRecord,
@@ -174,10 +174,10 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Calls in the name of who asks.
+/// Returns a control plane client that uses this login's token.
 ///
 /// # Errors
-/// When his credential is good for brokers only.
+/// [`Refused`] if the login's token is valid only for brokers.
 pub(super) fn control(ctx: &Ctx) -> Result<&ControlPlane, Refused> {
     ctx.who.control().ok_or_else(|| {
         Refused::new(

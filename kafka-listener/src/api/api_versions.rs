@@ -1,5 +1,5 @@
-//! ApiVersions: which requests are served in which versions. Written by hand, because clients read it before anything
-//! is agreed, and some of them cannot read tagged fields that say what is so anyway.
+//! ApiVersions: lists the supported APIs and their versions. The response is encoded by hand, because some clients
+//! cannot read tagged fields in it, even ones that hold default values.
 
 use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::ApiVersionsRequest;
@@ -9,11 +9,11 @@ use crate::wire::api::Api;
 use crate::wire::codes::{NONE, UNSUPPORTED_VERSION};
 use crate::wire::guard;
 
-/// Answers in the version asked for, or, when that is not known, in version 0 with the error that says so: the client
-/// finds the right one in the list and asks again.
+/// Answers in the requested version. For an unknown version, it answers in version 0 with `UNSUPPORTED_VERSION`; the
+/// client then picks a version from the list and asks again.
 ///
 /// # Errors
-/// [`Unreadable`] when the request's bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(crate) fn answer(call: &Call) -> Result<Answer, Unreadable> {
     let Head { api, version, .. } = call.head;
     let (error, version) = if api.serves(version) {
@@ -62,14 +62,14 @@ fn plain(out: &mut BytesMut, version: i16) {
 }
 
 fn compact(out: &mut BytesMut) {
-    // Fewer than 127 are served, so the count is one byte.
+    // There are fewer than 127 APIs, so the count fits in one byte.
     out.put_u8((Api::ALL.len() + 1) as u8);
     for api in Api::ALL {
         put_range(out, *api);
         out.put_u8(0);
     }
     out.put_i32(0);
-    // No tagged fields: older librdkafka stumbles over them, and there are no features to tell of.
+    // No tagged fields: older librdkafka fails on them, and the listener has no features to announce.
     out.put_u8(0);
 }
 

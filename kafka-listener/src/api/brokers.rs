@@ -38,14 +38,14 @@ impl Ctx {
         Ok(routes.leader(topic, shard))
     }
 
-    /// Calls to a broker, with the client's token.
+    /// Returns a client for one broker that uses the login's token.
     pub(super) async fn raw(&self, broker: Target) -> Result<Raw, CallFailed> {
         self.who
             .raw(&self.shared.upstream, self.address(broker).as_deref())
             .await
     }
 
-    /// Calls to a broker about one topic.
+    /// Returns a client for one topic on one broker.
     pub(super) async fn stream(
         &self,
         topic: &Topic,
@@ -93,7 +93,7 @@ impl Ctx {
         }
     }
 
-    /// Makes one call to each broker with its share of `items`, all at once. Returns a result for each item, in order.
+    /// Groups `items` by broker and calls all the brokers concurrently. Returns a result for each item, in order.
     pub(super) async fn scatter<I, O, F>(
         &self,
         items: Vec<(Route, I)>,
@@ -130,7 +130,7 @@ impl Ctx {
         results.collect()
     }
 
-    /// Where to reach a broker. `None` for the configured one, and for the one in this process.
+    /// A broker's address. Returns `None` for the configured broker and for the broker in this process.
     fn address(&self, broker: Target) -> Option<String> {
         let id = broker?;
         let catalogue = self.shared.names.catalogue();

@@ -8,10 +8,10 @@ use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeCluster
 
 use super::{Ctx, Head, cluster_id, text};
 
-/// Kind of endpoint that brokers have; the other kind is controllers.
+/// The endpoint type of brokers. The other type is controllers.
 const BROKERS: i8 = 1;
 
-/// The request asks for an endpoint there is none of.
+/// The error code for an endpoint type that the listener does not serve.
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 
 pub(super) async fn answer(
@@ -22,7 +22,9 @@ pub(super) async fn answer(
     if request.endpoint_type != BROKERS {
         return DescribeClusterResponse::default()
             .with_error_code(MISMATCHED_ENDPOINT_TYPE)
-            .with_error_message(Some(text("there are brokers only, no controllers")));
+            .with_error_message(Some(text(
+                "Felix has no controller endpoints; ask for brokers",
+            )));
     }
     let brokers = ctx.routes().listeners().into_iter().map(|node| {
         DescribeClusterBroker::default()
@@ -40,7 +42,7 @@ pub(super) async fn answer(
     response
 }
 
-/// What may be done to the tenant as a whole, as bits in the numbers of the protocol.
+/// The client's authorised operations on the tenant, as Kafka's bit field.
 pub(super) fn operations(ctx: &Ctx) -> i32 {
     const CREATE: i32 = 5;
     const DESCRIBE: i32 = 8;

@@ -1,4 +1,4 @@
-//! DescribeConfigs, of topics and of this listener as a broker; AlterConfigs and IncrementalAlterConfigs, of topics.
+//! DescribeConfigs for topics and for this listener, and AlterConfigs and IncrementalAlterConfigs for topics.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::limits::BATCH_BYTES_MAX;
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, name};
 
-/// Kinds of resources.
+/// Kafka's resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-/// Where a value comes from, in the numbers of the protocol: set for the topic, or a default.
+/// Kafka's config sources: set for the topic, or a default.
 const SET: i8 = 1;
 const DEFAULT: i8 = 5;
 
@@ -86,7 +86,7 @@ fn list(ctx: &Ctx, asked: &DescribeConfigsResource) -> Result<Vec<Setting>, Refu
         )),
         kind => Err(Refused::new(
             INVALID_REQUEST,
-            format!("resources of kind {kind} have no settings here"),
+            format!("resource type {kind} has no settings; ask for a topic or a broker"),
         )),
     }
 }
@@ -169,7 +169,7 @@ pub(super) async fn alter(
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
-/// Answers the older way of changing settings: all of them at once, and what is not named has its default again.
+/// AlterConfigs: replaces all of a topic's settings. A setting that the request omits returns to its default.
 pub(super) async fn replace(
     ctx: Arc<Ctx>,
     _head: Head,
@@ -189,9 +189,9 @@ pub(super) async fn replace(
         let named = named.map(|one| (&one.name, one.value.as_ref()));
         let done = match settings::read(settings::defaults(), named) {
             Ok(changes) => {
-                let only_look = request.validate_only;
+                let validate_only = request.validate_only;
                 let (kind, name) = (asked.resource_type, asked.resource_name.as_str());
-                apply(&ctx, kind, name, &changes, only_look).await
+                apply(&ctx, kind, name, &changes, validate_only).await
             }
             Err(refused) => Err(refused),
         };
@@ -205,31 +205,36 @@ pub(super) async fn replace(
     AlterConfigsResponse::default().with_responses(responses)
 }
 
-/// The topic of a change. Whoever calls has asked for what is not known.
+/// Finds the topic to change. The caller must already have called `Ctx::topics_with` for its name.
 fn changed(ctx: &Ctx, kind: i8, wanted: &str) -> Result<Arc<Topic>, Refused> {
     if kind != TOPIC {
         let message =
-            "only settings of topics can be changed; the listener has a configuration file";
+            "only topic settings can be changed; set the listener's in its configuration file";
         return Err(Refused::new(INVALID_REQUEST, message));
     }
     metadata::named(ctx, &ctx.topics(), wanted).map_err(|code| Refused::new(code, name(code)))
 }
 
-async fn change(ctx: &Ctx, asked: &AlterConfigsResource, only_look: bool) -> Result<(), Refused> {
+async fn change(
+    ctx: &Ctx,
+    asked: &AlterConfigsResource,
+    validate_only: bool,
+) -> Result<(), Refused> {
     let mut changes = Settings::default();
     for config in &asked.configs {
         let value = match config.config_operation {
             OPERATION_SET => config.value.as_ref().map(|value| value.as_str()),
             OPERATION_DELETE => None,
             operation => {
-                let message = format!("operation {operation}: settings can be set and deleted");
+                let message =
+                    format!("config operation {operation} is not supported; use set or delete");
                 return Err(Refused::new(INVALID_CONFIG, message));
             }
         };
         settings::set(&mut changes, config.name.as_str(), value)?;
     }
     let (kind, name) = (asked.resource_type, asked.resource_name.as_str());
-    apply(ctx, kind, name, &changes, only_look).await
+    apply(ctx, kind, name, &changes, validate_only).await
 }
 
 async fn apply(
@@ -237,10 +242,10 @@ async fn apply(
     kind: i8,
     name: &str,
     changes: &Settings,
-    only_look: bool,
+    validate_only: bool,
 ) -> Result<(), Refused> {
     let topic = changed(ctx, kind, name)?;
-    if only_look || *changes == Settings::default() {
+    if validate_only || *changes == Settings::default() {
         return Ok(());
     }
     admin::change(ctx, &topic.stream, changes).await

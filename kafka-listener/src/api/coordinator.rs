@@ -1,4 +1,4 @@
-//! FindCoordinator: names the listener that stands for a group's coordinator.
+//! FindCoordinator: names the listener that represents a group's coordinator.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::wire::codes::{
     TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 };
 
-/// Kinds of keys.
+/// Kafka's coordinator key types.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// What is said to those who want transactions. The code is the one after which no client asks again.
+/// The message for clients that ask for transactions. It is sent with an error code that no client retries.
 pub(super) const NO_TRANSACTIONS: &str =
     "transactions are not served; use an idempotent producer without transactional.id";
 
@@ -55,10 +55,10 @@ fn find(ctx: &Ctx, kind: i8, key: &str) -> Result<Node, (i16, &'static str)> {
     let routes = ctx.routes();
     let broker = routes.coordinator(ctx.who.tenant(), key);
     match kind {
-        GROUP if key.is_empty() => Err((INVALID_GROUP_ID, "a group has a name")),
+        GROUP if key.is_empty() => Err((INVALID_GROUP_ID, "the group id is empty")),
         GROUP if routes.is_live(broker) => Ok(routes.listener(broker)),
         GROUP => Err((COORDINATOR_NOT_AVAILABLE, "the group's broker is down")),
         TRANSACTION => Err((TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)),
-        _ => Err((INVALID_REQUEST, "there are coordinators of groups only")),
+        _ => Err((INVALID_REQUEST, "only group coordinators are supported")),
     }
 }

@@ -1,4 +1,4 @@
-//! CreateTopics: streams made at the control plane with the client's own token.
+//! CreateTopics: creates streams at the control plane with the client's own token.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,12 +43,12 @@ pub(super) async fn answer(
     CreateTopicsResponse::default().with_topics(results)
 }
 
-async fn make(ctx: &Ctx, topic: &CreatableTopic, only_look: bool) -> Result<(), Refused> {
+async fn make(ctx: &Ctx, topic: &CreatableTopic, validate_only: bool) -> Result<(), Refused> {
     let name = topic.name.as_str();
     let bad_name = || {
         Refused::new(
             INVALID_TOPIC_EXCEPTION,
-            format!("{name:?} is no topic's name"),
+            format!("{name:?} is not a valid topic name"),
         )
     };
     let place = ctx
@@ -57,12 +57,12 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, only_look: bool) -> Result<(), 
         .place(ctx.who.tenant(), name)
         .ok_or_else(bad_name)?;
     admin::control(ctx)?;
-    // Existence comes first: Connect asks for its topics at every start, with settings that may not suit us.
+    // Check existence first: Kafka Connect asks for its topics at every start, with settings that may be refused.
     if ctx.topics().named(name).is_some() {
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
     let new = wanted(ctx, topic)?;
-    if only_look {
+    if validate_only {
         return Ok(());
     }
     admin::create(ctx, &place, &new).await.map(drop)
@@ -70,7 +70,7 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, only_look: bool) -> Result<(), 
 
 fn wanted(ctx: &Ctx, topic: &CreatableTopic) -> Result<NewTopic, Refused> {
     if !topic.assignments.is_empty() {
-        let message = "where partitions are is not for clients to say";
+        let message = "Felix places replicas itself; leave the assignment out";
         return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
     }
     let partitions = match topic.num_partitions {
@@ -83,7 +83,7 @@ fn wanted(ctx: &Ctx, topic: &CreatableTopic) -> Result<NewTopic, Refused> {
                     let most = felix_meta::limits::SHARDS_MAX;
                     Refused::new(
                         INVALID_PARTITIONS,
-                        format!("{count} partitions; 1 to {most} can be"),
+                        format!("a topic can have 1 to {most} partitions, not {count}"),
                     )
                 })?,
         ),
@@ -143,7 +143,7 @@ fn described(
 ) -> CreatableTopicResult {
     let topics = ctx.topics();
     let Some(topic) = topics.named(asked.name.as_str()) else {
-        // It was only looked whether it could be made.
+        // The request only validated the topic and did not create it.
         return result
             .with_num_partitions(asked.num_partitions.max(1))
             .with_replication_factor(match asked.replication_factor {

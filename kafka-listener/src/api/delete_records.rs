@@ -1,4 +1,4 @@
-//! DeleteRecords: forgets what lies before an offset.
+//! DeleteRecords: deletes a partition's records before an offset.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{Ctx, Head, gather, metadata};
 use crate::topics::Topic;
 use crate::wire::codes::{OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC_OR_PARTITION};
 
-/// Everything that may be read.
+/// The offset that asks to delete everything up to the high watermark.
 const TO_THE_END: i64 = -1;
 
 pub(super) async fn answer(

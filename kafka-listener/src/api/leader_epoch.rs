@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch: where generations of a partition ended.
+//! OffsetForLeaderEpoch: returns the offset at which a partition's leader epoch ended.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) async fn answer(
 
 async fn one(ctx: &Ctx, asked: OffsetForLeaderTopic) -> OffsetForLeaderTopicResult {
     let ends = match metadata::named(ctx, &ctx.topics(), asked.topic.as_str()) {
-        Ok(topic) => look(ctx, &topic, &asked.partitions).await,
+        Ok(topic) => look_up(ctx, &topic, &asked.partitions).await,
         Err(error) => vec![missing(error); asked.partitions.len()],
     };
     let partitions = asked.partitions.iter().zip(ends).map(|(asked, end)| {
@@ -55,7 +55,7 @@ const fn missing(error: i16) -> EpochEnd {
     }
 }
 
-pub(super) async fn look(
+pub(super) async fn look_up(
     ctx: &Ctx,
     topic: &Topic,
     asked: &[OffsetForLeaderPartition],
@@ -66,7 +66,7 @@ pub(super) async fn look(
     let asks = asked.iter().filter(|asked| there(asked));
     let asks = asks.map(|asked| EpochAsk {
         shard: asked.partition.unsigned_abs(),
-        // "No epoch" gets the answer of an epoch that has not begun: no end.
+        // Treat "no epoch" as a future epoch, which has no end offset.
         of: u64::try_from(asked.leader_epoch).unwrap_or(u64::MAX),
         generation: u64::try_from(asked.current_leader_epoch).ok(),
     });

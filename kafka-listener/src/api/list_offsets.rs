@@ -1,4 +1,4 @@
-//! ListOffsets: where a partition begins and ends, and where a time is.
+//! ListOffsets: finds a partition's start offset, its end offset, or the offset of a timestamp.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use super::{Ctx, Head, gather, metadata};
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 
-/// Of the special times the broker knows -1 (end) to -5; -6 is where an upload to another store would begin.
+/// The broker knows the special timestamps -1 (latest) to -5. The value -6 asks for the first offset that is waiting
+/// for upload to tiered storage.
 const OLDEST_KNOWN: i64 = -5;
 const UPLOAD: i64 = -6;
 
-/// Isolation of a reader that sees only what no open transaction may take back.
+/// The `read_committed` isolation level.
 const READ_COMMITTED: i8 = 1;
 
 pub(super) async fn answer(
@@ -42,7 +43,7 @@ async fn one(
     asked: ListOffsetsTopic,
 ) -> ListOffsetsTopicResponse {
     let found = match metadata::named(ctx, &ctx.topics(), asked.name.as_str()) {
-        Ok(topic) => look(ctx, &topic, committed, &asked.partitions).await,
+        Ok(topic) => look_up(ctx, &topic, committed, &asked.partitions).await,
         Err(error) => asked.partitions.iter().map(|_| missing(error)).collect(),
     };
     let partitions = asked.partitions.iter().zip(found).map(|(asked, found)| {
@@ -71,15 +72,17 @@ const fn missing(error: i16) -> OffsetFound {
     }
 }
 
-/// One answer for each partition, in the same order.
-async fn look(
+/// Returns a result for each partition, in the same order.
+async fn look_up(
     ctx: &Ctx,
     topic: &Topic,
     committed: bool,
     asked: &[ListOffsetsPartition],
 ) -> Vec<OffsetFound> {
-    let judged: Vec<Result<OffsetAsk, OffsetFound>> =
-        asked.iter().map(|asked| judge(topic, asked)).collect();
+    let judged: Vec<Result<OffsetAsk, OffsetFound>> = asked
+        .iter()
+        .map(|asked| check_partition(topic, asked))
+        .collect();
     let asks = judged.iter().filter_map(|judged| judged.as_ref().ok());
     let asks: Vec<OffsetAsk> = asks.cloned().collect();
     let found = if asks.is_empty() {
@@ -97,7 +100,7 @@ async fn look(
         .collect()
 }
 
-fn judge(topic: &Topic, asked: &ListOffsetsPartition) -> Result<OffsetAsk, OffsetFound> {
+fn check_partition(topic: &Topic, asked: &ListOffsetsPartition) -> Result<OffsetAsk, OffsetFound> {
     let shards = i64::from(topic.stream.shards);
     if !(0..shards).contains(&i64::from(asked.partition_index)) {
         return Err(missing(UNKNOWN_TOPIC_OR_PARTITION));

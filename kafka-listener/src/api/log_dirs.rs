@@ -1,4 +1,4 @@
-//! DescribeLogDirs: one directory that stands for all disks behind the listener, with the size of every partition.
+//! DescribeLogDirs: reports the size of every partition, in one directory that represents all the brokers' disks.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, 
 use super::{Ctx, Head, shards, text};
 use crate::topics::Topic;
 
-/// What stands for the disks.
+/// The name of the one directory.
 const DIRECTORY: &str = "felix";
 
 pub(super) async fn answer(
@@ -53,7 +53,7 @@ pub(super) async fn answer(
         .with_log_dir(text(DIRECTORY))
         .with_topics(topics.collect());
     if head.version >= 4 {
-        // How large the disks are is not known here.
+        // The listener does not know the size of the disks.
         result.total_bytes = -1;
         result.usable_bytes = -1;
     }

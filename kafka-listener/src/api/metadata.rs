@@ -24,7 +24,7 @@ use crate::wire::codes::{
     TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
-/// Operations of a topic in the numbers of the protocol, with the right each needs.
+/// Kafka's topic operation codes, and the Felix action that each one needs.
 const OPERATIONS: [(u32, Action); 7] = [
     (3, Action::StreamSubscribe),
     (4, Action::StreamPublish),
@@ -35,7 +35,7 @@ const OPERATIONS: [(u32, Action); 7] = [
     (11, Action::StreamManage),
 ];
 
-/// To see a topic at all.
+/// The operation code that allows a client to see a topic.
 const DESCRIBE: u32 = 8;
 
 pub(super) async fn answer(
@@ -82,7 +82,7 @@ async fn all(ctx: &Ctx, operations: bool) -> Vec<MetadataResponseTopic> {
     found(ctx, &seen, operations).await
 }
 
-/// Each topic once.
+/// Removes repeated topics.
 fn distinct(asked: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
     let name = |topic: &MetadataRequestTopic| {
         let name = topic.name.clone();
@@ -101,15 +101,15 @@ async fn some(
     let mut topics = ctx.topics_with(asked.iter().filter_map(name_of)).await;
     let mut all = Vec::with_capacity(asked.len());
     for topic in &asked {
-        let looked = look(ctx, &topics, topic);
+        let looked = look_up(ctx, &topics, topic);
         let missing = |error| error == UNKNOWN_TOPIC_OR_PARTITION;
         let looked = match (looked, name_of(topic)) {
             (Err(error), Some(name)) if missing(error) && makes => {
                 match make(ctx, name).await {
                     Some(with_it) => topics = with_it,
-                    None => tracing::debug!(topic = name, "a topic is not made"),
+                    None => tracing::debug!(topic = name, "the topic was not auto-created"),
                 }
-                look(ctx, &topics, topic)
+                look_up(ctx, &topics, topic)
             }
             (looked, _) => looked,
         };
@@ -127,10 +127,10 @@ async fn some(
     answers.collect()
 }
 
-fn look(ctx: &Ctx, topics: &Topics, asked: &MetadataRequestTopic) -> Result<Arc<Topic>, i16> {
+fn look_up(ctx: &Ctx, topics: &Topics, asked: &MetadataRequestTopic) -> Result<Arc<Topic>, i16> {
     match name_of(asked) {
         Some(name) => named(ctx, topics, name),
-        // A stream that may not be seen is as unknown as one that is not there.
+        // Report a topic that the client may not see as unknown.
         None => topics
             .with_id(asked.topic_id.as_bytes())
             .filter(|topic| ctx.who.may_see(&topic.stream))
@@ -139,17 +139,17 @@ fn look(ctx: &Ctx, topics: &Topics, asked: &MetadataRequestTopic) -> Result<Arc<
     }
 }
 
-/// The name that a topic is asked for by. With an id there is none, or an empty one, which is what Java sends.
+/// The requested topic's name, or `None` if the request gives an id. Java sends an empty name with an id.
 fn name_of(asked: &MetadataRequestTopic) -> Option<&str> {
     let name = asked.name.as_ref().filter(|_| asked.topic_id.is_nil());
     name.map(|name| name.as_str())
 }
 
-/// A topic by its name.
+/// Finds a topic by name.
 ///
 /// # Errors
-/// The code of what is wrong: the name, a right, or that there is none; rights come first, so that somebody without
-/// them does not learn which topics exist.
+/// The error code for an invalid name, a missing permission or a missing topic. A client without permission gets the
+/// same code whether or not the topic exists.
 pub(super) fn named(ctx: &Ctx, topics: &Topics, name: &str) -> Result<Arc<Topic>, i16> {
     if let Some(topic) = topics.named(name) {
         return if ctx.who.may_see(&topic.stream) {
@@ -182,7 +182,7 @@ pub(super) fn named(ctx: &Ctx, topics: &Topics, name: &str) -> Result<Arc<Topic>
     })
 }
 
-/// Makes a topic that a client asked for, where that is allowed; `None` when it is not made.
+/// Auto-creates a topic. Returns `None` if auto-creation is off or fails.
 async fn make(ctx: &Ctx, name: &str) -> Option<Arc<Topics>> {
     if !ctx.shared.config.auto_create_topics {
         return None;
@@ -194,7 +194,7 @@ async fn make(ctx: &Ctx, name: &str) -> Option<Arc<Topics>> {
             tracing::info!(
                 topic = name,
                 why = refused.message,
-                "a topic that was asked for is not made"
+                "cannot auto-create a topic"
             );
             None
         }
@@ -233,7 +233,7 @@ async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<Metada
     answers.collect()
 }
 
-/// Whether so many partitions fit into what is left of the room for them, which they then take.
+/// Subtracts `shards` from `room` if they fit, and returns whether they did.
 fn takes(room: &mut usize, shards: u32) -> bool {
     let left = usize::try_from(shards)
         .ok()
@@ -255,7 +255,7 @@ fn partitions(
         let (all, online) = (routes.node_ids(replicas()), routes.node_ids(live()));
         let offline = all.iter().copied().filter(|id| !online.contains(id));
         let leader = routes.leader(topic, index);
-        // The report may be older than the leader.
+        // The lag report may predate this leader, so never count the leader as lagging.
         let lags = |broker: Target| {
             let copy = |id| (topic.resource.clone(), ShardIndex(index), id);
             broker != leader && broker.is_some_and(|id| lagging.contains(&copy(id)))
@@ -319,7 +319,7 @@ mod tests {
             topic(Some("b"), 0),
             topic(Some("a"), 0),
             topic(None, 1),
-            // With an id the name says nothing.
+            // The name is ignored when there is an id.
             topic(Some(""), 1),
             topic(None, 2),
         ];
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_has_room_for_so_many_partitions() {
+    fn a_response_holds_a_limited_number_of_partitions() {
         let mut room = 1500;
         let taken = [1024, 1024, 400, 77, 76].map(|shards| takes(&mut room, shards));
         assert_eq!(taken, [true, false, true, false, true]);

@@ -1,4 +1,4 @@
-//! What is served: one file for each request, and the way from bytes to its answer and back.
+//! Decodes each request, dispatches it to the module for its API, and encodes the response.
 
 mod acls;
 mod admin;
@@ -39,20 +39,20 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use crate::conn::{Pending, Weight, Work};
 use crate::limits::GATHERED_AT_ONCE;
 use crate::listener::Shared;
-use crate::sasl::Judged;
+use crate::sasl::SaslOutcome;
 use crate::topics::Topics;
 use crate::who::Who;
 use crate::wire::api::{Api, flexible_answer_header};
 use crate::wire::guard;
 use crate::wire::read::Malformed;
 
-/// What an answer is needed for.
+/// The fields of a request's header.
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
     pub(crate) api: Api,
     pub(crate) version: i16,
     pub(crate) correlation: i32,
-    /// What the client calls itself.
+    /// The client's `client.id`.
     pub(crate) client_id: Bytes,
 }
 
@@ -63,30 +63,30 @@ pub(crate) struct Call {
     pub(crate) body: Bytes,
 }
 
-/// Who asks, and everything there is to answer with.
+/// The context of one connection's requests: its login and the listener's shared state.
 #[derive(Debug)]
 pub(crate) struct Ctx {
     pub(crate) shared: Arc<Shared>,
     pub(crate) who: Arc<Who>,
     pub(crate) peer: SocketAddr,
-    /// Held while the batches of one request are put on their way, so that those of the next stay behind them.
+    /// Held while a produce request sends its batches, so that the next request's batches cannot overtake them.
     pub(crate) turn: tokio::sync::Mutex<()>,
     gaps: produce::Gaps,
-    /// Whether the listener moves committed offsets back to a cut for this client.
+    /// Whether the listener rewinds this client's committed offsets that lie in a lost tail. See `groups/lost_tail.rs`.
     pub(crate) needs_rewind: AtomicBool,
 }
 
-/// An answer as it is sent.
+/// An encoded response.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
-    /// The bytes, length included; nothing for a request that is not answered.
+    /// The bytes, including the length prefix. Empty for a request that gets no response.
     pub(crate) parts: Vec<Bytes>,
-    /// How long nothing is read after it.
+    /// How long the connection stops reading after this response.
     pub(crate) throttle: Duration,
-    /// Whether the connection ends after it.
+    /// Whether the connection closes after this response.
     pub(crate) close: bool,
-    /// What a login came to.
-    pub(crate) login: Option<Judged>,
+    /// The outcome of a SASL step.
+    pub(crate) login: Option<SaslOutcome>,
 }
 
 /// Why a request cannot be read.
@@ -110,12 +110,12 @@ impl Ctx {
         })
     }
 
-    /// The topics of the tenant, as far as they are known here.
+    /// The tenant's topics in the listener's copy of the catalogue.
     pub(crate) fn topics(&self) -> Arc<Topics> {
         self.shared.names.topics(self.who.tenant())
     }
 
-    /// The topics of the tenant, after asking the control plane if one of these names is not known here.
+    /// The tenant's topics. Refreshes the catalogue first if one of `names` is unknown.
     pub(crate) async fn topics_with<'a>(
         &self,
         names: impl Iterator<Item = &'a str>,
@@ -127,10 +127,10 @@ impl Ctx {
     }
 }
 
-/// Begins a request of somebody who is logged in.
+/// Decodes a request from a logged-in client and returns the future that answers it.
 ///
 /// # Errors
-/// [`Unreadable`] when its bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadable> {
     match call.head.api {
         Api::Produce => produce::begin(ctx, call),
@@ -165,12 +165,12 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         Api::ConsumerGroupDescribe => run(ctx, call, groups::consumer_describe),
         // The connection answers these itself.
         Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => Err(
-            Unreadable::Undecodable("it is no request of its own".into()),
+            Unreadable::Undecodable("the connection must handle this request itself".into()),
         ),
     }
 }
 
-/// Decodes a request, lets it be answered, encodes the answer.
+/// Decodes a request, runs its handler and encodes the response.
 fn run<Q, A, W>(
     ctx: &Arc<Ctx>,
     call: Call,
@@ -193,10 +193,10 @@ where
     }))
 }
 
-/// Holds a request against its type, then decodes it.
+/// Checks a request's counts and lengths, then decodes it.
 ///
 /// # Errors
-/// [`Unreadable`] when its bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(crate) fn decode<Q: Decodable>(call: &Call) -> Result<Q, Unreadable> {
     let Head { api, version, .. } = call.head;
     guard::check(api, version, &call.body)?;
@@ -207,7 +207,7 @@ pub(crate) fn decode<Q: Decodable>(call: &Call) -> Result<Q, Unreadable> {
 /// Writes an answer with its length and header.
 ///
 /// # Errors
-/// When the answer has something that its version has not.
+/// If the response sets a field that its version does not have.
 pub(crate) fn encode<A: Encodable>(head: &Head, body: &A) -> Result<Answer, String> {
     let wrong = |error: &dyn std::fmt::Display| error.to_string();
     let size = body
@@ -218,12 +218,16 @@ pub(crate) fn encode<A: Encodable>(head: &Head, body: &A) -> Result<Answer, Stri
     body.encode(&mut out, head.version)
         .map_err(|error| wrong(&error))?;
     let length = out.len() - 4;
-    debug_assert_eq!(length, header + size, "the size was computed right");
+    debug_assert_eq!(
+        length,
+        header + size,
+        "the encoded size differs from the computed size"
+    );
     set_length(&mut out, length);
     Ok(Answer::of(out.freeze()))
 }
 
-/// Four bytes of length yet to be set, and the header of the answer; with room for a body.
+/// Starts a response with a length placeholder and the header, and reserves `room` bytes for the body.
 pub(crate) fn answer_head(head: &Head, room: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(room + 9);
     out.put_i32(0);
@@ -234,7 +238,7 @@ pub(crate) fn answer_head(head: &Head, room: usize) -> BytesMut {
     out
 }
 
-/// Sets the length of an answer that begins with room for it.
+/// Fills in the length placeholder at the start of a response.
 pub(crate) fn set_length(out: &mut BytesMut, length: usize) {
     let length = u32::try_from(length).unwrap_or(u32::MAX);
     if let Some(place) = out.first_chunk_mut() {
@@ -242,14 +246,13 @@ pub(crate) fn set_length(out: &mut BytesMut, length: usize) {
     }
 }
 
-/// An empty answer of the right shape, for the defect that the right one cannot be written. A client that gets it sees
-/// an answer it can read; the log has why.
+/// Logs a response that cannot be encoded, which is a bug, and returns an empty response that the client can parse.
 fn unencodable<A: Encodable + Default>(head: &Head, why: &str) -> Answer {
     tracing::error!(
         api = head.api.name(),
         version = head.version,
         why,
-        "an answer cannot be written"
+        "cannot encode a response"
     );
     encode(head, &A::default()).unwrap_or_else(|_| Answer {
         close: true,
@@ -258,12 +261,12 @@ fn unencodable<A: Encodable + Default>(head: &Head, why: &str) -> Answer {
 }
 
 impl Answer {
-    /// How long it is.
+    /// The length in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.parts.iter().map(Bytes::len).sum()
     }
 
-    /// An answer after which the connection goes on.
+    /// A response that leaves the connection open.
     pub(crate) fn of(bytes: Bytes) -> Self {
         Self {
             parts: vec![bytes],
@@ -272,7 +275,7 @@ impl Answer {
     }
 }
 
-/// What clients take for the name of the cluster: each tenant has one of its own.
+/// The cluster id that clients see. Each tenant has its own.
 pub(crate) fn cluster_id(ctx: &Ctx) -> String {
     let tenant = ctx.who.tenant();
     match ctx.shared.names.catalogue().cluster().id() {
@@ -281,7 +284,7 @@ pub(crate) fn cluster_id(ctx: &Ctx) -> String {
     }
 }
 
-/// Does work at the same time, so much of it, and gives the results in its order.
+/// Runs up to `GATHERED_AT_ONCE` futures concurrently and returns their results in order.
 async fn gather<T, W>(work: impl Iterator<Item = W>) -> Vec<T>
 where
     T: Send + 'static,
@@ -291,7 +294,7 @@ where
     let mut pending = Pending::new(|_| 0, 1);
     let mut results = Vec::new();
     loop {
-        // Each that is under way is looked at whenever one of them goes on.
+        // Limit the number running, because every wake-up polls all of them.
         let room = GATHERED_AT_ONCE.saturating_sub(pending.len());
         for work in work.by_ref().take(room) {
             pending.push(Box::pin(work), Weight::Light);
@@ -303,19 +306,19 @@ where
     }
 }
 
-/// What was asked does not fit into a call; the guard lets less through than does.
+/// The error for a request too large for a broker call. The limits in `wire/guard.rs` should refuse it earlier.
 fn too_long<E: std::fmt::Display>(error: E) -> CallFailed {
     CallFailed::Protocol {
         what: error.to_string(),
     }
 }
 
-/// A text for an answer.
+/// Converts a string for a response.
 pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// A text of a request; what is not UTF-8 was refused before.
+/// Reads a string from a request. Decoding has already refused invalid UTF-8.
 pub(crate) fn utf8(bytes: &Bytes) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }

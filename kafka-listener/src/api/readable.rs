@@ -1,4 +1,4 @@
-//! Whether bytes are a request, found out as a connection does: what the fuzz target and its corpus try.
+//! Decodes a request as a connection would, for the fuzz target and the replay of its corpus.
 
 use bytes::Bytes;
 use kafka_protocol::messages as of;
@@ -7,8 +7,8 @@ use super::{Call, Head, Unreadable, decode};
 use crate::wire::api::Api;
 use crate::wire::header::{HEADER_BYTES_MIN, Header};
 
-/// Whether a frame, without its length, is a request that this listener serves in a version that it serves. Nothing is
-/// answered; whatever the bytes are, it comes to an end without taking more memory than a few times their length.
+/// Whether a frame, without its length prefix, is a well-formed request of a supported API and version. For any input,
+/// it terminates and allocates at most a few times the frame's length.
 #[must_use]
 pub fn readable(frame: &[u8]) -> bool {
     if frame.len() < HEADER_BYTES_MIN {

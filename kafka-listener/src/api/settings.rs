@@ -1,4 +1,4 @@
-//! Settings of topics under the names that Kafka has for them.
+//! Maps Kafka's topic settings to and from stream settings.
 
 use felix_meta::{Cleanup, Consistency, Retention, StreamRecord, Timestamps};
 use kafka_protocol::protocol::StrBytes;
@@ -7,7 +7,7 @@ use super::admin::{Refused, Settings};
 use crate::limits::{BATCH_BYTES_CEILING, BATCH_BYTES_MAX};
 use crate::wire::codes::INVALID_CONFIG;
 
-/// Type of a setting, in the numbers of the protocol.
+/// A setting's type, with Kafka's code for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Boolean = 1,
@@ -30,13 +30,13 @@ impl Type {
     }
 }
 
-/// A setting as it is listed.
+/// A setting as DescribeConfigs lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) kind: Type,
-    /// Somebody set it for this topic.
+    /// Whether the topic overrides the default.
     pub(super) own: bool,
     pub(super) read_only: bool,
 }
@@ -219,10 +219,10 @@ pub(super) fn defaults() -> Settings {
     }
 }
 
-/// Reads settings on top of others; null puts one back to its default.
+/// Applies `pairs` to `settings`. A null value resets a setting to its default.
 ///
 /// # Errors
-/// [`Refused`] names the setting and what it can be.
+/// [`Refused`] names the invalid setting and its allowed values.
 pub(super) fn read<'a>(
     mut settings: Settings,
     pairs: impl Iterator<Item = (&'a StrBytes, Option<&'a StrBytes>)>,
@@ -233,10 +233,10 @@ pub(super) fn read<'a>(
     Ok(settings)
 }
 
-/// Takes one setting over.
+/// Validates and applies one setting.
 ///
 /// # Errors
-/// [`Refused`] names the setting and what it can be.
+/// [`Refused`] names the invalid setting and its allowed values.
 pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(), Refused> {
     let value = value.map(str::trim);
     parse(settings, name, value)?;
@@ -251,7 +251,7 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
         let value = value.unwrap_or("null");
         Refused::new(
             INVALID_CONFIG,
-            format!("{name} cannot be {value:?}: {can_be}"),
+            format!("{name} cannot be {value:?}: expected {can_be}"),
         )
     };
     match name {
@@ -279,7 +279,7 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
         }
         "retention.ms" => {
             let age = bound(value).ok_or_else(|| bad("a number of milliseconds, or -1"))?;
-            // A stream counts seconds; less than one would delete everything at once.
+            // Streams count whole seconds. Round up, because 0 would delete everything at once.
             settings.max_age = Some(age.map(|ms| ms.div_ceil(1000).max(1)));
         }
         "retention.bytes" => {
@@ -317,7 +317,7 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
     Ok(())
 }
 
-/// A number, or none for -1 and for the default; `None` for anything else.
+/// Parses a limit. Returns `Some(None)` for -1 or null, and `None` for an invalid value.
 fn bound(value: Option<&str>) -> Option<Option<u64>> {
     match value {
         None | Some("-1") => Some(None),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_an_effect_is_read() {
+    fn settings_with_an_effect_are_parsed() {
         assert_eq!(
             one("cleanup.policy", "compact").unwrap().cleanup,
             Some(Cleanup::Compact)
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name() {
+    fn an_invalid_setting_is_refused_by_name() {
         for (name, value) in [
             ("cleanup.policy", "compact,shred"),
             ("retention.ms", "soon"),
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_what_null_puts_a_setting_back_to() {
+    fn null_resets_a_setting_to_its_default() {
         let mut settings = Settings::default();
         for setting in defaults().written.keys() {
             set(&mut settings, setting, None).unwrap();

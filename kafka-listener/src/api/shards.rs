@@ -116,7 +116,7 @@ async fn ask(
         for (stream, partitions) in reply.streams.iter().zip(topics) {
             let shards: Vec<_> = stream.shards.iter().collect();
             all.extend(partitions.iter().map(|(topic, index)| {
-                // Clients never accept a lower epoch for a topic id, so they must not see that of a deleted namesake.
+                // Clients never accept a lower epoch for a topic id, so ignore a deleted topic of the same name.
                 let is_same = stream.incarnation == topic.stream.incarnation.0;
                 let shard = shards
                     .get(*index as usize)

@@ -1,4 +1,4 @@
-//! When a connection has waited long enough for its client.
+//! Tracks a connection's timeouts.
 
 use std::time::Duration;
 
@@ -9,35 +9,35 @@ use crate::limits::{
     SEND_TIMEOUT,
 };
 
-/// How long a request of so many bytes may take to come in: what is slow has its time, and what stands still has not.
+/// How long a request of this size may take to arrive. A slow link gets enough time, but a stalled one times out.
 pub(super) fn frame_time(bytes: usize) -> Duration {
     FRAME_TIMEOUT + Duration::from_secs((bytes / FRAME_BYTES_PER_SECOND_MIN) as u64)
 }
 
-/// What happened when.
+/// The times from which a connection's timeouts run.
 #[derive(Debug)]
 pub(super) struct Clock {
     opened: Instant,
-    /// Something came in or went out.
+    /// When bytes were last received or sent.
     active: Instant,
-    /// Something went out, or began to wait for it.
+    /// When bytes were last sent, or were queued in an empty outbox.
     sent: Instant,
-    /// Nothing is read before this: a quota is used up.
+    /// The connection is throttled, and reads nothing until this time.
     pub(super) muted: Option<Instant>,
-    /// The client ended its side.
+    /// When the client closed its side.
     left: Option<Instant>,
 }
 
-/// What a connection waits for.
+/// The events that a connection is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Awaited {
-    /// A request that has begun, and by when it must be whole.
+    /// The timeout and deadline of a partly received request.
     pub(super) frame: Option<(Duration, Instant)>,
-    /// That something is sent.
+    /// Whether responses are waiting to be sent.
     pub(super) sends: bool,
-    /// That requests are answered.
+    /// Whether requests are still running.
     pub(super) answers: bool,
-    /// A login.
+    /// Whether the client has yet to log in.
     pub(super) login: bool,
 }
 
@@ -57,7 +57,7 @@ impl Clock {
         self.active = Instant::now();
     }
 
-    /// Some of what waits was sent, or what waits is the first that does.
+    /// Restarts the send timeout. Called after a write, and when a response enters an empty outbox.
     pub(super) fn sent(&mut self) {
         self.active = Instant::now();
         self.sent = self.active;
@@ -67,7 +67,7 @@ impl Clock {
         self.left = Some(Instant::now());
     }
 
-    /// When to wake next, and how long it was waited for then.
+    /// Returns the timeout that expires first, and its deadline.
     pub(super) fn due(&self, awaited: Awaited) -> (Duration, Instant) {
         if let Some(until) = self.muted {
             return (Duration::ZERO, until);
@@ -76,7 +76,7 @@ impl Clock {
             return (LEFT_TIMEOUT, left + LEFT_TIMEOUT);
         }
         let idle = if awaited.answers {
-            // Whatever runs has a deadline of its own.
+            // Every running request has its own deadline.
             let long = 2 * IDLE_TIMEOUT;
             (long, Instant::now() + long)
         } else {
@@ -112,7 +112,7 @@ mod tests {
     };
 
     #[tokio::test(start_paused = true)]
-    async fn what_comes_in_gives_no_more_time_for_what_must_go_out_or_be_whole() {
+    async fn received_bytes_do_not_extend_the_frame_or_send_deadline() {
         let mut clock = Clock::new();
         let begun = Instant::now();
         let awaited = Awaited {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_login_has_its_time_whatever_else_is_awaited() {
+    async fn the_login_deadline_applies_while_other_work_is_pending() {
         let clock = Clock::new();
         let opened = Instant::now();
         advance(Duration::from_secs(5)).await;
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_link_brings_even_the_largest_request() {
+    fn the_largest_request_has_time_to_arrive_on_a_slow_link() {
         let largest = crate::limits::FRAME_BYTES_MAX;
         let rate = largest as u64 / frame_time(largest).as_secs();
         assert!((200_000..300_000).contains(&rate), "{rate} bytes a second");

@@ -1,7 +1,7 @@
-//! Whole requests out of what a connection sends.
+//! Splits a connection's bytes into requests.
 //!
-//! A request is four bytes of length and that many bytes. It takes memory as its bytes come in, never for its length
-//! alone, and beyond the first of them only within what all connections may hold together.
+//! A request is a four-byte length followed by that many bytes. Memory is allocated as the bytes arrive, never for the
+//! length alone. Beyond the read-ahead, a request must first reserve its size from the listener's memory budget.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::limits::READ_AHEAD_BYTES;
 /// Requests up to this size get all their memory at once.
 const AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Room made for a connection that has nothing buffered.
+/// The buffer size reserved when nothing is buffered.
 const FIRST_BYTES: usize = 4 * 1024;
 
-/// A length that no request may have.
+/// A request's length is negative or over the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a request of {length} bytes is over the limit of {limit}")]
 pub(crate) struct TooLong {
@@ -34,12 +34,12 @@ type Waiting = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
 pub(crate) struct Frames {
     buffer: BytesMut,
     room: Room,
-    /// Room for the request that is being read.
+    /// The memory reserved for the request that is being read.
     held: Option<Taken>,
     waiting: Option<Waiting>,
-    /// When the request that is being read began, or got its room. What comes in later does not move it.
+    /// When the current request started or got its memory. Later bytes do not extend its deadline.
     began: Instant,
-    /// Since when nothing is read that the client could send.
+    /// When the listener paused reading, if it has.
     paused: Option<Instant>,
 }
 
@@ -55,15 +55,15 @@ impl Frames {
         }
     }
 
-    /// Takes room elsewhere from here on: the connection is another's.
+    /// Switches to another memory budget, after the connection logs in.
     pub(crate) fn move_to(&mut self, room: Room) {
         self.room = room;
         self.waiting = None;
     }
 
-    /// Says whether it is for the client to go on. The time of a request that has begun stands still while it is not.
-    pub(crate) fn ticks(&mut self, ticks: bool) {
-        if ticks {
+    /// Runs or pauses the current request's timeout. It is paused while the listener, not the client, causes the delay.
+    pub(crate) fn run_timeout(&mut self, running: bool) {
+        if running {
             let paused = self.paused.take().map(|since| since.elapsed());
             self.began += paused.unwrap_or_default();
         } else if self.paused.is_none() {
@@ -71,7 +71,7 @@ impl Frames {
         }
     }
 
-    /// How long a request that has begun may take, and when that is over; nothing between two requests.
+    /// The timeout and deadline of a partly received request. `None` between requests and while paused.
     pub(crate) fn due(&self) -> Option<(Duration, Instant)> {
         if self.buffer.is_empty() || self.paused.is_some() {
             return None;
@@ -80,17 +80,17 @@ impl Frames {
         Some((time, self.began + time))
     }
 
-    /// What the next request says of its length; 0 as long as it does not, or if none has that length.
+    /// The next request's declared length, or 0 if the length is incomplete or negative.
     fn announced(&self) -> usize {
         let length = self.buffer.first_chunk::<4>();
         let length = length.map_or(0, |length| i32::from_be_bytes(*length));
         usize::try_from(length).unwrap_or(0)
     }
 
-    /// The next whole request that is there already, with the room it takes until it is answered.
+    /// Returns the next complete request in the buffer, with the memory reservation that it holds until it is answered.
     ///
     /// # Errors
-    /// [`TooLong`] when the next one may not be as long as it says; nothing can be read after it.
+    /// [`TooLong`] if its length is negative or over `limit`. The connection cannot be read any further.
     pub(crate) fn next(&mut self, limit: usize) -> Result<Option<(Bytes, Taken)>, TooLong> {
         let Some(length) = self.length(limit)? else {
             return Ok(None);
@@ -123,15 +123,15 @@ impl Frames {
 
     fn take_room(&mut self, length: usize) -> Option<Taken> {
         let taken = self.held.take().or_else(|| self.room.try_take(length))?;
-        // What is waited for is of this request's length, and would be held by the next one, or by nobody's.
+        // Cancel a pending reservation. It is for this request's length, so the next request must not inherit it.
         self.waiting = None;
         Some(taken)
     }
 
-    /// Reads more, once there is room for it. `false` at the end of the connection. Can be dropped at any time.
+    /// Reads more bytes once memory is available. Returns `false` at the end of the stream. Cancel safe.
     ///
     /// # Errors
-    /// What the system says of the connection.
+    /// The socket's I/O error.
     pub(crate) async fn fill<R: AsyncRead + Unpin>(
         &mut self,
         from: &mut R,
@@ -141,7 +141,7 @@ impl Frames {
         if self.buffer.len() >= whole.min(READ_AHEAD_BYTES) && length > 0 && self.held.is_none() {
             self.wait_for_room(length).await;
             if self.buffer.len() >= whole {
-                // It was whole already and waited for room only.
+                // The request was complete and only waited for memory.
                 return Ok(true);
             }
         }
@@ -149,7 +149,7 @@ impl Frames {
         let step = if whole <= AT_ONCE_BYTES {
             missing
         } else {
-            // Twice of what came, so that a length alone takes no memory.
+            // At most double the buffer, so that a declared length alone allocates nothing.
             missing.min(self.buffer.len().max(READ_AHEAD_BYTES))
         };
         let least = if self.buffer.is_empty() {
@@ -178,7 +178,7 @@ impl Frames {
         let held = waiting.await;
         self.waiting = None;
         self.held = held;
-        // Who waited for others may take as long as who did not.
+        // Time spent waiting for memory does not count against the client.
         self.began = Instant::now();
     }
 }
@@ -192,7 +192,7 @@ mod tests {
 
     fn frames(room: usize) -> (Frames, Rooms) {
         let rooms = Rooms::new(room);
-        (Frames::new(rooms.of_nobody()), rooms)
+        (Frames::new(rooms.unauthenticated()), rooms)
     }
 
     #[tokio::test]
@@ -228,9 +228,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_whole_request_waits_for_room() {
+    async fn a_complete_request_waits_for_memory() {
         let (mut frames, room) = frames(4);
-        let taken = room.of_nobody().try_take(3).unwrap();
+        let taken = room.unauthenticated().try_take(3).unwrap();
         frames.fill(&mut &b"\0\0\0\x02ab"[..]).await.unwrap();
         assert!(frames.next(10).unwrap().is_none());
         drop(taken);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_next_request_and_one_that_was_not_read_have_their_own_time() {
+    async fn the_timeout_restarts_for_each_request_and_stops_while_paused() {
         let (mut frames, _room) = frames(100);
         let mut bytes = &b"\0\0\0\x01a\0"[..];
         frames.fill(&mut bytes).await.unwrap();
@@ -262,22 +262,22 @@ mod tests {
         assert!(frames.next(10).unwrap().is_some());
         let (time, due) = frames.due().unwrap();
         assert_eq!(due, Instant::now() + time);
-        frames.ticks(false);
+        frames.run_timeout(false);
         assert_eq!(frames.due(), None);
         advance(Duration::from_secs(100)).await;
-        frames.ticks(true);
+        frames.run_timeout(true);
         assert_eq!(frames.due(), Some((time, Instant::now() + time)));
     }
 
     #[tokio::test]
-    async fn room_that_was_waited_for_and_not_needed_goes_back() {
+    async fn an_unused_reservation_is_released() {
         let (mut frames, room) = frames(4);
-        let taken = room.of_nobody().try_take(3).unwrap();
+        let taken = room.unauthenticated().try_take(3).unwrap();
         frames.fill(&mut &b"\0\0\0\x02ab"[..]).await.unwrap();
         let waits = tokio::time::timeout(Duration::ZERO, frames.fill(&mut &b""[..])).await;
         assert!(waits.is_err());
         drop(taken);
-        // The room came to the one who waits, and he finds it without asking.
+        // The pending reservation got the memory, so `fill` succeeds without reading.
         assert!(frames.fill(&mut &b""[..]).await.unwrap());
         let (_, first) = frames.next(10).unwrap().unwrap();
         assert_eq!(room.free(), 2);

@@ -1,4 +1,4 @@
-//! One connection: requests in, answers out in the same order, one task.
+//! Serves one connection in one task, and sends responses in request order.
 
 mod clock;
 mod frames;
@@ -31,35 +31,35 @@ use crate::sasl::{self, Exchange};
 use crate::wire::api::Api;
 use crate::wire::header::{HEADER_BYTES_MIN, Header};
 
-/// Why a connection is closed from this side.
+/// Why the listener closes a connection.
 #[derive(Debug, thiserror::Error)]
 enum Closed {
-    #[error("the client is gone: {0}")]
+    #[error("the client disconnected: {0}")]
     Gone(#[from] std::io::Error),
     #[error(transparent)]
     TooLong(#[from] frames::TooLong),
-    #[error("a request of {api} cannot be read: {why}")]
+    #[error("malformed {api} request: {why}")]
     Malformed { api: &'static str, why: String },
-    #[error("{api} in version {version} is not served; it is in {min} to {max}")]
+    #[error("{api} version {version} is not supported; use {min} to {max}")]
     Version {
         api: &'static str,
         version: i16,
         min: i16,
         max: i16,
     },
-    #[error("requests with key {0} are not served")]
+    #[error("API key {0} is not supported")]
     Unserved(i16),
-    #[error("{api} came before a login")]
+    #[error("the client sent {api} before logging in")]
     NotLoggedIn { api: &'static str },
-    #[error("the login ran out")]
+    #[error("the login expired")]
     Expired,
-    #[error("what the login rests on was revoked")]
+    #[error("the login was revoked")]
     Revoked,
-    #[error("nothing happened for {0:?}")]
+    #[error("timed out after {0:?}")]
     Late(Duration),
 }
 
-/// An answer, with what its request held until now.
+/// A response, with the memory reservation of its request.
 struct Finished {
     answer: Answer,
     began: Instant,
@@ -77,9 +77,9 @@ struct Conn {
     pending: Pending<Finished>,
     outbox: Outbox,
     clock: Clock,
-    /// A login is being judged; what comes after it is for whoever it is then.
-    judging: bool,
-    /// No more is read; what was read is answered.
+    /// A SASL step is running. Later requests wait, because they belong to the login that it produces.
+    authenticating: bool,
+    /// The connection reads no more requests, but answers those it has read.
     closing: bool,
 }
 
@@ -93,7 +93,7 @@ where
     let mut frames = Frames::new(conn.room());
     match conn.run(&mut frames, &mut reader, &mut writer).await {
         Ok(()) | Err(Closed::Gone(_)) => {}
-        Err(why) => conn.note(&why),
+        Err(why) => conn.log_close(&why),
     }
 }
 
@@ -112,7 +112,7 @@ impl Conn {
             pending: Pending::new(|finished| finished.answer.bytes(), UNSENT_BYTES_MAX),
             outbox: Outbox::default(),
             clock: Clock::new(),
-            judging: false,
+            authenticating: false,
             closing: false,
         }
     }
@@ -133,14 +133,14 @@ impl Conn {
                 let Some((frame, room)) = frames.next(self.frame_limit())? else {
                     break;
                 };
-                self.hear(frame, room)?;
+                self.handle_frame(frame, room)?;
             }
             if self.closing && self.pending.is_empty() && self.outbox.is_empty() {
                 return Ok(());
             }
             let reads = self.takes_more();
-            // A client that leaves its answers unread keeps itself waiting.
-            frames.ticks(reads || !self.has_room());
+            // If reading stopped because the client does not read its responses, the request timeout keeps running.
+            frames.run_timeout(reads || !self.has_room());
             let (late, deadline) = self.clock.due(Awaited {
                 frame: frames.due(),
                 sends: !self.outbox.is_empty(),
@@ -162,8 +162,8 @@ impl Conn {
                 more = frames.fill(reader), if reads => {
                     self.clock.received();
                     if !more? {
-                        // What was sent before the end is still carried out: a producer that waits for no
-                        // acknowledgement sends and goes.
+                        // Finish the requests already received: a producer with `acks=0` may send and disconnect at
+                        // once.
                         self.closing = true;
                         self.clock.ended();
                     }
@@ -183,7 +183,7 @@ impl Conn {
 
     fn takes_more(&self) -> bool {
         !self.closing
-            && !self.judging
+            && !self.authenticating
             && self.clock.muted.is_none()
             && self.pending.len() < UNANSWERED_MAX
             && self.outbox.bytes() + self.pending.done_bytes() < UNSENT_BYTES_MAX
@@ -197,15 +197,15 @@ impl Conn {
         }
     }
 
-    /// Where its requests take room.
+    /// The memory budget that this connection's requests use.
     fn room(&self) -> Room {
         match &self.ctx {
             Some(ctx) => self.shared.rooms.of(ctx.who.tenant()),
-            None => self.shared.rooms.of_nobody(),
+            None => self.shared.rooms.unauthenticated(),
         }
     }
 
-    /// Puts an answer where it is sent from. Whether the connection is somebody else's from here on.
+    /// Queues a response for sending. Returns `true` if the connection now has a new login.
     fn answered(&mut self, finished: Finished) -> bool {
         let Answer {
             parts,
@@ -226,7 +226,7 @@ impl Conn {
         }
         let mut moves = false;
         if let Some(login) = login {
-            self.judging = false;
+            self.authenticating = false;
             self.exchange = login.exchange;
             if let Some(who) = login.who {
                 self.ctx = Some(Ctx::new(&self.shared, who, self.peer));
@@ -241,13 +241,13 @@ impl Conn {
         moves
     }
 
-    /// Reads a frame and begins the work it asks for.
+    /// Decodes a frame and starts its request.
     fn begin(&mut self, frame: Bytes) -> Result<(Begun, Weight), Closed> {
         if self.handshake_version == 0 && self.exchange != Exchange::Idle {
             let exchange = std::mem::take(&mut self.exchange);
             let before = self.ctx.as_ref().map(|ctx| Arc::clone(&ctx.who));
             let work = sasl::authenticate_bare(&self.shared, self.peer, frame, exchange, before);
-            self.judging = true;
+            self.authenticating = true;
             return Ok((Begun::Later(work), Weight::Light));
         }
         let length = frame.len();
@@ -256,14 +256,14 @@ impl Conn {
             why: why.to_string(),
         };
         if length < HEADER_BYTES_MIN {
-            return Err(malformed("no kind", &"it is shorter than a header"));
+            return Err(malformed("Kafka", &"it is shorter than a header"));
         }
-        let (header, body) = Header::read(frame).map_err(|why| malformed("some kind", &why))?;
+        let (header, body) = Header::read(frame).map_err(|why| malformed("Kafka", &why))?;
         let api = Api::from_key(header.key).ok_or(Closed::Unserved(header.key))?;
         if length > CONTROL_FRAME_BYTES_MAX && api != Api::Produce {
             return Err(malformed(
                 api.name(),
-                &format!("{length} bytes are too many"),
+                &format!("{length} bytes is over the size limit"),
             ));
         }
         let call = Call {
@@ -278,7 +278,7 @@ impl Conn {
         Ok((self.work(call)?, api.weight()))
     }
 
-    fn hear(&mut self, frame: Bytes, room: Taken) -> Result<(), Closed> {
+    fn handle_frame(&mut self, frame: Bytes, room: Taken) -> Result<(), Closed> {
         self.shared.metrics.requests.increment(1);
         let began = Instant::now();
         let (work, weight) = self.begin(frame)?;
@@ -310,7 +310,7 @@ impl Conn {
         };
         if api == Api::ApiVersions {
             self.needs_rewind = api::api_versions::needs_rewind(&call);
-            // In any version: that is how clients find out which ones there are.
+            // Accept any version, because clients use this request to discover the supported ones.
             return api::api_versions::answer(&call)
                 .map(Begun::Now)
                 .map_err(malformed);
@@ -336,7 +336,7 @@ impl Conn {
             let before = self.ctx.as_ref().map(|ctx| Arc::clone(&ctx.who));
             let work = sasl::authenticate(&self.shared, self.peer, call, exchange, before)
                 .map_err(malformed)?;
-            self.judging = true;
+            self.authenticating = true;
             return Ok(Begun::Later(work));
         }
         let Some(ctx) = &self.ctx else {
@@ -345,33 +345,33 @@ impl Conn {
         if ctx.who.is_expired(now()) {
             return Err(Closed::Expired);
         }
-        if !ctx.who.stands(&self.shared.names, now()) {
+        if !ctx.who.is_valid(&self.shared.names, now()) {
             return Err(Closed::Revoked);
         }
         ctx.needs_rewind.store(self.needs_rewind, Ordering::Relaxed);
         api::begin(ctx, call).map(Begun::Later).map_err(malformed)
     }
 
-    /// Logs why a connection was closed, where somebody would act on it, and counts it.
-    fn note(&self, why: &Closed) {
+    /// Counts a closed connection and logs the reason. The log level depends on whether an operator should act.
+    fn log_close(&self, why: &Closed) {
         let peer = self.peer;
         let metrics = &self.shared.metrics;
         match why {
             Closed::Gone(_) | Closed::Late(_) => {
-                tracing::debug!(%peer, %why, "a connection is closed")
+                tracing::debug!(%peer, %why, "closed a connection")
             }
             Closed::TooLong(_) | Closed::Malformed { .. } => {
                 metrics.malformed.increment(1);
-                tracing::warn!(%peer, %why, "a connection is closed");
+                tracing::warn!(%peer, %why, "closed a connection");
             }
             Closed::Version { .. } | Closed::Unserved(_) => {
                 metrics.unserved.increment(1);
-                tracing::warn!(%peer, %why, "a connection is closed");
+                tracing::warn!(%peer, %why, "closed a connection");
             }
-            Closed::NotLoggedIn { .. } => tracing::info!(%peer, %why, "a connection is closed"),
+            Closed::NotLoggedIn { .. } => tracing::info!(%peer, %why, "closed a connection"),
             Closed::Expired | Closed::Revoked => {
                 metrics.sessions_expired.increment(1);
-                tracing::info!(%peer, %why, "a connection is closed");
+                tracing::info!(%peer, %why, "closed a connection");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Answers on their way out, sent from where they are.
+//! Queues responses and writes them to the socket without copying.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// Parts handed to the system at once.
+/// The most buffers in one vectored write.
 const PARTS_AT_ONCE: usize = 64;
 
 /// The sending side of a connection.
@@ -35,10 +35,10 @@ impl Outbox {
         self.parts.is_empty() && !self.unflushed
     }
 
-    /// Sends some of it. Can be dropped at any time.
+    /// Writes some of the queued bytes. Cancel safe.
     ///
     /// # Errors
-    /// What the system says of the connection.
+    /// The socket's I/O error.
     pub(crate) async fn send<W: AsyncWrite + Unpin>(&mut self, to: &mut W) -> std::io::Result<()> {
         if !self.parts.is_empty() {
             let mut slices = [IoSlice::new(&[]); PARTS_AT_ONCE];

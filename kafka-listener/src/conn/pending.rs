@@ -1,44 +1,44 @@
-//! Requests that are not answered yet. They run at the same time and are answered in the order they came.
+//! Runs a connection's requests concurrently and returns their responses in request order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Work that comes to an answer.
+/// A future that produces a response.
 pub(crate) type Work<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 enum Entry<T> {
     Undone {
         work: Work<T>,
         weight: Weight,
-        /// It has begun.
+        /// Whether the work has started.
         runs: bool,
     },
     Done(T),
 }
 
-/// How much an answer may be.
+/// How large a response can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Weight {
-    /// In proportion to its request.
+    /// The response is proportional to its request.
     Light,
-    /// Many times its request, so that one of them runs at a time.
+    /// The response can be many times larger than its request, so heavy requests run one at a time.
     Heavy,
 }
 
-/// The queue.
+/// A queue of unanswered requests.
 pub(crate) struct Pending<T> {
     entries: VecDeque<Entry<T>>,
-    /// Bytes of an answer.
+    /// Returns a response's size in bytes.
     size: fn(&T) -> usize,
-    /// Bytes of the answers that are there, beyond which nothing begins but the first.
+    /// Once finished responses reach this many bytes, only the first request in the queue may start.
     most: usize,
     done: usize,
 }
 
 impl<T> Pending<T> {
-    /// A queue of answers that wait for those before them, `most` bytes of them and one more.
+    /// Creates a queue that buffers `most` bytes of finished responses, plus one more response.
     pub(crate) fn new(size: fn(&T) -> usize, most: usize) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -48,7 +48,7 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Bytes of the answers that wait for those before them.
+    /// Bytes of finished responses that are waiting for earlier ones.
     pub(crate) fn done_bytes(&self) -> usize {
         self.done
     }
@@ -61,8 +61,8 @@ impl<T> Pending<T> {
         self.entries.is_empty()
     }
 
-    /// Adds work behind all other. It begins when [`Self::next`] is polled, after those before it began; what is heavy
-    /// once no other that is heavy runs before it. The first in line always goes on.
+    /// Appends work to the queue. Work starts in order when [`Self::next`] is polled. Heavy work waits for earlier
+    /// heavy work to finish. The first entry always runs.
     pub(crate) fn push(&mut self, work: Work<T>, weight: Weight) {
         self.entries.push_back(Entry::Undone {
             work,
@@ -71,17 +71,17 @@ impl<T> Pending<T> {
         });
     }
 
-    /// Adds an answer that is there already.
+    /// Appends a finished response.
     pub(crate) fn push_done(&mut self, answer: T) {
         self.done += (self.size)(&answer);
         self.entries.push_back(Entry::Done(answer));
     }
 
-    /// Runs everything, and gives the oldest answer once it is there; never, while there is nothing to answer. Can be
-    /// dropped at any time.
+    /// Polls the queued work and returns the oldest response once it is ready. Never resolves while the queue is empty.
+    /// Cancel safe.
     pub(crate) async fn next(&mut self) -> T {
         poll_fn(|context| {
-            self.go_on(context);
+            self.poll_all(context);
             match self.entries.pop_front() {
                 Some(Entry::Done(answer)) => {
                     self.done -= (self.size)(&answer);
@@ -97,9 +97,9 @@ impl<T> Pending<T> {
         .await
     }
 
-    fn go_on(&mut self, context: &mut Context<'_>) {
-        // What waits begins here and not elsewhere, so nothing has to be woken for it: whatever lets it begin is seen in
-        // this pass, or takes an answer off the front, after which the next pass comes.
+    fn poll_all(&mut self, context: &mut Context<'_>) {
+        // Waiting work starts only here, so it needs no waker. Whatever unblocks it either happens in this pass, or
+        // removes a response from the front, which causes another pass.
         let (mut is_first, mut heavy_before) = (true, false);
         for entry in &mut self.entries {
             let is_first = std::mem::replace(&mut is_first, false);
@@ -136,7 +136,7 @@ mod tests {
         pending.push(Box::pin(async move { answer.await.unwrap() }), light);
         pending.push(
             Box::pin(async move {
-                // The second is done first, and lets the first go on.
+                // The second request finishes first, and unblocks the first.
                 slow.send("first").unwrap();
                 "second"
             }),
@@ -150,14 +150,14 @@ mod tests {
         assert_eq!(order, ["first", "second", "third"]);
     }
 
-    /// Polls it once; nothing is answered.
+    /// Polls the queue once and asserts that no response is ready.
     async fn turn(pending: &mut Pending<usize>) {
         let answered = tokio::time::timeout(Duration::ZERO, pending.next()).await;
         assert!(answered.is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_behind_a_slow_one_take_so_much_memory_and_no_more() {
+    async fn responses_behind_a_slow_one_use_bounded_memory() {
         let mut pending = Pending::new(|bytes: &usize| *bytes, 10);
         let (slow, first) = oneshot::channel();
         pending.push(Box::pin(async { first.await.unwrap() }), Weight::Heavy);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_heavy_waits_for_what_is_heavy_before_it() {
+    async fn heavy_requests_run_one_at_a_time() {
         let mut pending = Pending::new(|bytes: &usize| *bytes, 10);
         let begun = Arc::new(AtomicUsize::new(0));
         let mut lets_go = Vec::new();
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(
             begun.load(Ordering::Relaxed),
             3,
-            "two light ones and a heavy one"
+            "two light requests and one heavy request must have started"
         );
         let_go(1);
         turn(&mut pending).await;

@@ -1,4 +1,4 @@
-//! Room for requests: what all connections may hold together, and of it what those of one tenant may.
+//! Limits the memory of unanswered requests, for the whole listener and for each tenant.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -9,24 +9,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::FRAME_BYTES_MAX;
 
-/// The room of a listener, in bytes.
+/// The listener's memory budget for requests, in bytes.
 #[derive(Debug)]
 pub(crate) struct Rooms {
     all: Arc<Semaphore>,
-    /// What one tenant has at most: half of all, so that others go on whatever it does, and one largest request.
+    /// One tenant's limit: half the total, so that it cannot starve the others, but enough for the largest request.
     share: usize,
     tenants: Mutex<HashMap<TenantId, Weak<Semaphore>>>,
 }
 
-/// Where a connection's requests take room.
+/// The budgets that one connection's requests draw from.
 #[derive(Clone, Debug)]
 pub(crate) struct Room {
-    /// That of its tenant; before it logged in its requests are short, and it has little time.
+    /// The tenant's budget. `None` before login, when requests are small and the connection has a short timeout.
     own: Option<Arc<Semaphore>>,
     all: Arc<Semaphore>,
 }
 
-/// Room for one request, given back when dropped.
+/// The memory reserved for one request. Dropping it releases the memory.
 #[derive(Debug)]
 pub(crate) struct Taken {
     _own: Option<OwnedSemaphorePermit>,
@@ -42,25 +42,25 @@ impl Rooms {
         }
     }
 
-    /// Bytes that are not taken.
+    /// Bytes that are not reserved.
     pub(crate) fn free(&self) -> usize {
         self.all.available_permits()
     }
 
-    /// The room of a connection without a login.
-    pub(crate) fn of_nobody(&self) -> Room {
+    /// The budget for a connection that has not logged in.
+    pub(crate) fn unauthenticated(&self) -> Room {
         Room {
             own: None,
             all: Arc::clone(&self.all),
         }
     }
 
-    /// The room of a tenant's connections.
+    /// The budget for a tenant's connections.
     pub(crate) fn of(&self, tenant: &TenantId) -> Room {
         let mut tenants = self.tenants.lock();
         let known = tenants.get(tenant).and_then(Weak::upgrade);
         let own = known.unwrap_or_else(|| {
-            // Connections and what they took keep it.
+            // A tenant's budget lives only as long as its connections and reservations.
             tenants.retain(|_, room| room.strong_count() > 0);
             let room = Arc::new(Semaphore::new(self.share));
             tenants.insert(tenant.clone(), Arc::downgrade(&room));
@@ -74,7 +74,7 @@ impl Rooms {
 }
 
 impl Room {
-    /// Takes room at once, if there is.
+    /// Reserves memory if it is available now.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Taken> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let take = |room: &Arc<Semaphore>| Arc::clone(room).try_acquire_many_owned(bytes).ok();
@@ -88,10 +88,10 @@ impl Room {
         })
     }
 
-    /// Takes room once there is. Who waits for his tenant's does not stand in the way of other tenants.
+    /// Waits for memory and reserves it. The tenant's budget comes first, so waiting for it blocks no other tenant.
     pub(crate) async fn take(self, bytes: usize) -> Option<Taken> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        // Neither is ever closed, so this always comes to room.
+        // Neither semaphore is ever closed, so this always returns `Some`.
         let own = match self.own {
             Some(own) => Some(own.acquire_many_owned(bytes).await.ok()?),
             None => None,
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_tenant_has_half_of_all_room_at_most() {
+    async fn one_tenant_gets_at_most_half_of_the_memory() {
         let rooms = Rooms::new(2 * HALF);
         let (one, again) = (rooms.of(&tenant("one")), rooms.of(&tenant("one")));
         let other = rooms.of(&tenant("other"));
         let held = one.try_take(HALF).unwrap();
         assert!(again.try_take(1).is_none());
         let waiting = tokio::spawn(again.take(1));
-        // Who waits among his own keeps nobody else waiting.
+        // A tenant that waits for its own budget does not block another tenant.
         let whole = other.try_take(HALF).unwrap();
         assert_eq!(rooms.free(), 0);
         drop(whole);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_by_the_whole_is_not_taken_from_the_tenant() {
+    fn a_failed_reservation_does_not_use_the_tenants_budget() {
         let rooms = Rooms::new(HALF);
         let (one, other) = (rooms.of(&tenant("one")), rooms.of(&tenant("other")));
         let held = one.try_take(HALF).unwrap();

@@ -1,4 +1,4 @@
-//! Logging in: which mechanism, then its messages, then a principal; and again before the login runs out.
+//! SASL login: the client picks a mechanism and sends a credential, and repeats this before its login expires.
 
 mod oauthbearer;
 mod plain;
@@ -35,28 +35,28 @@ const MECHANISMS: [(&str, Mechanism); 2] = [
     ("OAUTHBEARER", Mechanism::OAuthBearer),
 ];
 
-/// How far a login has come.
+/// The state of a SASL exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Exchange {
     /// No mechanism is chosen.
     #[default]
     Idle,
-    /// The mechanism is chosen, its message is awaited.
+    /// A mechanism is chosen, and the listener waits for the credential.
     Chosen(Mechanism),
-    /// The token was refused, and the client is to say that it heard; this is why.
+    /// The token was refused for this reason, and the listener waits for the client's acknowledgement.
     Refused(String),
 }
 
-/// What became of a login's message.
+/// The outcome of one SASL message.
 #[derive(Debug)]
-pub(crate) struct Judged {
-    /// How far the login has come.
+pub(crate) struct SaslOutcome {
+    /// The next state of the exchange.
     pub(crate) exchange: Exchange,
-    /// Who it is, when it is done.
+    /// The new login, if the exchange succeeded.
     pub(crate) who: Option<Arc<Who>>,
 }
 
-/// What a client says of itself: a credential, and the tenant when it says that, too.
+/// The secret that a client presents, and its tenant if it names one.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Credential {
     pub(crate) tenant: Option<String>,
@@ -76,10 +76,10 @@ impl std::fmt::Debug for Credential {
 #[error("{0}")]
 pub(crate) struct LoginRefused(pub(crate) String);
 
-/// Answers the choice of a mechanism.
+/// Answers SaslHandshake, which chooses a mechanism.
 ///
 /// # Errors
-/// [`Unreadable`] when the request's bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(crate) fn handshake(call: &Call, before: &Exchange) -> Result<(Answer, Exchange), Unreadable> {
     let request: SaslHandshakeRequest = decode(call)?;
     let known = MECHANISMS
@@ -99,10 +99,10 @@ pub(crate) fn handshake(call: &Call, before: &Exchange) -> Result<(Answer, Excha
     Ok((answer, exchange))
 }
 
-/// Judges a message of a login. `before` is who the connection speaks for already, if anybody.
+/// Handles SaslAuthenticate. `before` is the connection's current login, if it has one.
 ///
 /// # Errors
-/// [`Unreadable`] when the request's bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(crate) fn authenticate(
     shared: &Arc<Shared>,
     peer: SocketAddr,
@@ -122,7 +122,7 @@ pub(crate) fn authenticate(
     }))
 }
 
-/// Judges a login message that follows a version 0 handshake. It has no header, and neither has its response.
+/// Handles a SASL message that follows a version 0 handshake. Neither it nor its response has a header.
 pub(crate) fn authenticate_bare(
     shared: &Arc<Shared>,
     peer: SocketAddr,
@@ -159,7 +159,10 @@ impl Step {
             }
         };
         let credential = if bytes.len() > SASL_BYTES_MAX {
-            Err(LoginRefused(format!("{} bytes are too many", bytes.len())))
+            Err(LoginRefused(format!(
+                "a SASL message of {} bytes is too long",
+                bytes.len()
+            )))
         } else {
             match mechanism {
                 Mechanism::Plain => plain::read(bytes),
@@ -173,11 +176,11 @@ impl Step {
         match judged.and_then(|who| self.same_as_before(who)) {
             Ok(who) => self.welcome(who),
             Err(refused) if mechanism == Mechanism::OAuthBearer => {
-                // The client is told in the mechanism's own words first, and says that it heard.
+                // OAUTHBEARER first sends an error challenge, which the client must acknowledge.
                 let body = SaslAuthenticateResponse::default()
                     .with_error_message(None)
                     .with_auth_bytes(oauthbearer::refusal(&refused));
-                let judged = Judged {
+                let judged = SaslOutcome {
                     exchange: Exchange::Refused(refused.0),
                     who: None,
                 };
@@ -187,17 +190,18 @@ impl Step {
         }
     }
 
-    /// A login that is renewed must be of the same principal; a connection without a login may become anybody's.
+    /// Requires a renewed login to keep its principal. An anonymous connection may log in as any principal.
     fn same_as_before(&self, who: Arc<Who>) -> Result<Arc<Who>, LoginRefused> {
         let other = self.before.as_ref().filter(|before| {
-            !before.nameless
+            !before.anonymous
                 && (before.principal.tenant != who.principal.tenant
                     || before.principal.subject != who.principal.subject)
         });
         match other {
             None => Ok(who),
             Some(_) => Err(LoginRefused(
-                "a login is renewed by the principal it is of".to_owned(),
+                "a login must be renewed by the same principal; open a new connection to change it"
+                    .to_owned(),
             )),
         }
     }
@@ -211,7 +215,7 @@ impl Step {
         if self.head.as_ref().is_some_and(|head| head.version >= 1) {
             body.session_lifetime_ms = life;
         }
-        let judged = Judged {
+        let judged = SaslOutcome {
             exchange: Exchange::Idle,
             who: Some(who),
         };
@@ -229,14 +233,14 @@ impl Step {
     }
 
     fn ended(&self, body: &SaslAuthenticateResponse) -> Answer {
-        let judged = Judged {
+        let judged = SaslOutcome {
             exchange: Exchange::Idle,
             who: None,
         };
         self.answer(body, judged, true)
     }
 
-    fn answer(&self, body: &SaslAuthenticateResponse, judged: Judged, close: bool) -> Answer {
+    fn answer(&self, body: &SaslAuthenticateResponse, judged: SaslOutcome, close: bool) -> Answer {
         let mut answer = match &self.head {
             Some(head) => encode(head, body).unwrap_or_default(),
             // A bare response has no error field: closing the connection is the refusal.

@@ -1,4 +1,4 @@
-//! SASL/OAUTHBEARER (RFC 7628): a bearer token, and the tenant as an extension where the token does not say it.
+//! SASL/OAUTHBEARER (RFC 7628): a bearer token. If the token does not name the tenant, an extension does.
 
 use bytes::Bytes;
 
@@ -10,15 +10,15 @@ const TENANT_EXTENSIONS: [&str; 2] = ["tenant", "logicalCluster"];
 /// Reads `n,[a=authzid],\x01auth=Bearer token\x01[key=value\x01]*\x01`.
 ///
 /// # Errors
-/// [`LoginRefused`] when it is something else.
+/// [`LoginRefused`] if the message has another form.
 pub(super) fn read(bytes: &[u8]) -> Result<Credential, LoginRefused> {
     let bad = |why: &str| LoginRefused(format!("OAUTHBEARER: {why}"));
     let message = std::str::from_utf8(bytes).map_err(|_| bad("the message is not UTF-8"))?;
     let (binding, pairs) = message
         .split_once('\u{1}')
-        .ok_or_else(|| bad("the message has no parts"))?;
+        .ok_or_else(|| bad("the message has no key=value parts"))?;
     if !binding.starts_with("n,") {
-        return Err(bad("channel binding is not possible"));
+        return Err(bad("channel binding is not supported"));
     }
     let (mut token, mut tenant) = (None, None);
     for pair in pairs.split('\u{1}').filter(|pair| !pair.is_empty()) {
@@ -44,7 +44,7 @@ fn bearer(value: &str) -> Option<&str> {
     (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
 }
 
-/// What the mechanism says to a client whose token is refused. A login that succeeds is answered with nothing at all.
+/// The error challenge for a refused token. A successful login gets an empty message instead.
 pub(super) fn refusal(refused: &LoginRefused) -> Bytes {
     let text = serde_json::json!({
         "status": "invalid_token",
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_in_the_words_of_the_mechanism() {
+    fn a_refusal_has_the_status_invalid_token() {
         let text = refusal(&LoginRefused("it \"ran\" out".into()));
         let json: serde_json::Value = serde_json::from_slice(&text).unwrap();
         assert_eq!(json["status"], "invalid_token");

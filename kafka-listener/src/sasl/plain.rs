@@ -5,7 +5,7 @@ use super::{Credential, LoginRefused};
 /// Reads `[authzid] NUL authcid NUL password`.
 ///
 /// # Errors
-/// [`LoginRefused`] when it is something else, or asks to act for somebody else.
+/// [`LoginRefused`] if the message has another form, or asks to act for another user.
 pub(super) fn read(bytes: &[u8]) -> Result<Credential, LoginRefused> {
     let bad = |why: &str| LoginRefused(format!("PLAIN: {why}"));
     let message = std::str::from_utf8(bytes).map_err(|_| bad("the message is not UTF-8"))?;
@@ -17,11 +17,11 @@ pub(super) fn read(bytes: &[u8]) -> Result<Credential, LoginRefused> {
     };
     if tenant.is_empty() || secret.is_empty() {
         return Err(bad(
-            "the user name is the tenant and the password a token; one is empty",
+            "the user name or password is empty; use the tenant as user name and a token as password",
         ));
     }
     if !acts_for.is_empty() && acts_for != tenant {
-        return Err(bad("acting for another user is not possible"));
+        return Err(bad("acting for another user is not supported"));
     }
     Ok(Credential {
         tenant: Some(tenant.to_owned()),

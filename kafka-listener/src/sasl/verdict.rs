@@ -1,4 +1,4 @@
-//! Whom a credential speaks for.
+//! Authenticates a credential and finds its principal.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use super::{Credential, LoginRefused};
 use crate::listener::{Shared, now};
 use crate::who::{Tokens, Who};
 
-/// Judges a credential: a Felix token is verified here, anything else is exchanged for one at the control plane.
+/// Verifies a Felix token locally. Any other credential is first exchanged for a Felix token at the control plane.
 ///
 /// # Errors
-/// [`LoginRefused`] in the same words whether or not the tenant exists.
+/// [`LoginRefused`], with the same message whether or not the tenant exists.
 pub(super) async fn judge(
     shared: &Shared,
     peer: SocketAddr,
@@ -40,15 +40,15 @@ pub(super) async fn judge(
             "this token is for development and is accepted from this host only".into(),
         ));
     }
-    if who.stands(&shared.names, now()) {
+    if who.is_valid(&shared.names, now()) {
         Ok(who)
     } else {
         Err(LoginRefused("this token was revoked".into()))
     }
 }
 
-/// The tenant of what says that it is a Felix token; the one that was named with it comes first, so that a token of
-/// another tenant is refused as such.
+/// If `secret` claims to be a Felix token, returns the tenant to verify it for. The tenant that the client named
+/// overrides the token's, so that another tenant's token is refused.
 fn felix_token(secret: &str, named: Option<&str>) -> Option<TenantId> {
     if secret.len() > TOKEN_BYTES_MAX || !issued_by_us(secret) {
         return None;
@@ -57,7 +57,7 @@ fn felix_token(secret: &str, named: Option<&str>) -> Option<TenantId> {
     named.map_or(Some(claimed), |named| named.parse().ok())
 }
 
-/// Whether a token says that it is one of ours. Nothing is believed of it here.
+/// Whether a token claims Felix as its issuer. This does not verify the token.
 fn issued_by_us(token: &str) -> bool {
     #[derive(serde::Deserialize)]
     struct Claim {
@@ -83,22 +83,25 @@ async fn principal(
     judged.map_err(|refused| LoginRefused(refused.to_string()))
 }
 
-/// Asks the control plane for tokens in exchange. A credential that several connections log in with is exchanged once
-/// while one of them is open and its token is not old.
+/// Exchanges a credential for Felix tokens at the control plane. Connections with the same credential share the result
+/// while one of them is open and the token has over half of its lifetime left.
 async fn exchanged(
     shared: &Shared,
     named: Option<&str>,
     secret: &str,
 ) -> Result<Arc<Who>, LoginRefused> {
     let tenant: TenantId = named.and_then(|named| named.parse().ok()).ok_or_else(|| {
-        LoginRefused("a token of an identity provider comes with the tenant it is for".into())
+        LoginRefused(
+            "an identity provider's token needs a valid tenant name; send one with the token"
+                .into(),
+        )
     })?;
     if let Some(who) = shared.logins.of_credential(&tenant, secret, now()) {
         return Ok(who);
     }
     let broker = exchange(shared, &tenant, secret, Audience::Broker).await;
     let broker = broker.map_err(|failed| refusal(&failed))?;
-    // Who may do nothing at the control plane has no token for it, and needs none.
+    // This fails for a principal without control plane permissions, which needs no such token.
     let control = exchange(shared, &tenant, secret, Audience::ControlPlane).await;
     let principal = principal(shared, &tenant, &broker).await?;
     let tokens = Tokens {
@@ -136,7 +139,7 @@ fn refusal(failed: &CallFailed) -> LoginRefused {
     if matches!(failed, CallFailed::Refused { status, .. } if *status < 500) {
         LoginRefused("the credential is not accepted for this tenant".into())
     } else {
-        LoginRefused("the credential cannot be judged now; try again".into())
+        LoginRefused("the control plane cannot check the credential now; try again".into())
     }
 }
 
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_names_us_as_issuer_is_taken_for_a_felix_token() {
+    fn only_a_token_with_our_issuer_is_treated_as_a_felix_token() {
         let token = |body: &str| {
             use base64::Engine;
             let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);

@@ -1,14 +1,14 @@
-//! Which requests are served, in which versions.
+//! The supported APIs and their versions.
 //!
-//! Some ranges are wider than what works, on purpose: clients derive abilities from them. A smallest version of
-//! Produce above 0 makes librdkafka send everything uncompressed, and so does a hidden FindCoordinator or a largest
-//! version of Fetch below 10. Telemetry is hidden because clients would send it.
+//! Some ranges deliberately include versions that are refused, because clients infer features from the ranges.
+//! librdkafka stops compressing if Produce starts above version 0, if FindCoordinator is missing, or if Fetch ends
+//! below version 10. The telemetry APIs are hidden because clients would use them.
 
 use crate::conn::Weight;
 
 macro_rules! apis {
     ($($(#[$doc:meta])* $name:ident = $key:literal, $min:literal..=$max:literal, flexible $flexible:literal;)*) => {
-        /// A request that is served.
+        /// A supported API.
         #[expect(clippy::enum_variant_names, reason = "the protocol has the name ApiVersions")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub(crate) enum Api {
@@ -41,7 +41,7 @@ macro_rules! apis {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// First version in the compact form.
+            /// The first flexible version, which uses compact encoding and tagged fields.
             pub(crate) const fn flexible_from(self) -> i16 {
                 match self { $(Self::$name => $flexible,)* }
             }
@@ -49,7 +49,7 @@ macro_rules! apis {
     };
 }
 
-// A request that has no compact version says 99.
+// An API without a flexible version has 99.
 apis! {
     Produce = 0, 0..=13, flexible 9;
     Fetch = 1, 4..=17, flexible 12;
@@ -95,8 +95,8 @@ impl Api {
 }
 
 impl Api {
-    /// How much its answers may be. What members of groups wait for each other with is light, also where an answer is
-    /// long: two of them may share a connection.
+    /// How large the API's responses can be. JoinGroup and SyncGroup count as light despite their size: members wait
+    /// for each other in them, and two members may share a connection.
     pub(crate) const fn weight(self) -> Weight {
         match self {
             Self::Fetch
@@ -141,8 +141,8 @@ pub(crate) const fn flexible_request(api: Api, version: i16) -> bool {
     version >= api.flexible_from()
 }
 
-/// Whether the header of an answer ends in tagged fields. Answers to ApiVersions never do, so that a client that
-/// guessed the version wrong can read them.
+/// Whether a response header ends in tagged fields. An ApiVersions response never does, so that a client that guessed
+/// the wrong version can read it.
 pub(crate) const fn flexible_answer_header(api: Api, version: i16) -> bool {
     !matches!(api, Api::ApiVersions) && flexible_request(api, version)
 }
@@ -161,7 +161,7 @@ mod tests {
             let (min, max) = api.versions();
             for version in min..=max {
                 let header = theirs.request_header_version(version);
-                // Versions that the library cannot decode are refused before they get there.
+                // The listener refuses the versions that the library cannot decode.
                 if theirs.valid_versions().min <= version {
                     assert_eq!(
                         header == 2,
@@ -187,7 +187,7 @@ mod tests {
         assert!(Api::JoinGroup.versions().1 >= 5);
         assert_eq!(Api::SaslHandshake.versions().0, 0);
         assert_eq!(Api::from_key(10), Some(Api::FindCoordinator));
-        // Telemetry and share groups change what clients do when they are there.
+        // Announcing telemetry or share groups would change how clients behave.
         assert!(
             [71, 72, 76, 78, 88]
                 .iter()

@@ -1,9 +1,8 @@
-//! The walk in front of the decoder.
+//! Checks a request's counts and lengths before it is decoded.
 //!
-//! The library that decodes requests makes room for as many elements as a request says it has. So every count and
-//! length of a request is first held against the bytes that are left, by walking the request along the types of its
-//! fields. What is left behind the last field is ignored, as Kafka does: librdkafka sends three bytes too many in some
-//! requests.
+//! The decoding library allocates as many elements as a request declares. So this module first walks the request's
+//! fields and checks every count and length against the remaining bytes. Like Kafka, it ignores trailing bytes, because
+//! librdkafka sends three extra bytes in some requests.
 
 use super::api::{Api, flexible_request};
 use super::read::Malformed;
@@ -17,17 +16,17 @@ pub(super) struct Field {
     pub(super) kind: Kind,
 }
 
-/// The type of a field, as far as its length goes. Everything that can be null somewhere may be null here: that a
-/// field may not be is the decoder's to say.
+/// A field's type, in just enough detail to find its length. Every string, blob and array may be null here; the decoder
+/// refuses a null where it is not allowed.
 #[derive(Debug)]
 pub(super) enum Kind {
     /// This many bytes.
     Fixed(usize),
     Text,
     Blob,
-    /// Structures.
+    /// An array of structures.
     List(&'static [Field]),
-    /// Elements that are no structures.
+    /// An array of primitive values.
     Items(&'static Self),
 }
 
@@ -50,10 +49,10 @@ pub(super) const fn between(first: i16, last: i16) -> (i16, i16) {
     (first, last)
 }
 
-/// Holds the body of a request against its type.
+/// Checks a request body against its schema.
 ///
 /// # Errors
-/// [`Malformed`] with the first thing that cannot be; decoding must not be tried then.
+/// [`Malformed`] for the first invalid count or length. The request must not be decoded after that.
 pub(crate) fn check(api: Api, version: i16, body: &[u8]) -> Result<(), Malformed> {
     let mut walk = Walk {
         rest: body,
@@ -126,7 +125,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// How many elements an array says it has; null has none.
+    /// Reads an array's declared length. A null array has length 0.
     fn count(&mut self) -> Result<u64, Malformed> {
         match self.length()? {
             -1 => Ok(0),
@@ -138,7 +137,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Refuses more elements than bytes, as each takes at least one, and more than any request needs in all.
+    /// Refuses a count above the remaining bytes, since each element takes at least one, or above the request's limit.
     fn elements(&mut self, count: u64) -> Result<(), Malformed> {
         let most = self
             .rest
@@ -218,12 +217,13 @@ mod tests {
                 } else {
                     &[0x7f, 0xff, 0xff, 0xff]
                 };
-                // Two are read by hand; the others have versions without a body, where all of it is left over.
+                // Produce and Fetch are decoded by hand. The other two have versions with no body, which ignore these
+                // bytes.
                 let no_body = matches!(
                     api,
                     Api::Produce | Api::Fetch | Api::ApiVersions | Api::ListGroups
                 );
-                // Whatever it is taken for, it cannot be whole.
+                // Whichever field reads these bytes, the request is truncated.
                 assert!(
                     check(*api, version, body).is_err() || no_body,
                     "{api:?} {version}"
@@ -241,13 +241,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_over_is_ignored() {
+    fn trailing_bytes_are_ignored() {
         assert_eq!(check(Api::Metadata, 0, &[0, 0, 0, 0, 9]), Ok(()));
         assert!(check(Api::Metadata, 0, &[0, 0, 0]).is_err());
     }
 
     #[test]
-    fn one_request_has_so_many_elements_at_most() {
+    fn a_request_with_too_many_elements_is_refused() {
         let count = ELEMENTS_PER_REQUEST_MAX + 1;
         let mut body = u32::try_from(count).unwrap().to_be_bytes().to_vec();
         body.resize(4 + 2 * count, 0);

@@ -1,4 +1,4 @@
-//! The header of a request, read by hand before anything else is looked at.
+//! Decodes a request's header by hand.
 
 use bytes::Bytes;
 
@@ -6,25 +6,25 @@ use super::api::{Api, flexible_request};
 use super::legacy;
 use super::read::{Malformed, Reader};
 
-/// Smallest request: key, version, correlation.
+/// The smallest request: API key, version and correlation id.
 pub(crate) const HEADER_BYTES_MIN: usize = 8;
 
-/// What stands before the body of every request.
+/// The header that precedes every request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) key: i16,
     pub(crate) version: i16,
     pub(crate) correlation: i32,
-    /// The name a client gives itself; empty when it gives none.
+    /// The client's `client.id`, or empty if it has none.
     pub(crate) client_id: Bytes,
 }
 
 impl Header {
-    /// Reads the header; what is left of the frame is the body. A key or version that is not served has a header all
-    /// the same, as far as its correlation, so that it can be answered.
+    /// Reads the header and returns it with the body. For an unsupported API or version, it reads only as far as the
+    /// correlation id, which is enough to send a response.
     ///
     /// # Errors
-    /// [`Malformed`] when the frame is too short for one.
+    /// [`Malformed`] if the frame is too short for a header.
     pub(crate) fn read(frame: Bytes) -> Result<(Self, Bytes), Malformed> {
         let mut reader = Reader::new(frame);
         let (key, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
@@ -38,7 +38,7 @@ impl Header {
         let Some(api) = Api::from_key(key).filter(|api| is_legacy || api.serves(version)) else {
             return Ok((header, Bytes::new()));
         };
-        // The client id is in the plain form in every version of the header.
+        // The client id never uses compact encoding, even in a flexible header.
         let client_id = reader.nullable_text(false)?.unwrap_or_default();
         // Copied, because it outlives the frame and would keep all of it in memory.
         header.client_id = Bytes::copy_from_slice(&client_id);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_has_a_correlation_to_answer_with() {
+    fn the_correlation_id_is_read_for_an_unknown_api_key() {
         let (header, _) = Header::read(Bytes::from_static(b"\x7f\xff\0\0\0\0\0\x09")).unwrap();
         assert_eq!(header.correlation, 9);
     }

@@ -10,7 +10,7 @@ use super::write::Writer;
 /// Rewrites the body. Version 2 has a retention time in place of each partition's timestamp; we use neither.
 ///
 /// # Errors
-/// [`Malformed`] when the body is not a request of version 1.
+/// [`Malformed`] if the body is not a version 1 request.
 pub(super) fn offset_commit_v2(v1: Bytes) -> Result<Bytes, Malformed> {
     const TOPIC_BYTES_MIN: usize = 6;
     const PARTITION_BYTES_MIN: usize = 22;

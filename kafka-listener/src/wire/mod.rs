@@ -1,4 +1,4 @@
-//! Bytes of the Kafka protocol: what is read by hand, what is walked before it is decoded, which versions are served.
+//! The Kafka wire format: the supported versions, the checks before decoding, and the hand-written codecs.
 
 pub(crate) mod api;
 pub(crate) mod codes;

@@ -1,39 +1,39 @@
-//! Reading primitives of the Kafka protocol. Nothing here takes memory for a length before the bytes are there.
+//! Reads Kafka's primitive types. It never allocates for a declared length before the bytes are present.
 
 use bytes::Bytes;
 
 use crate::limits::ELEMENTS_PER_REQUEST_MAX;
 
-/// Why bytes are not what the protocol says.
+/// Why a request is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     /// A field runs past the end of the request.
-    #[error("a field of {wanted} bytes stands where {left} are left")]
+    #[error("truncated request: a field needs {wanted} bytes, but {left} remain")]
     Short {
         /// Bytes the field needs.
         wanted: usize,
-        /// Bytes there are.
+        /// Bytes that remain.
         left: usize,
     },
-    /// A length or count is negative and not the one that stands for null.
-    #[error("a length of {0} stands where none can")]
+    /// A length or count is below -1, the value for null.
+    #[error("invalid length {0}")]
     Negative(i64),
-    /// A count says more elements than the bytes left could hold, or than any request needs.
-    #[error("{count} elements are announced where {most} fit")]
+    /// A count is larger than the remaining bytes could hold, or exceeds the limit for a request.
+    #[error("the request declares {count} elements, but at most {most} fit")]
     Count {
-        /// What is announced.
+        /// The declared count.
         count: u64,
-        /// What the bytes left can hold at most.
+        /// The largest count that would be accepted.
         most: usize,
     },
     /// A varint is longer than five bytes.
-    #[error("a varint does not end")]
+    #[error("a varint is longer than 32 bits")]
     Varint,
     /// A field that may not be null is null.
-    #[error("a field that may not be null is null")]
+    #[error("a required field is null")]
     Null,
-    /// A text is not UTF-8.
-    #[error("a text is not UTF-8")]
+    /// A string is not UTF-8.
+    #[error("a string is not UTF-8")]
     Text,
 }
 
@@ -54,7 +54,7 @@ impl Reader {
         self.bytes.len()
     }
 
-    /// What has not been read.
+    /// The unread bytes.
     pub(crate) fn rest(self) -> Bytes {
         self.bytes
     }
@@ -115,7 +115,7 @@ impl Reader {
         Err(Malformed::Varint)
     }
 
-    /// A text or null; `flexible` chooses the compact form.
+    /// Reads a nullable string. `flexible` selects compact encoding.
     pub(crate) fn nullable_text(&mut self, flexible: bool) -> Result<Option<Bytes>, Malformed> {
         let length = if flexible {
             i64::from(self.varint()?) - 1
@@ -135,7 +135,7 @@ impl Reader {
         self.nullable_text(flexible)?.ok_or(Malformed::Null)
     }
 
-    /// Bytes or null.
+    /// Reads nullable bytes.
     pub(crate) fn nullable_blob(&mut self, flexible: bool) -> Result<Option<Bytes>, Malformed> {
         let length = if flexible {
             i64::from(self.varint()?) - 1
@@ -153,9 +153,8 @@ impl Reader {
         }
     }
 
-    /// The count of an array whose elements take at least `least` bytes each; null counts as `None`. More elements
-    /// than the bytes left could hold, or than any request needs in all, are refused here, before anything is made room
-    /// for.
+    /// Reads the length of a nullable array whose elements take at least `least` bytes each. Refuses a length that the
+    /// remaining bytes cannot hold, or that exceeds the request's limit, before the caller allocates for it.
     pub(crate) fn nullable_count(
         &mut self,
         flexible: bool,
@@ -189,7 +188,7 @@ impl Reader {
         self.nullable_count(flexible, least)?.ok_or(Malformed::Null)
     }
 
-    /// The tagged fields at the end of a structure; none of them means anything to the caller.
+    /// Skips the tagged fields at the end of a structure.
     pub(crate) fn skip_tags(&mut self, flexible: bool) -> Result<(), Malformed> {
         if !flexible {
             return Ok(());
@@ -213,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_beyond_the_bytes_is_refused_before_room_is_made() {
+    fn a_count_beyond_the_bytes_is_refused_before_allocating() {
         assert_eq!(
             reader(&[0x7f, 0xff, 0xff, 0xff, 0, 0]).count(false, 1),
             Err(Malformed::Count {
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_elements_of_all_counts_are_counted_together() {
+    fn the_element_limit_covers_all_arrays_of_a_request() {
         let mut bytes = Vec::new();
         for count in [ELEMENTS_PER_REQUEST_MAX - 3, 2, 1, 1] {
             bytes.extend(u32::try_from(count).unwrap().to_be_bytes());
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_checked_and_shared() {
+    fn invalid_and_null_strings_are_refused() {
         assert_eq!(
             reader(b"\0\x02ab").nullable_text(false),
             Ok(Some(Bytes::from_static(b"ab")))

@@ -1,19 +1,19 @@
-//! Well-formed requests of every kind and version, made out of drawn numbers: what tests send.
+//! Generates random, well-formed requests of every API and version, for tests.
 
 use super::api::{Api, flexible_request};
 use super::guard::Kind::{Blob, Fixed, Items, List, Text};
 use super::guard::{ALL, Field, Kind, between, field, from, to};
 use super::schema;
 
-/// Where the parts of a request come from.
+/// The random source and the values for a generated request.
 pub struct Draw<'a> {
-    /// A number below another.
+    /// Returns a random number below its argument.
     pub below: &'a mut dyn FnMut(usize) -> usize,
-    /// Texts that fields hold.
+    /// Values for string fields.
     pub texts: &'a [&'a str],
-    /// Bytes that fields hold: record batches among others.
+    /// Values for byte fields, including record batches.
     pub blobs: &'a [&'a [u8]],
-    /// Ids that fields hold.
+    /// Values for UUID fields.
     pub ids: &'a [[u8; 16]],
 }
 
@@ -23,10 +23,10 @@ impl std::fmt::Debug for Draw<'_> {
     }
 }
 
-/// Numbers at which something changes. None is long as a time to wait.
+/// Boundary values for integer fields. Apart from the extremes, they are short when used as timeouts.
 const NUMBERS: [i64; 9] = [0, 0, 1, 1, -1, 2, 100, i64::MIN, i64::MAX];
 
-/// Elements of one list, at most.
+/// The most elements in one array.
 const ELEMENTS: usize = 3;
 
 const PRODUCE: &[Field] = &[
@@ -86,7 +86,7 @@ const FETCH: &[Field] = &[
     field(from(11), Text),    // rack_id
 ];
 
-/// Key, smallest and largest version of every request that is served.
+/// The key, lowest version and highest version of every supported API.
 pub fn served() -> impl Iterator<Item = (i16, i16, i16)> {
     Api::ALL.iter().map(|api| {
         let (min, max) = api.versions();
@@ -94,7 +94,7 @@ pub fn served() -> impl Iterator<Item = (i16, i16, i16)> {
     })
 }
 
-/// A request as a frame without its length; `None` for a key that is not served.
+/// Generates a request frame without its length prefix. Returns `None` for an unsupported API key.
 pub fn sample(key: i16, version: i16, correlation: i32, draw: &mut Draw<'_>) -> Option<Vec<u8>> {
     let api = Api::from_key(key)?;
     let flexible = flexible_request(api, version);
@@ -107,7 +107,7 @@ pub fn sample(key: i16, version: i16, correlation: i32, draw: &mut Draw<'_>) -> 
     maker.out.extend(key.to_be_bytes());
     maker.out.extend(version.to_be_bytes());
     maker.out.extend(correlation.to_be_bytes());
-    // The name of the client is in the short form in every version.
+    // The client id never uses compact encoding.
     maker.out.extend(*b"\0\x01c");
     if flexible {
         maker.out.push(0);
@@ -150,7 +150,8 @@ impl Maker<'_, '_> {
             }
             Fixed(bytes) => {
                 let number = self.pick(&NUMBERS).unwrap_or_default();
-                // The largest and smallest number of any length begin as the longest do.
+                // Truncate small numbers from the front. For `i64::MIN` and `i64::MAX`, keep the leading bytes, which
+                // are the extremes of the narrower type.
                 let bits = number.to_be_bytes();
                 let small = (-100..=100).contains(&number);
                 let part = if small { 8 - bytes..8 } else { 0..*bytes };
@@ -184,7 +185,7 @@ impl Maker<'_, '_> {
         among.get(at).copied()
     }
 
-    /// A length, in as many bytes as it has outside the compact form.
+    /// Writes a length: a varint in flexible versions, and otherwise an integer of `bytes` bytes.
     fn length(&mut self, length: usize, bytes: usize) {
         if !self.flexible {
             let length = (length as u64).to_be_bytes();

@@ -1,12 +1,12 @@
-//! The types of the fields of every request that is decoded by the library, as Kafka's message definitions have them.
+//! The field types of every request that the library decodes, from Kafka's message definitions.
 //!
-//! Produce and Fetch are read by hand, so they have none here.
+//! Produce and Fetch are decoded by hand, so they have no schema here.
 
 use super::api::Api;
 use super::guard::Kind::{Blob, Fixed, Items, List, Text};
 use super::guard::{ALL, Field, between, field, from, to};
 
-/// The fields of a request, tagged ones left out.
+/// A request's fields, without the tagged ones.
 pub(super) const fn of(api: Api) -> &'static [Field] {
     match api {
         Api::Produce | Api::Fetch => &[],

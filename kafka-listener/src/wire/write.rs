@@ -1,4 +1,4 @@
-//! Writing primitives of the Kafka protocol, for the answers that are written by hand.
+//! Writes Kafka's primitive types, for the responses that are encoded by hand.
 
 use bytes::{BufMut, BytesMut};
 
@@ -41,7 +41,7 @@ impl Writer {
         self.out.put_u8((value & 0x7f) as u8);
     }
 
-    /// The count of an array that is not null.
+    /// Writes the length of a non-null array.
     pub(crate) fn count(&mut self, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX - 1);
         if self.flexible {
@@ -51,7 +51,7 @@ impl Writer {
         }
     }
 
-    /// An array that is null.
+    /// Writes a null array.
     pub(crate) fn null_count(&mut self) {
         if self.flexible {
             self.varint(0);
@@ -60,7 +60,7 @@ impl Writer {
         }
     }
 
-    /// A text; longer ones than the format allows are cut.
+    /// Writes a string, truncated to the format's maximum length.
     pub(crate) fn text(&mut self, text: &[u8]) {
         let text = text
             .get(..text.len().min(i16::MAX as usize))
@@ -81,12 +81,12 @@ impl Writer {
         }
     }
 
-    /// The length of bytes that follow.
+    /// Writes the length of a byte field.
     pub(crate) fn blob_length(&mut self, length: usize) {
         self.count(length);
     }
 
-    /// The end of a structure without tagged fields.
+    /// Ends a structure that has no tagged fields.
     pub(crate) fn no_tags(&mut self) {
         if self.flexible {
             self.out.put_u8(0);

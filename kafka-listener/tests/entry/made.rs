@@ -1,8 +1,9 @@
-//! What the fuzz target `kafka_requests` runs; `tests/fuzz_replay.rs` runs it on drawn inputs.
+//! The body of the fuzz target `kafka_requests`. `tests/fuzz_replay.rs` runs it on random inputs.
 
 use felix_kafka::{Draw, readable, sample, served};
 
-/// Makes a well-formed request of any kind and version out of the bytes, which is read; what is left of them damages it.
+/// Generates a well-formed request from the first half of `data` and checks that it decodes. The second half then
+/// corrupts the request, which must not cause a panic.
 pub(crate) fn run(data: &[u8]) {
     let versions = || served().flat_map(|(key, min, max)| (min..=max).map(move |it| (key, it)));
     let (choices, damage) = data.split_at(data.len().min(2 + data.len() / 2));
@@ -26,7 +27,7 @@ pub(crate) fn run(data: &[u8]) {
         let &[high, low, how, value] = step else {
             return;
         };
-        // Key and version stay, so that it is this request that is damaged.
+        // Keep the API key and version, so that the same decoder sees the corrupted request.
         let behind = request.len().saturating_sub(4).max(1);
         let at = 4 + usize::from(u16::from_be_bytes([high, low])) % behind;
         match how % 6 {

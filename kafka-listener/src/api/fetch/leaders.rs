@@ -7,7 +7,7 @@ use std::time::Duration;
 use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, RawFetch};
 use futures_util::future::{join_all, select_all};
 
-use super::Got;
+use super::Fetched;
 use super::request::{Request, TopicPartition, Wanted};
 use crate::api::brokers::Route;
 use crate::api::{Ctx, too_long};
@@ -28,7 +28,7 @@ pub(super) async fn fetch(
     request: &Request,
     found: &[(&Wanted, &Topic)],
     wait: Duration,
-) -> Vec<Got> {
+) -> Vec<Fetched> {
     let (order, shares) = split(ctx, request, found);
     let calls = |wait| -> Vec<_> {
         shares
@@ -38,7 +38,7 @@ pub(super) async fn fetch(
     };
     match shares.as_slice() {
         [] => {
-            // Answered at once, a client that wants nothing would ask again without pause.
+            // Wait even without partitions, or the client would fetch in a busy loop.
             ctx.shared
                 .draining
                 .run_until_cancelled(tokio::time::sleep(wait))
@@ -50,7 +50,7 @@ pub(super) async fn fetch(
     }
     // A quiet broker must not hold back another's records, so the first round does not wait.
     let mut replies = join_all(calls(Duration::ZERO)).await;
-    let has_news = replies.iter().flatten().any(Got::has_news);
+    let has_news = replies.iter().flatten().any(Fetched::has_news);
     if !has_news && !wait.is_zero() {
         let (first, at, _) = select_all(calls(wait.min(SPLIT_FETCH_WAIT_MAX))).await;
         if let Some(reply) = replies.get_mut(at) {
@@ -68,7 +68,7 @@ pub(super) async fn fetch(
         .collect()
 }
 
-/// The leader of each partition, and the share of each leader.
+/// Returns the leader of each partition, and the partitions grouped by leader.
 fn split<'a>(
     ctx: &Ctx,
     request: &Request,
@@ -95,11 +95,11 @@ fn split<'a>(
 }
 
 impl Share<'_> {
-    async fn fetch(&self, ctx: &Ctx, request: &Request, wait: Duration) -> Vec<Got> {
+    async fn fetch(&self, ctx: &Ctx, request: &Request, wait: Duration) -> Vec<Fetched> {
         let places = || self.partitions.iter().map(|(wanted, _)| &wanted.place);
         let refuse = |error| {
             places()
-                .map(|place| Got::empty(place.clone(), error, -1))
+                .map(|place| Fetched::empty(place.clone(), error, -1))
                 .collect()
         };
         let broker = match self.route {
@@ -137,7 +137,7 @@ impl Share<'_> {
     }
 }
 
-/// The call's own form: shards that follow each other and are of one stream stand together.
+/// Builds the stream list of the broker call. Consecutive partitions of one topic share an entry.
 fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std::error::Error>> {
     let epoch = |epoch: i32| u64::try_from(epoch).ok();
     let mut streams: Vec<(&Topic, Vec<FetchShard>)> = Vec::new();
@@ -168,16 +168,16 @@ fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std
     Ok(List::build(built?)?)
 }
 
-fn got(place: &TopicPartition, shard: &FetchedShard, records: Pieces) -> Got {
+fn got(place: &TopicPartition, shard: &FetchedShard, records: Pieces) -> Fetched {
     let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
     if shard.error != NONE {
-        return Got::empty(place.clone(), shard.error, -1);
+        return Fetched::empty(place.clone(), shard.error, -1);
     }
     let diverging = shard.diverging.map(|generation| {
         let generation = i32::try_from(generation).unwrap_or(i32::MAX);
         (generation, offset(shard.diverging_end))
     });
-    Got {
+    Fetched {
         place: place.clone(),
         error: NONE,
         high_watermark: offset(shard.high_watermark),

@@ -1,4 +1,4 @@
-//! Fetch: batches leave as they are in the log, sent from where they were received.
+//! Fetch: sends record batches as the log stores them, straight from the buffer of the broker's reply.
 
 mod leaders;
 mod request;
@@ -24,26 +24,26 @@ use crate::wire::codes::{
 };
 use crate::wire::write::Writer;
 
-/// Batches below this size are copied together with what stands around them, rather than handed to the system apart.
+/// Batches below this size are copied into the response buffer. Larger ones are written from their own buffer.
 const SMALL_BYTES: usize = 2 * 1024;
 
-/// Tag of where a reader's log and ours part ways.
+/// The tag of the `diverging_epoch` field.
 const DIVERGING_TAG: u32 = 0;
 
-/// What was got of one partition.
+/// The result of fetching one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Got {
+struct Fetched {
     place: TopicPartition,
     error: i16,
     high_watermark: i64,
     stable: i64,
     log_start: i64,
-    /// The generation that the reader's log ends differently in, and where it ended here.
+    /// If the consumer's log diverges from the leader's: the diverging epoch, and its end offset on the leader.
     diverging: Option<(i32, i64)>,
     records: Pieces,
 }
 
-impl Got {
+impl Fetched {
     fn empty(place: TopicPartition, error: i16, high_watermark: i64) -> Self {
         Self {
             place,
@@ -56,26 +56,26 @@ impl Got {
         }
     }
 
-    /// Whether there is something to tell beside how far the log goes.
+    /// Whether the result has records, an error or a divergence, rather than offsets alone.
     fn has_news(&self) -> bool {
         self.error != NONE || self.diverging.is_some() || !self.records.is_empty()
     }
 }
 
-/// Begins a fetch request.
+/// Decodes a fetch request and returns the future that answers it.
 ///
 /// # Errors
-/// [`Unreadable`] when its bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadable> {
     let request = Request::read(call.head.version, call.body)?;
     let (ctx, head) = (Arc::clone(ctx), call.head);
     Ok(Box::pin(async move { serve(&ctx, &head, request).await }))
 }
 
-/// Whether the bytes are such a request.
+/// Checks that the bytes are a fetch request.
 ///
 /// # Errors
-/// [`Unreadable`] when they are not.
+/// [`Unreadable`] if the request is malformed.
 pub(super) fn readable(call: Call) -> Result<(), Unreadable> {
     Ok(Request::read(call.head.version, call.body).map(drop)?)
 }
@@ -94,16 +94,16 @@ async fn serve(ctx: &Ctx, head: &Head, mut request: Request) -> Answer {
     };
     let mut got = fetch(ctx, &request, &plan.wanted).await;
     if plan.session_id != 0 {
-        sessions.told(&plan, &mut got);
+        sessions.record_response(&plan, &mut got);
     }
-    // Partitions of one topic stand together in the answer.
+    // The response groups partitions by topic.
     got.sort_by(|a, b| a.place.topic.cmp(&b.place.topic));
     let bytes: usize = got.iter().map(|got| got.records.len()).sum();
     ctx.shared.metrics.fetched_bytes.increment(bytes as u64);
     write(head, NONE, plan.session_id, &got)
 }
 
-/// The topics, after asking for those that are wanted and not known.
+/// Returns the tenant's topics, and refreshes the catalogue first if a requested name is unknown.
 async fn known(ctx: &Ctx, wanted: &[Wanted]) -> Arc<Topics> {
     let names = wanted.iter().filter_map(|one| match &one.place.topic {
         TopicKey::Name(name) => Some(utf8(name)),
@@ -112,16 +112,16 @@ async fn known(ctx: &Ctx, wanted: &[Wanted]) -> Arc<Topics> {
     ctx.topics_with(names).await
 }
 
-/// Fetches every partition, one answer for each in the same order.
-async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Got> {
+/// Fetches every partition and returns the results in the same order.
+async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Fetched> {
     let topics = known(ctx, wanted).await;
     let mut all: Vec<Result<Arc<Topic>, i16>> = Vec::with_capacity(wanted.len());
-    all.extend(wanted.iter().map(|one| look(ctx, &topics, one)));
+    all.extend(wanted.iter().map(|one| look_up(ctx, &topics, one)));
     let found = wanted.iter().zip(&all);
     let found: Vec<(&Wanted, &Topic)> = found
         .filter_map(|(wanted, topic)| Some((wanted, topic.as_deref().ok()?)))
         .collect();
-    // Something is wrong with one of them, so that there is nothing to wait for.
+    // If a partition already has an error, answer without waiting.
     let wait = if found.len() < wanted.len() {
         Duration::ZERO
     } else {
@@ -130,15 +130,15 @@ async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Got> {
     let fetched = leaders::fetch(ctx, request, &found, wait).await;
     let mut fetched = fetched.into_iter();
     let one = |(wanted, topic): (&Wanted, &Result<Arc<Topic>, i16>)| match topic {
-        Err(error) => Got::empty(wanted.place.clone(), *error, -1),
-        Ok(_) => fetched
-            .next()
-            .unwrap_or_else(|| Got::empty(wanted.place.clone(), UNKNOWN_TOPIC_OR_PARTITION, -1)),
+        Err(error) => Fetched::empty(wanted.place.clone(), *error, -1),
+        Ok(_) => fetched.next().unwrap_or_else(|| {
+            Fetched::empty(wanted.place.clone(), UNKNOWN_TOPIC_OR_PARTITION, -1)
+        }),
     };
     wanted.iter().zip(&all).map(one).collect()
 }
 
-fn look(ctx: &Ctx, topics: &Topics, wanted: &Wanted) -> Result<Arc<Topic>, i16> {
+fn look_up(ctx: &Ctx, topics: &Topics, wanted: &Wanted) -> Result<Arc<Topic>, i16> {
     let topic = find(ctx, topics, &wanted.place)?;
     if wanted.offset < 0 {
         return Err(OFFSET_OUT_OF_RANGE);
@@ -146,7 +146,7 @@ fn look(ctx: &Ctx, topics: &Topics, wanted: &Wanted) -> Result<Arc<Topic>, i16> 
     Ok(topic)
 }
 
-/// The topic of a partition that exists.
+/// Returns the partition's topic, or an error code if the partition does not exist or the client may not see it.
 fn find(ctx: &Ctx, topics: &Topics, place: &TopicPartition) -> Result<Arc<Topic>, i16> {
     let topic = match &place.topic {
         TopicKey::Name(name) => metadata::named(ctx, topics, utf8(name))?,
@@ -163,7 +163,7 @@ fn find(ctx: &Ctx, topics: &Topics, place: &TopicPartition) -> Result<Arc<Topic>
     Ok(topic)
 }
 
-/// Maps an error to one that consumers expect in a fetch response. Any other code ends a Java consumer.
+/// Maps an error to one that consumers expect in a fetch response. Any other code is fatal to a Java consumer.
 fn expected_code(error: i16, version: i16) -> i16 {
     match error {
         NONE
@@ -185,7 +185,7 @@ fn wait(request: &Request) -> Duration {
     Duration::from_millis(wait).min(FETCH_WAIT_MAX)
 }
 
-fn write(head: &Head, error: i16, session_id: i32, got: &[Got]) -> Answer {
+fn write(head: &Head, error: i16, session_id: i32, got: &[Fetched]) -> Answer {
     let version = head.version;
     let flexible = flexible_request(Api::Fetch, version);
     let room = 64 + 80 * got.len();
@@ -196,7 +196,7 @@ fn write(head: &Head, error: i16, session_id: i32, got: &[Got]) -> Answer {
         writer.i16(error);
         writer.i32(session_id);
     }
-    let topics: Vec<&[Got]> = got
+    let topics: Vec<&[Fetched]> = got
         .chunk_by(|a, b| a.place.topic == b.place.topic)
         .collect();
     writer.count(topics.len());
@@ -222,7 +222,7 @@ fn put_partition(
     writer: &mut Writer,
     version: i16,
     flexible: bool,
-    got: &Got,
+    got: &Fetched,
     parts: &mut Vec<Bytes>,
 ) {
     writer.i32(got.place.partition);
@@ -235,10 +235,10 @@ fn put_partition(
     // There are no transactions, so none was aborted.
     writer.null_count();
     if version >= 11 {
-        // No replica is preferred to this one.
+        // No preferred read replica.
         writer.i32(-1);
     }
-    // Never null: librdkafka takes that for damage.
+    // Never send null: librdkafka treats it as corruption.
     writer.blob_length(got.records.len());
     for piece in got.records.clone() {
         if piece.len() < SMALL_BYTES {
@@ -262,7 +262,7 @@ fn put_partition(
     }
 }
 
-/// Sets the length of an answer of several parts.
+/// Writes the total length into the first part of the response.
 fn finish(mut parts: Vec<Bytes>) -> Answer {
     let length = parts.iter().map(Bytes::len).sum::<usize>() - 4;
     if let Some(first) = parts.first_mut() {
@@ -271,7 +271,7 @@ fn finish(mut parts: Vec<Bytes>) -> Answer {
                 set_length(&mut head, length);
                 *first = head.freeze();
             }
-            // What was split off shares memory with what follows.
+            // The first part shares its buffer with later parts, so it must be copied.
             Err(head) => {
                 let mut copy = bytes::BytesMut::from(&head[..]);
                 set_length(&mut copy, length);
@@ -313,18 +313,18 @@ mod tests {
     fn the_length_covers_every_part_in_every_version() {
         let large = Pieces::from(Bytes::from(vec![9; SMALL_BYTES + 1]));
         let got = [
-            Got {
+            Fetched {
                 records: large.clone(),
-                ..Got::empty(place("a", 0), NONE, 5)
+                ..Fetched::empty(place("a", 0), NONE, 5)
             },
-            Got::empty(place("a", 1), OFFSET_OUT_OF_RANGE, -1),
-            Got {
+            Fetched::empty(place("a", 1), OFFSET_OUT_OF_RANGE, -1),
+            Fetched {
                 diverging: Some((3, 4)),
-                ..Got::empty(place("b", 0), NONE, 5)
+                ..Fetched::empty(place("b", 0), NONE, 5)
             },
-            Got {
+            Fetched {
                 records: large,
-                ..Got::empty(place("b", 2), NONE, 5)
+                ..Fetched::empty(place("b", 2), NONE, 5)
             },
         ];
         let (min, max) = Api::Fetch.versions();
@@ -343,7 +343,7 @@ mod tests {
                 &head(11),
                 NONE,
                 0,
-                &[Got::empty(place("t", 0), error, -1)],
+                &[Fetched::empty(place("t", 0), error, -1)],
             ))
         };
         for (error, retried) in [(5, 6), (7, 6), (10, 56), (31, 6), (42, 6), (89, 6)] {
@@ -353,12 +353,12 @@ mod tests {
     }
 
     #[test]
-    fn no_records_are_an_empty_text_and_never_null() {
+    fn an_empty_record_set_is_never_sent_as_null() {
         let whole = joined(&write(
             &head(11),
             NONE,
             0,
-            &[Got::empty(place("t", 0), NONE, 5)],
+            &[Fetched::empty(place("t", 0), NONE, 5)],
         ));
         // preferred replica -1, then length 0
         assert!(whole.ends_with(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]));

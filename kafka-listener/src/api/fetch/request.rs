@@ -1,4 +1,4 @@
-//! The request, read by hand.
+//! Decodes a fetch request by hand.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ pub(super) struct Request {
     pub(super) max_wait_ms: i32,
     pub(super) min_bytes: i32,
     pub(super) max_bytes: i32,
-    /// Only what no open transaction may take back.
+    /// Whether the isolation level is `read_committed`.
     pub(super) committed: bool,
     pub(super) session_id: i32,
     pub(super) session_epoch: i32,
@@ -20,7 +20,7 @@ pub(super) struct Request {
     pub(super) forgotten: Vec<TopicPartition>,
 }
 
-/// How a topic is named.
+/// A topic's name or id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum TopicKey {
     Name(Bytes),
@@ -34,7 +34,7 @@ pub(crate) struct TopicPartition {
     pub(crate) partition: i32,
 }
 
-/// What is wanted of one partition.
+/// The fetch offset and limits of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) place: TopicPartition,
@@ -45,15 +45,15 @@ pub(crate) struct Wanted {
 }
 
 impl Request {
-    /// Reads a request of any announced version. Texts are copied: they may outlive the request in a session.
+    /// Reads a request of any announced version. Strings are copied, because a fetch session may outlive the request.
     ///
     /// # Errors
-    /// [`Malformed`] when the bytes are not what the protocol says.
+    /// [`Malformed`] if the request is malformed.
     pub(super) fn read(version: i16, body: Bytes) -> Result<Self, Malformed> {
         let flexible = flexible_request(Api::Fetch, version);
         let mut reader = Reader::new(body);
         if version <= 14 {
-            // Replicas of Kafka say who they are; there are none here.
+            // Skip `replica_id`, which only Kafka's followers use.
             reader.i32()?;
         }
         let (max_wait_ms, min_bytes, max_bytes) = (reader.i32()?, reader.i32()?, reader.i32()?);
@@ -112,7 +112,7 @@ fn read_topic(
         let offset = reader.i64()?;
         let last_fetched_epoch = if version >= 12 { reader.i32()? } else { -1 };
         if version >= 5 {
-            // Where the log of a replica of Kafka begins.
+            // Skip `log_start_offset`, which only Kafka's followers use.
             reader.i64()?;
         }
         let max_bytes = reader.i32()?;
@@ -154,13 +154,13 @@ fn read_forgotten(
 mod tests {
     use super::*;
 
-    /// Version 12 with one partition and one that is forgotten.
+    /// A version 12 request with one fetched partition and one forgotten partition.
     const BODY: &[u8] = b"\xff\xff\xff\xff\0\0\x01\xf4\0\0\0\x01\x03\x20\0\0\0\0\0\0\x07\0\0\0\x01\
         \x02\x02t\x02\0\0\0\x03\xff\xff\xff\xff\0\0\0\0\0\0\0\x09\xff\xff\xff\xff\0\0\0\0\0\0\0\0\0\x10\0\0\0\0\
         \x02\x02u\x02\0\0\0\x04\0\x01\0";
 
     #[test]
-    fn partitions_and_what_is_forgotten_are_read() {
+    fn fetched_and_forgotten_partitions_are_decoded() {
         let request = Request::read(12, Bytes::from_static(BODY)).unwrap();
         assert_eq!((request.max_wait_ms, request.min_bytes), (500, 1));
         assert_eq!((request.session_id, request.session_epoch), (7, 1));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_a_request_is_refused() {
+    fn a_truncated_request_is_refused() {
         for length in 0..BODY.len() {
             assert!(
                 Request::read(12, Bytes::from_static(&BODY[..length])).is_err(),

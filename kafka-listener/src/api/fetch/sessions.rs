@@ -1,5 +1,5 @@
-//! Fetch sessions (KIP-227): what a client fetches is remembered, so that it says only what changes, and is told only
-//! what has changed.
+//! Fetch sessions (KIP-227). The listener remembers a client's partitions, so requests and responses carry only
+//! changes.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Got;
+use super::Fetched;
 use super::request::{Request, TopicKey, TopicPartition, Wanted};
 use crate::limits::{
     FETCH_SESSION_IDLE, FETCH_SESSION_PARTITIONS_MAX, FETCH_SESSIONS_MAX,
@@ -17,13 +17,13 @@ use crate::limits::{
 };
 use crate::wire::codes::{FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH};
 
-/// The request mixes names and ids of topics in one session.
+/// The error code for a session that mixes topic names and topic ids.
 const FETCH_SESSION_TOPIC_ID_ERROR: i16 = 106;
 
-/// Epoch of a request without a session, which also ends the one it names.
+/// The epoch of a request without a session. If the request names a session, that session ends.
 const SESSIONLESS: i32 = -1;
 
-/// Epoch of a request that names everything and begins a session.
+/// The epoch of a full request that starts a session.
 const FIRST: i32 = 0;
 
 /// The sessions of all connections.
@@ -32,7 +32,7 @@ pub(crate) struct FetchSessions {
     sessions: Mutex<HashMap<i32, Session>>,
 }
 
-/// Whose session it is: another principal's is as unknown as none.
+/// The tenant and subject that own a session. Any other principal is told that the session does not exist.
 pub(super) type Owner = (Arc<str>, Arc<str>);
 
 #[derive(Debug)]
@@ -48,33 +48,34 @@ struct Session {
 #[derive(Clone, Debug)]
 struct CachedPartition {
     wanted: Wanted,
-    /// What was told last: high watermark and log start.
-    told: Option<(i64, i64)>,
-    /// Order in which partitions are served: those that gave something go behind the others.
+    /// The high watermark and log start offset that the client last received.
+    last_sent: Option<(i64, i64)>,
+    /// Sorts the partitions for fetching. A partition that returned records moves to the back.
     turn: u64,
 }
 
-/// What a request comes to.
+/// The partitions to fetch for one request, and how to answer it.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The session that is told to the client; 0 for none.
+    /// The session id for the response, or 0 for no session.
     pub(super) session_id: i32,
-    /// Everything to fetch, in the order in which it is to be served.
+    /// Every partition to fetch, in order.
     pub(super) wanted: Vec<Wanted>,
-    /// Only what has changed is answered.
+    /// Whether the response leaves out unchanged partitions.
     pub(super) incremental: bool,
 }
 
 impl FetchSessions {
-    /// How many there are.
+    /// The number of sessions.
     pub(crate) fn len(&self) -> usize {
         self.sessions.lock().len()
     }
 
-    /// Finds out what a request wants. Only partitions that are there are remembered.
+    /// Applies a request to its session and returns the partitions to fetch. A session holds only partitions that
+    /// exist.
     ///
     /// # Errors
-    /// The code of what is wrong with the session; the client begins another one.
+    /// A session error code. The client then starts a new session.
     pub(super) fn plan(
         &self,
         owner: &Owner,
@@ -91,7 +92,7 @@ impl FetchSessions {
                 let wanted = std::mem::take(&mut request.wanted);
                 Ok(self.begin(owner, wanted, is_there))
             }
-            epoch => self.go_on(owner, epoch, request, is_there),
+            epoch => self.resume(owner, epoch, request, is_there),
         }
     }
 
@@ -119,7 +120,7 @@ impl FetchSessions {
         let partitions = wanted.iter().map(|one| {
             let held = CachedPartition {
                 wanted: one.clone(),
-                told: None,
+                last_sent: None,
                 turn: 0,
             };
             (one.place.clone(), held)
@@ -135,7 +136,7 @@ impl FetchSessions {
         Plan::whole(id, wanted)
     }
 
-    fn go_on(
+    fn resume(
         &self,
         owner: &Owner,
         epoch: i32,
@@ -178,11 +179,12 @@ impl FetchSessions {
                 {
                     free.insert(CachedPartition {
                         wanted,
-                        told: None,
+                        last_sent: None,
                         turn: 0,
                     });
                 }
-                // It would be forgotten silently; without the session the client names all of them.
+                // The session cannot hold this partition. Fail rather than drop it: the client then sends a full
+                // request.
                 Entry::Vacant(_) => return Err(FETCH_SESSION_ID_NOT_FOUND),
             }
         }
@@ -195,8 +197,8 @@ impl FetchSessions {
         })
     }
 
-    /// Remembers what is told of each partition, and drops from the answer what was told before.
-    pub(super) fn told(&self, plan: &Plan, got: &mut Vec<Got>) {
+    /// Records each partition's offsets, and removes unchanged partitions from an incremental response.
+    pub(super) fn record_response(&self, plan: &Plan, got: &mut Vec<Fetched>) {
         let mut sessions = self.sessions.lock();
         let Some(session) = sessions.get_mut(&plan.session_id) else {
             return;
@@ -207,8 +209,8 @@ impl FetchSessions {
                 return true;
             };
             let now = (got.high_watermark, got.log_start);
-            let news = got.has_news() || held.told != Some(now);
-            held.told = (got.error == 0).then_some(now);
+            let news = got.has_news() || held.last_sent != Some(now);
+            held.last_sent = (got.error == 0).then_some(now);
             if !got.records.is_empty() {
                 held.turn = epoch;
             }
@@ -237,7 +239,7 @@ impl Plan {
     }
 }
 
-/// Whether so many more fit beside those that there are.
+/// Whether `more` sessions and `more_partitions` partitions fit within the listener's and the tenant's limits.
 fn has_room(
     sessions: &HashMap<i32, Session>,
     owner: &Owner,
@@ -262,7 +264,7 @@ fn is_id(topic: &TopicKey) -> bool {
     matches!(topic, TopicKey::Id(_))
 }
 
-/// An id that no session has and nobody guesses.
+/// Returns a random, unused session id.
 fn fresh_id(sessions: &HashMap<i32, Session>) -> Option<i32> {
     (0..16).find_map(|_| {
         let drawn = getrandom::u32().ok()? & 0x7fff_ffff;
@@ -309,39 +311,39 @@ mod tests {
         }
     }
 
-    fn got(partition: i32, high_watermark: i64, records: &'static [u8]) -> Got {
-        Got {
+    fn got(partition: i32, high_watermark: i64, records: &'static [u8]) -> Fetched {
+        Fetched {
             records: Bytes::from_static(records).into(),
-            ..Got::empty(wanted(partition, 0).place, 0, high_watermark)
+            ..Fetched::empty(wanted(partition, 0).place, 0, high_watermark)
         }
     }
 
     #[test]
-    fn a_session_remembers_what_is_wanted_and_tells_only_what_changed() {
+    fn a_session_remembers_its_partitions_and_returns_only_changes() {
         let (sessions, me) = (FetchSessions::default(), owner("me"));
         let mut first = request(0, 0, vec![wanted(0, 5), wanted(1, 6)]);
         let plan = sessions.plan(&me, &mut first, THERE).unwrap();
         assert!(plan.session_id > 0 && !plan.incremental);
         let mut all = vec![got(0, 5, b""), got(1, 6, b"")];
-        sessions.told(&plan, &mut all);
-        assert_eq!(all.len(), 2, "the first answer has everything");
+        sessions.record_response(&plan, &mut all);
+        assert_eq!(all.len(), 2, "the first response must list every partition");
 
         let mut second = request(plan.session_id, 1, vec![wanted(1, 7)]);
         let plan = sessions.plan(&me, &mut second, THERE).unwrap();
         let offsets: Vec<_> = plan.wanted.iter().map(|one| one.offset).collect();
         assert_eq!(offsets, [5, 7]);
         let mut all = vec![got(0, 5, b""), got(1, 9, b"")];
-        sessions.told(&plan, &mut all);
+        sessions.record_response(&plan, &mut all);
         assert_eq!(all.len(), 1);
         assert_eq!(all[0].place.partition, 1);
     }
 
     #[test]
-    fn partitions_that_gave_something_go_behind_the_others() {
+    fn partitions_that_returned_records_move_to_the_back() {
         let (sessions, me) = (FetchSessions::default(), owner("me"));
         let mut first = request(0, 0, vec![wanted(0, 0), wanted(1, 0)]);
         let plan = sessions.plan(&me, &mut first, THERE).unwrap();
-        sessions.told(&plan, &mut vec![got(0, 5, b"x"), got(1, 5, b"")]);
+        sessions.record_response(&plan, &mut vec![got(0, 5, b"x"), got(1, 5, b"")]);
         let plan = sessions
             .plan(&me, &mut request(plan.session_id, 1, vec![]), THERE)
             .unwrap();
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_not_remembered() {
+    fn a_session_does_not_hold_unknown_partitions() {
         let (sessions, me) = (FetchSessions::default(), owner("me"));
         let is_there = |wanted: &Wanted| wanted.place.partition < 2;
         let both = vec![wanted(0, 0), wanted(2, 0)];
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_session_that_is_idle_makes_room() {
+    async fn only_idle_sessions_are_evicted() {
         let (sessions, me) = (FetchSessions::default(), owner("me"));
         let used = begin(&sessions, &me, 1);
         for _ in 1..FETCH_SESSIONS_PER_TENANT_MAX {

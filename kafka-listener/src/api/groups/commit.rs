@@ -1,4 +1,4 @@
-//! OffsetCommit: positions are durable before they are acknowledged.
+//! OffsetCommit: stores a group's offsets durably, then acknowledges them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
 use super::super::{Ctx, Head, metadata};
-use super::{call, lost_tail, told};
+use super::{call, lost_tail, to_text};
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::topics::Topic;
 use crate::wire::codes::{
@@ -32,7 +32,7 @@ pub(in super::super) async fn answer(
     for asked in &request.topics {
         let topic = metadata::named(&ctx, &topics, asked.name.as_str());
         let judged = asked.partitions.iter().map(|partition| match &topic {
-            Ok(topic) => judge(topic, partition),
+            Ok(topic) => check_partition(topic, partition),
             Err(error) => *error,
         });
         let judged: Vec<i16> = judged.collect();
@@ -50,12 +50,12 @@ pub(in super::super) async fn answer(
     };
     fill(&mut errors, &committed);
     let topics = request.topics.into_iter().zip(errors);
-    let topics = topics.map(|(topic, errors)| told_of(topic, &errors));
+    let topics = topics.map(|(topic, errors)| topic_response(topic, &errors));
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// What can be seen to be wrong without asking.
-fn judge(topic: &Topic, asked: &OffsetCommitRequestPartition) -> i16 {
+/// Runs the checks that need no call to the coordinator.
+fn check_partition(topic: &Topic, asked: &OffsetCommitRequestPartition) -> i16 {
     let metadata = asked.committed_metadata.as_ref();
     let shards = i64::from(topic.stream.shards);
     if !(0..shards).contains(&i64::from(asked.partition_index)) {
@@ -81,7 +81,7 @@ async fn positions(
             // Kafka stores negative offsets too. Committing -1 makes a group start afresh.
             offset: partition.committed_offset.cast_unsigned(),
             generation: partition.committed_leader_epoch.into(),
-            metadata: partition.committed_metadata.as_ref().map(told),
+            metadata: partition.committed_metadata.as_ref().map(to_text),
         })
         .collect();
     if shards.is_empty() {
@@ -101,10 +101,10 @@ async fn commit(
     streams: Vec<OffsetsOf>,
 ) -> Result<Vec<i16>, i16> {
     let ask = KafkaCommit {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         generation: request.generation_id_or_member_epoch.into(),
-        member: told(&request.member_id),
-        instance: request.group_instance_id.as_ref().map(told),
+        member: to_text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(to_text),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
     let committed = call(ctx, &ask.group.clone(), ask, Duration::ZERO).await?;
@@ -114,7 +114,7 @@ async fn commit(
     }
 }
 
-/// Puts what was answered where nothing was found wrong before.
+/// Fills in the coordinator's result for each partition that passed the local checks.
 fn fill(errors: &mut [Vec<i16>], committed: &Result<Vec<i16>, i16>) {
     let mut each = committed.iter().flatten();
     for error in errors.iter_mut().flatten().filter(|error| **error == NONE) {
@@ -125,7 +125,7 @@ fn fill(errors: &mut [Vec<i16>], committed: &Result<Vec<i16>, i16>) {
     }
 }
 
-fn told_of(topic: OffsetCommitRequestTopic, errors: &[i16]) -> OffsetCommitResponseTopic {
+fn topic_response(topic: OffsetCommitRequestTopic, errors: &[i16]) -> OffsetCommitResponseTopic {
     let partitions = topic.partitions.iter().zip(errors).map(|(asked, error)| {
         OffsetCommitResponsePartition::default()
             .with_partition_index(asked.partition_index)
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_go_where_nothing_was_wrong_before() {
+    fn the_coordinators_results_do_not_overwrite_local_errors() {
         let before = vec![vec![NONE, 3], vec![NONE]];
         let mut errors = before.clone();
         fill(&mut errors, &Ok(vec![0, 25]));

@@ -1,4 +1,4 @@
-//! ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848): groups in which the broker shares out.
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848): groups whose partitions the broker assigns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use uuid::Uuid;
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call, call_each, millis, narrow, said, told};
+use super::{call, call_each, millis, narrow, to_kafka, to_text};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
     COORDINATOR_NOT_AVAILABLE, GROUP_ID_NOT_FOUND, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST,
     NONE, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID,
 };
 
-/// What is said of subscriptions by pattern.
+/// The error message for a subscription by regular expression.
 const NO_PATTERNS: &str = "subscribe by name: patterns are resolved by classic groups only";
 
 pub(in super::super) async fn heartbeat(
@@ -65,15 +65,15 @@ pub(in super::super) async fn heartbeat(
     }
 }
 
-/// Whether a member joins without an id. Of the next version on it draws one itself.
+/// Whether a member joins without an id. From version 1 on, the client generates its own id.
 fn is_unnamed(head: &Head, request: &ConsumerGroupHeartbeatRequest) -> bool {
     head.version == 0 && request.member_epoch == 0 && request.member_id.is_empty()
 }
 
-/// An id for a member, as Kafka makes it; none when the system gives no random bytes.
+/// Generates a member id in Kafka's format. Returns `None` if the system's random source fails.
 fn member_id() -> Option<String> {
     let mut bytes = [0; 16];
-    // Kafka makes none that a program may take for an option.
+    // As in Kafka, skip ids that start with `-`, which look like command-line options.
     (0..16).find_map(|_| {
         getrandom::fill(&mut bytes).ok()?;
         let id = uuid::Builder::from_random_bytes(bytes).into_uuid();
@@ -112,22 +112,22 @@ fn ask(
         .as_ref()
         .map(|held| holds(topics, held));
     Ok(ConsumerHeartbeat {
-        group: told(&request.group_id),
-        member: told(&request.member_id),
+        group: to_text(&request.group_id),
+        member: to_text(&request.member_id),
         epoch: request.member_epoch.into(),
-        instance: request.instance_id.as_ref().map(told),
-        rack: request.rack_id.as_ref().map(told),
+        instance: request.instance_id.as_ref().map(to_text),
+        rack: request.rack_id.as_ref().map(to_text),
         rebalance_ms: (request.rebalance_timeout_ms >= 0)
             .then(|| millis(request.rebalance_timeout_ms)),
         streams: streams.transpose().map_err(too_long)?,
-        assignor: request.server_assignor.as_ref().map(told),
+        assignor: request.server_assignor.as_ref().map(to_text),
         held: held.transpose()?,
         client: utf8(&head.client_id).into(),
         host: format!("/{}", ctx.peer.ip()).into(),
     })
 }
 
-/// The stream of a topic. One that does not exist yet is named all the same, so that its members get it when it does.
+/// Returns a topic's stream name, even if the topic does not exist yet, so that members get it once it is created.
 fn place(ctx: &Ctx, topics: &Topics, name: &str) -> Option<StreamName> {
     let (namespace, stream) = match metadata::named(ctx, topics, name) {
         Ok(topic) => (topic.stream.namespace.clone(), topic.stream.stream.clone()),
@@ -146,7 +146,7 @@ fn holds(topics: &Topics, held: &[OwnedPartitions]) -> Result<List<ConsumerTopic
     let too_long = |_| (INVALID_REQUEST, "the request is too long");
     let mut all = Vec::with_capacity(held.len());
     for held in held {
-        // A topic that was deleted meanwhile is held by nobody.
+        // Skip a topic that has been deleted.
         let Some(topic) = topics.with_id(held.topic_id.as_bytes()) else {
             continue;
         };
@@ -189,8 +189,8 @@ async fn answer(
         partitions = shares(&ctx.topics(), assigned);
     }
     let Some(partitions) = partitions else {
-        // Clients take any code that they do not expect for the end; after this one they say everything again, and are
-        // told their share again.
+        // Clients treat an unexpected code as fatal. After this one they send a full heartbeat and receive their
+        // assignment again.
         return refused(
             COORDINATOR_NOT_AVAILABLE,
             Some("a topic is not known here yet"),
@@ -201,7 +201,7 @@ async fn answer(
     ))
 }
 
-/// What is assigned, by topics; `None` while one of them is not known.
+/// Converts an assignment to Kafka's form. Returns `None` if one of its topics is still unknown.
 fn shares(topics: &Topics, assigned: &List<ConsumerTopic>) -> Option<Vec<TopicPartitions>> {
     let shares = assigned.iter().map(|share| {
         let topic = topics.numbered(share.number)?;
@@ -245,7 +245,7 @@ pub(in super::super) async fn describe(
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 
-/// Whether a member reads, has or is to have one of the topics that are `hidden`.
+/// Whether any member has a `hidden` topic in its subscription, its assignment or its target assignment.
 fn names_any(topics: &Topics, group: &ConsumerGroup, hidden: &dyn Fn(&Topic) -> bool) -> bool {
     let is_hidden = |topic: Option<&Arc<Topic>>| topic.is_some_and(|topic| hidden(topic));
     let shares = |shares: &List<ConsumerTopic>| {
@@ -261,23 +261,25 @@ fn names_any(topics: &Topics, group: &ConsumerGroup, hidden: &dyn Fn(&Topic) -> 
     })
 }
 
-/// A group whose members cannot be told of, as Kafka answers it.
+/// Kafka's response for a group that uses a topic which the client may not see.
 fn withheld(group: &ConsumerGroup) -> DescribedGroup {
     DescribedGroup::default()
-        .with_group_id(GroupId(said(&group.group)))
+        .with_group_id(GroupId(to_kafka(&group.group)))
         .with_error_code(TOPIC_AUTHORIZATION_FAILED)
-        .with_error_message(Some(text("a member reads a topic that may not be seen")))
+        .with_error_message(Some(text(
+            "a member of the group reads a topic that you may not see",
+        )))
 }
 
 fn shown(head: &Head, topics: &Topics, group: &ConsumerGroup) -> DescribedGroup {
     let members = group.members.iter();
     DescribedGroup::default()
-        .with_group_id(GroupId(said(&group.group)))
+        .with_group_id(GroupId(to_kafka(&group.group)))
         .with_error_code(group.error)
-        .with_group_state(said(&group.state))
+        .with_group_state(to_kafka(&group.state))
         .with_group_epoch(narrow(group.epoch))
         .with_assignment_epoch(narrow(group.target_epoch))
-        .with_assignor_name(said(&group.assignor))
+        .with_assignor_name(to_kafka(&group.assignor))
         .with_members(
             members
                 .map(|member| shown_member(head, topics, &member))
@@ -291,12 +293,12 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
         Some(TopicName(text(&topic.name)))
     });
     let mut shown = Member::default()
-        .with_member_id(said(&member.member))
-        .with_instance_id(member.instance.as_ref().map(said))
-        .with_rack_id(member.rack.as_ref().map(said))
+        .with_member_id(to_kafka(&member.member))
+        .with_instance_id(member.instance.as_ref().map(to_kafka))
+        .with_rack_id(member.rack.as_ref().map(to_kafka))
         .with_member_epoch(narrow(member.epoch))
-        .with_client_id(said(&member.client))
-        .with_client_host(said(&member.host))
+        .with_client_id(to_kafka(&member.client))
+        .with_client_host(to_kafka(&member.host))
         .with_subscribed_topic_names(names.collect())
         .with_assignment(shown_share(topics, &member.assigned))
         .with_target_assignment(shown_share(topics, &member.target));
@@ -336,18 +338,18 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_told_once_all_its_topics_are_known() {
+    fn an_assignment_is_sent_once_all_its_topics_are_known() {
         let topics = topics(&[("default", "orders")]);
         let orders = topics.named("orders").unwrap();
-        let told = shares(&topics, &share(orders.number)).unwrap();
-        assert_eq!(told[0].topic_id.as_bytes(), &orders.id);
-        assert_eq!(told[0].partitions, [0, 1]);
+        let assigned = shares(&topics, &share(orders.number)).unwrap();
+        assert_eq!(assigned[0].topic_id.as_bytes(), &orders.id);
+        assert_eq!(assigned[0].partitions, [0, 1]);
         assert_eq!(shares(&topics, &share(orders.number + 1)), None);
         assert_eq!(shares(&topics, &List::default()), Some(Vec::new()));
     }
 
     #[test]
-    fn a_member_of_the_first_version_is_given_an_id_when_it_joins() {
+    fn a_version_0_member_gets_an_id_when_it_joins() {
         let head = |version| Head {
             api: Api::ConsumerGroupHeartbeat,
             version,

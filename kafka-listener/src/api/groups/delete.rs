@@ -1,4 +1,4 @@
-//! DeleteGroups: groups without members, and their positions.
+//! DeleteGroups: deletes empty groups and their committed offsets.
 
 use std::sync::Arc;
 

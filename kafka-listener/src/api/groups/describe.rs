@@ -1,4 +1,4 @@
-//! DescribeGroups: members of groups and what each has.
+//! DescribeGroups: lists each group's members and their assignments.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, Gr
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call_each, said};
+use super::{call_each, to_kafka};
 use crate::wire::codes::{GROUP_ID_NOT_FOUND, NONE, TOPIC_AUTHORIZATION_FAILED};
 use crate::wire::read::{Malformed, Reader};
 
-/// First version that says that a group is not there; before, it is `Dead`.
+/// The first version that returns an error for a missing group. Earlier versions report the group as `Dead`.
 const NOT_FOUND_FROM: i16 = 6;
 
-/// The groups of this kind share out among themselves what they read.
+/// The protocol type of consumer groups.
 const CONSUMERS: &str = "consumer";
 
 pub(in super::super) async fn answer(
@@ -48,7 +48,7 @@ pub(in super::super) async fn answer(
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
-/// Whether a member of a group of consumers reads or has a topic that is hidden. What is in another form names none.
+/// Whether a consumer's subscription or assignment names a hidden topic. Bytes in an unknown format name no topic.
 fn names_any(member: &KafkaMember, is_hidden: &dyn Fn(&str) -> bool) -> bool {
     let reads = topics_of(&member.metadata, |_| Ok(()));
     let has = topics_of(&member.assignment, |reader| {
@@ -59,12 +59,12 @@ fn names_any(member: &KafkaMember, is_hidden: &dyn Fn(&str) -> bool) -> bool {
     names.any(|name| is_hidden(utf8(&name)))
 }
 
-/// The topics at the beginning of what members of consumers' groups tell each other, each with something behind its name.
+/// Reads the topic names of a consumer's subscription or assignment. `behind` skips the fields after each name.
 fn topics_of(
-    told: &[u8],
+    bytes: &[u8],
     behind: fn(&mut Reader) -> Result<(), Malformed>,
 ) -> Result<Vec<Bytes>, Malformed> {
-    let mut reader = Reader::new(Bytes::copy_from_slice(told));
+    let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
     reader.i16()?;
     let mut topics = Vec::new();
     for _ in 0..reader.nullable_count(false, 2)?.unwrap_or(0) {
@@ -75,7 +75,7 @@ fn topics_of(
 }
 
 fn shown(head: &Head, group: &KafkaGroup, is_hidden: &dyn Fn(&str) -> bool) -> DescribedGroup {
-    let id = GroupId(said(&group.group));
+    let id = GroupId(to_kafka(&group.group));
     if group.error == GROUP_ID_NOT_FOUND {
         let dead = DescribedGroup::default()
             .with_group_id(id)
@@ -89,31 +89,31 @@ fn shown(head: &Head, group: &KafkaGroup, is_hidden: &dyn Fn(&str) -> bool) -> D
     }
     let members = group.members.iter().map(|member| {
         let mut shown = DescribedGroupMember::default()
-            .with_member_id(said(&member.member))
-            .with_client_id(said(&member.client))
-            .with_client_host(said(&member.host));
+            .with_member_id(to_kafka(&member.member))
+            .with_client_id(to_kafka(&member.client))
+            .with_client_host(to_kafka(&member.host));
         if group.protocol_type.as_str() != CONSUMERS || !names_any(&member, is_hidden) {
             shown.member_metadata = Bytes::copy_from_slice(&member.metadata);
             shown.member_assignment = Bytes::copy_from_slice(&member.assignment);
         }
         if head.version >= 4 {
-            shown.group_instance_id = member.instance.as_ref().map(said);
+            shown.group_instance_id = member.instance.as_ref().map(to_kafka);
         }
         shown
     });
     let kind = group.protocol_type.as_str();
     let kind = if kind.is_empty() && group.error == NONE && group.members.is_empty() {
-        // A group that only ever committed positions is one of consumers.
+        // A group that has only committed offsets counts as a consumer group.
         text(CONSUMERS)
     } else {
-        said(&group.protocol_type)
+        to_kafka(&group.protocol_type)
     };
     DescribedGroup::default()
         .with_group_id(id)
         .with_error_code(group.error)
-        .with_group_state(said(&group.state))
+        .with_group_state(to_kafka(&group.state))
         .with_protocol_type(kind)
-        .with_protocol_data(said(&group.protocol))
+        .with_protocol_data(to_kafka(&group.protocol))
         .with_members(members.collect())
 }
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_has_of_a_hidden_topic_is_not_shown() {
+    fn a_members_metadata_is_hidden_if_it_names_a_hidden_topic() {
         const READS: &[u8] = b"\0\x01\0\0\0\x01\0\x06orders\xff\xff\xff\xff";
         const READS_BOTH: &[u8] = b"\0\x01\0\0\0\x02\0\x06orders\0\x06secret\xff\xff\xff\xff";
         const HAS: &[u8] = b"\0\x01\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\xff\xff\xff\xff";

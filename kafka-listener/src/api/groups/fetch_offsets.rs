@@ -1,4 +1,4 @@
-//! OffsetFetch: the positions of groups. A position that nobody committed is -1, never an error.
+//! OffsetFetch: returns a group's committed offsets. A partition without one gets -1, never an error.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -15,7 +15,7 @@ use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicNam
 
 use super::super::once::once;
 use super::super::{Ctx, Head, gather, metadata, text};
-use super::{call, lost_tail, narrow, said, told};
+use super::{call, lost_tail, narrow, to_kafka, to_text};
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::topics::{TopicId, Topics};
 use crate::wire::codes::{INVALID_REQUEST, NONE};
@@ -30,19 +30,19 @@ struct RequestTopic {
     partitions: Vec<i32>,
 }
 
-/// The positions in one topic.
+/// The committed offsets of one topic.
 struct Found {
     topic: TopicName,
     partitions: Vec<(i32, CommittedShard)>,
 }
 
-/// One group's question.
+/// The request for one group.
 struct Question {
     group: Text,
     member: Option<Text>,
     epoch: i64,
     stable: bool,
-    /// Absent for all that the group has.
+    /// `None` asks for all of the group's offsets.
     topics: Option<Vec<RequestTopic>>,
 }
 
@@ -60,7 +60,7 @@ pub(in super::super) async fn answer(
                 if is_first {
                     return of_group(&ctx, stable, group).await;
                 }
-                // All that a group has may be asked for in a few bytes.
+                // Refuse a repeated group: a few request bytes can ask for all of its offsets.
                 OffsetFetchResponseGroup::default()
                     .with_group_id(group.group_id)
                     .with_error_code(INVALID_REQUEST)
@@ -76,13 +76,13 @@ pub(in super::super) async fn answer(
         topics.collect()
     });
     let question = Question {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         member: None,
         epoch: -1,
         stable: request.require_stable,
         topics,
     };
-    match look(&ctx, question).await {
+    match look_up(&ctx, question).await {
         Ok(found) => OffsetFetchResponse::default().with_topics(
             found
                 .into_iter()
@@ -90,7 +90,7 @@ pub(in super::super) async fn answer(
                 .collect(),
         ),
         Err((error, asked)) if head.version < 2 => {
-            // There is no place for an error of the whole, so every partition has it.
+            // These versions have no top-level error, so every partition carries it.
             let failed = asked.into_iter().map(|asked| failed(asked, error));
             let topics = failed.map(|found| old_form(&head, found));
             OffsetFetchResponse::default().with_topics(topics.collect())
@@ -112,20 +112,20 @@ async fn of_group(
         topics.collect()
     });
     let question = Question {
-        group: told(&group.group_id),
-        member: group.member_id.as_ref().map(told),
+        group: to_text(&group.group_id),
+        member: group.member_id.as_ref().map(to_text),
         epoch: group.member_epoch.into(),
         stable,
         topics,
     };
     let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id);
-    match look(ctx, question).await {
+    match look_up(ctx, question).await {
         Ok(found) => answer.with_topics(found.into_iter().map(new_form).collect()),
         Err((error, _)) => answer.with_error_code(error),
     }
 }
 
-async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<RequestTopic>)> {
+async fn look_up(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<RequestTopic>)> {
     let names = question.topics.iter().flatten();
     let topics = ctx
         .topics_with(names.map(|asked| asked.topic.as_str()))
@@ -173,7 +173,7 @@ async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
     }
 }
 
-/// Each topic once, and of it each partition once: with a position come up to four kilobytes.
+/// Removes repeated topics and partitions, because each offset in the response can carry 4 KiB of metadata.
 fn distinct(asked: Vec<RequestTopic>) -> Vec<RequestTopic> {
     let mut places: HashMap<TopicName, usize> = HashMap::with_capacity(asked.len());
     let mut all: Vec<RequestTopic> = Vec::with_capacity(asked.len());
@@ -195,7 +195,7 @@ fn distinct(asked: Vec<RequestTopic>) -> Vec<RequestTopic> {
     all
 }
 
-/// The topics that exist and may be seen; there are no positions in others.
+/// Keeps the topics that exist and that the client may see. The others get no offsets.
 fn known(ctx: &Ctx, topics: &Topics, asked: &[RequestTopic]) -> Result<List<ShardsOf>, i16> {
     let known = asked.iter().filter_map(|asked| {
         let topic = metadata::named(ctx, topics, asked.topic.as_str()).ok()?;
@@ -235,7 +235,7 @@ fn failed(asked: RequestTopic, error: i16) -> Found {
     }
 }
 
-/// What was committed in each partition that was asked for.
+/// Returns the committed offset of each requested partition.
 fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -> Vec<Found> {
     let by_topic = committed.streams.iter().filter_map(|stream| {
         let topic = topics.of_stream(stream.namespace.as_str(), stream.stream.as_str())?;
@@ -259,7 +259,7 @@ fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -
     asked.into_iter().map(pick).collect()
 }
 
-/// Everything that the group has committed.
+/// Returns all of the group's committed offsets in topics that the client may see.
 fn every(ctx: &Ctx, topics: &Topics, committed: &KafkaCommitted) -> Vec<Found> {
     let found = committed.streams.iter().filter_map(|stream| {
         let topic = topics
@@ -282,7 +282,7 @@ fn old_form(head: &Head, found: Found) -> OffsetFetchResponseTopic {
         let mut shown = OffsetFetchResponsePartition::default()
             .with_partition_index(index)
             .with_committed_offset(shard.offset)
-            .with_metadata(Some(said(&shard.metadata)))
+            .with_metadata(Some(to_kafka(&shard.metadata)))
             .with_error_code(shard.error);
         if head.version >= 5 {
             shown.committed_leader_epoch = narrow(shard.generation);
@@ -300,7 +300,7 @@ fn new_form(found: Found) -> OffsetFetchResponseTopics {
             .with_partition_index(index)
             .with_committed_offset(shard.offset)
             .with_committed_leader_epoch(narrow(shard.generation))
-            .with_metadata(Some(said(&shard.metadata)))
+            .with_metadata(Some(to_kafka(&shard.metadata)))
             .with_error_code(shard.error)
     });
     OffsetFetchResponseTopics::default()

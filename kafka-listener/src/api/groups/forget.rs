@@ -1,4 +1,4 @@
-//! OffsetDelete: positions are forgotten, where no member reads the topic.
+//! OffsetDelete: deletes a group's committed offsets for topics that no member subscribes to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use kafka_protocol::messages::offset_delete_response::{
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
 use super::super::{Ctx, Head, metadata};
-use super::{call, told};
+use super::{call, to_text};
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 
@@ -55,7 +55,7 @@ async fn forget(
         });
     }
     let ask = KafkaForget {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
     let forgotten = call(ctx, &ask.group.clone(), ask, Duration::ZERO).await?;

@@ -1,4 +1,4 @@
-//! Heartbeat: a member lives.
+//! Heartbeat: tells the coordinator that a member is alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use felix_client::raw::KafkaHeartbeat;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use super::super::{Ctx, Head};
-use super::{call, told};
+use super::{call, to_text};
 
 pub(in super::super) async fn answer(
     ctx: Arc<Ctx>,
@@ -15,10 +15,10 @@ pub(in super::super) async fn answer(
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
     let ask = KafkaHeartbeat {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         generation: request.generation_id.into(),
-        member: told(&request.member_id),
-        instance: request.group_instance_id.as_ref().map(told),
+        member: to_text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(to_text),
     };
     let heard = call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await;
     let error = heard.map_or_else(|error| error, |heard| heard.error);

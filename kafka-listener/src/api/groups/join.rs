@@ -1,4 +1,4 @@
-//! JoinGroup: answered when the others have joined, too.
+//! JoinGroup: adds a member to a group, and answers once the other members have joined too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::{Ctx, Head, text, utf8};
-use super::{call, millis, narrow, said, told};
+use super::{call, millis, narrow, to_kafka, to_text};
 use crate::wire::codes::INVALID_REQUEST;
 
-/// Longer than this no member waits for the others, whatever it says.
+/// The longest that a member waits for a rebalance, whatever timeout it asks for.
 const REBALANCE_MAX: Duration = Duration::from_secs(30 * 60);
 
 pub(in super::super) async fn answer(
@@ -28,19 +28,19 @@ pub(in super::super) async fn answer(
         session
     };
     let protocols = request.protocols.iter().map(|protocol| Protocol {
-        name: told(&protocol.name),
+        name: to_text(&protocol.name),
         metadata: protocol.metadata.clone(),
     });
     let Ok(protocols) = List::build(protocols) else {
         return refused(&head, &request, INVALID_REQUEST);
     };
     let ask = KafkaJoin {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         session_ms: session,
         rebalance_ms: rebalance,
-        member: told(&request.member_id),
-        instance: request.group_instance_id.as_ref().map(told),
-        protocol_type: told(&request.protocol_type),
+        member: to_text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(to_text),
+        protocol_type: to_text(&request.protocol_type),
         protocols,
         client: utf8(&head.client_id).into(),
         host: format!("/{}", ctx.peer.ip()).into(),
@@ -53,8 +53,8 @@ pub(in super::super) async fn answer(
         Ok(joined) if joined.error != 0 => {
             let mut response = refused(&head, &request, joined.error);
             if !joined.member.as_str().is_empty() {
-                // The id to come back with.
-                response.member_id = said(&joined.member);
+                // The client must join again with this id.
+                response.member_id = to_kafka(&joined.member);
             }
             response
         }
@@ -79,21 +79,21 @@ fn protocol(head: &Head, name: Option<StrBytes>) -> Option<StrBytes> {
 fn welcome(head: &Head, joined: &KafkaJoined) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| {
         let mut shown = JoinGroupResponseMember::default()
-            .with_member_id(said(&member.member))
+            .with_member_id(to_kafka(&member.member))
             .with_metadata(Bytes::copy_from_slice(&member.metadata));
         if head.version >= 5 {
-            shown.group_instance_id = member.instance.as_ref().map(said);
+            shown.group_instance_id = member.instance.as_ref().map(to_kafka);
         }
         shown
     });
     let mut response = JoinGroupResponse::default()
         .with_generation_id(narrow(joined.generation))
-        .with_protocol_name(protocol(head, joined.protocol.as_ref().map(said)))
-        .with_leader(said(&joined.leader))
-        .with_member_id(said(&joined.member))
+        .with_protocol_name(protocol(head, joined.protocol.as_ref().map(to_kafka)))
+        .with_leader(to_kafka(&joined.leader))
+        .with_member_id(to_kafka(&joined.member))
         .with_members(members.collect());
     if head.version >= 7 {
-        response.protocol_type = joined.protocol_type.as_ref().map(said);
+        response.protocol_type = joined.protocol_type.as_ref().map(to_kafka);
     }
     if head.version >= 9 {
         response.skip_assignment = joined.skip_assignment;

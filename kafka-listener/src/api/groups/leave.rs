@@ -1,4 +1,4 @@
-//! LeaveGroup: members go, by their id or by their own name.
+//! LeaveGroup: removes members by member id or by instance id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::super::{Ctx, Head};
-use super::{call, said, told};
+use super::{call, to_kafka, to_text};
 use crate::wire::codes::{INVALID_REQUEST, NONE};
 
 /// First version that names several members.
@@ -21,13 +21,13 @@ pub(in super::super) async fn answer(
 ) -> LeaveGroupResponse {
     let members: Vec<Leaving> = if head.version >= SEVERAL_FROM {
         let members = request.members.iter().map(|member| Leaving {
-            member: told(&member.member_id),
-            instance: member.group_instance_id.as_ref().map(told),
+            member: to_text(&member.member_id),
+            instance: member.group_instance_id.as_ref().map(to_text),
         });
         members.collect()
     } else {
         vec![Leaving {
-            member: told(&request.member_id),
+            member: to_text(&request.member_id),
             instance: None,
         }]
     };
@@ -35,7 +35,7 @@ pub(in super::super) async fn answer(
         return LeaveGroupResponse::default().with_error_code(INVALID_REQUEST);
     };
     let ask = KafkaLeave {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         members,
     };
     let left = match call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await {
@@ -54,7 +54,7 @@ pub(in super::super) async fn answer(
 
 fn shown(left: &Left) -> MemberResponse {
     MemberResponse::default()
-        .with_member_id(said(&left.member))
-        .with_group_instance_id(left.instance.as_ref().map(said))
+        .with_member_id(to_kafka(&left.member))
+        .with_group_instance_id(left.instance.as_ref().map(to_kafka))
         .with_error_code(left.error)
 }

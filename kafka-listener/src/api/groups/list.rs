@@ -1,4 +1,4 @@
-//! ListGroups: lists the groups of the coordinators that this listener stands for. Clients ask every listener.
+//! ListGroups: lists the groups of the coordinators that this listener represents. Clients ask every listener.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 
 use super::super::{Ctx, Head};
-use super::{call_at, said, told};
+use super::{call_at, to_kafka, to_text};
 use crate::wire::codes::INVALID_REQUEST;
 
 pub(in super::super) async fn answer(
@@ -17,8 +17,8 @@ pub(in super::super) async fn answer(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let refused = |error| ListGroupsResponse::default().with_error_code(error);
-    let states = List::build(request.states_filter.iter().map(told));
-    let types = List::build(request.types_filter.iter().map(told));
+    let states = List::build(request.states_filter.iter().map(to_text));
+    let types = List::build(request.types_filter.iter().map(to_text));
     let (Ok(states), Ok(types)) = (states, types) else {
         return refused(INVALID_REQUEST);
     };
@@ -33,13 +33,13 @@ pub(in super::super) async fn answer(
     }
     let groups = listed.iter().map(|group| {
         let mut shown = ListedGroup::default()
-            .with_group_id(GroupId(said(&group.group)))
-            .with_protocol_type(said(&group.protocol_type));
+            .with_group_id(GroupId(to_kafka(&group.group)))
+            .with_protocol_type(to_kafka(&group.protocol_type));
         if head.version >= 4 {
-            shown.group_state = said(&group.state);
+            shown.group_state = to_kafka(&group.state);
         }
         if head.version >= 5 {
-            shown.group_type = said(&group.kind);
+            shown.group_type = to_kafka(&group.kind);
         }
         shown
     });

@@ -1,4 +1,4 @@
-//! Keeps a group from skipping records after a single copy has lost its tail and used the offsets again.
+//! Keeps a group from skipping records after an unreplicated partition has lost its tail and reused those offsets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,10 +10,11 @@ use super::super::{Ctx, leader_epoch, shards};
 use crate::topics::Topic;
 use crate::wire::codes::{FENCED_LEADER_EPOCH, NONE};
 
-/// Added to an epoch that the listener noted for a client. The sum fits no `i32`, so every release shows it as "no epoch".
+/// Marks an epoch that the listener recorded on a client's behalf. An epoch plus this value does not fit an `i32`, so
+/// every release reports it as "no epoch".
 const NOTED: i64 = i64::MIN / 2;
 
-/// Gives the commits that have no leader epoch the current one.
+/// Adds the current leader epoch to commits that have none.
 pub(super) async fn note_epochs(ctx: &Ctx, topic: &Arc<Topic>, commits: &mut [OffsetOf]) {
     if topic.stream.replication_factor > 1 || !topic.stream.durable {
         return;
@@ -58,14 +59,14 @@ pub(super) async fn rewind_to_cut(
         }));
         positions.push(position);
     }
-    let ends = leader_epoch::look(ctx, topic, &asked).await;
+    let ends = leader_epoch::look_up(ctx, topic, &asked).await;
     for (position, [cut, probe]) in positions.into_iter().zip(ends.as_chunks::<2>().0) {
         if cut.error != NONE {
             tracing::warn!(topic = %topic.name, partition = position.shard, error = cut.error, "the leader did not say whether a committed offset lies in a lost tail; the consumer resumes there");
         } else if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
             tracing::warn!(topic = %topic.name, partition = position.shard, committed = position.offset, cut = cut.end, "a committed offset lies in a lost tail; the consumer resumes at the cut");
             position.offset = cut.end;
-            // A client that sent no epoch gets none, or it might commit that one for ever.
+            // If the client committed no epoch, return none. Otherwise it might keep committing that epoch for ever.
             position.generation = if position.generation < 0 {
                 -1
             } else {

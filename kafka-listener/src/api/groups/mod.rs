@@ -1,4 +1,4 @@
-//! Groups: every request is passed to the coordinator among the brokers, which any listener reaches.
+//! Consumer group APIs. Every listener can forward a request to the broker that coordinates the group.
 
 mod commit;
 mod consumer;
@@ -57,7 +57,7 @@ async fn call_each<A: Asks, O>(
         .map(|group| {
             (
                 Ok(ctx.routes().coordinator(ctx.who.tenant(), group.as_str())),
-                told(group),
+                to_text(group),
             )
         })
         .collect();
@@ -92,16 +92,16 @@ async fn call_at<A: Asks>(
         reply.ok_or(NOT_COORDINATOR)?
     };
     reply.map_err(|failed| {
-        tracing::debug!(%failed, "a call about a group failed");
+        tracing::debug!(%failed, "a call to a group coordinator failed");
         code(failed.raw_error().number())
     })
 }
 
-/// A call that failed as a whole, in the words of groups.
+/// Maps the error of a failed broker call to a code that group clients expect.
 fn code(error: i16) -> i16 {
     match error {
         NOT_LEADER_OR_FOLLOWER | LEADER_NOT_AVAILABLE => NOT_COORDINATOR,
-        // The member looks for the coordinator again and goes on.
+        // The member then finds the coordinator again and retries.
         REQUEST_TIMED_OUT | KAFKA_STORAGE_ERROR | THROTTLING_QUOTA_EXCEEDED => {
             COORDINATOR_NOT_AVAILABLE
         }
@@ -110,23 +110,23 @@ fn code(error: i16) -> i16 {
     }
 }
 
-/// A text of a request in a call.
-fn told(text: &StrBytes) -> Text {
+/// Converts a Kafka string for a broker call.
+fn to_text(text: &StrBytes) -> Text {
     Text::from(text.as_str())
 }
 
-/// A text of a reply in an answer.
-fn said(text: &Text) -> StrBytes {
+/// Converts a string from a broker's reply for a Kafka response.
+fn to_kafka(text: &Text) -> StrBytes {
     // Copied: the reply shares a larger frame's memory.
     StrBytes::from_string(text.as_str().to_owned())
 }
 
-/// Milliseconds of a request.
+/// Converts a request's milliseconds. A negative value becomes 0.
 fn millis(number: i32) -> u32 {
     u32::try_from(number).unwrap_or(0)
 }
 
-/// A generation or epoch of a reply.
+/// Narrows a generation or epoch to Kafka's `i32`. A value that does not fit becomes -1.
 fn narrow(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(-1)
 }

@@ -1,4 +1,4 @@
-//! SyncGroup: hands round what the leader shared out.
+//! SyncGroup: gives each member the assignment that the group's leader computed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use felix_client::raw::{KafkaSync, List, Share};
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::super::{Ctx, Head};
-use super::{call, said, told};
+use super::{call, to_kafka, to_text};
 use crate::wire::codes::INVALID_REQUEST;
 
-/// The coordinator gives up on a leader that does not share out after the group's own time.
+/// Only an upper bound: the coordinator applies the group's own timeout to a leader that sends no assignment.
 const WAIT: Duration = Duration::from_secs(30 * 60);
 
 pub(in super::super) async fn answer(
@@ -20,7 +20,7 @@ pub(in super::super) async fn answer(
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
     let shares = request.assignments.iter().map(|share| Share {
-        member: told(&share.member_id),
+        member: to_text(&share.member_id),
         assignment: share.assignment.clone(),
     });
     let refused = |error| SyncGroupResponse::default().with_error_code(error);
@@ -28,12 +28,12 @@ pub(in super::super) async fn answer(
         return refused(INVALID_REQUEST);
     };
     let ask = KafkaSync {
-        group: told(&request.group_id),
+        group: to_text(&request.group_id),
         generation: request.generation_id.into(),
-        member: told(&request.member_id),
-        instance: request.group_instance_id.as_ref().map(told),
-        protocol_type: request.protocol_type.as_ref().map(told),
-        protocol: request.protocol_name.as_ref().map(told),
+        member: to_text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(to_text),
+        protocol_type: request.protocol_type.as_ref().map(to_text),
+        protocol: request.protocol_name.as_ref().map(to_text),
         shares,
     };
     match call(&ctx, &ask.group.clone(), ask, WAIT).await {
@@ -42,8 +42,8 @@ pub(in super::super) async fn answer(
             let mut response = SyncGroupResponse::default()
                 .with_assignment(Bytes::copy_from_slice(&synced.assignment));
             if head.version >= 5 {
-                response.protocol_type = synced.protocol_type.as_ref().map(said);
-                response.protocol_name = synced.protocol.as_ref().map(said);
+                response.protocol_type = synced.protocol_type.as_ref().map(to_kafka);
+                response.protocol_name = synced.protocol.as_ref().map(to_kafka);
             }
             response
         }

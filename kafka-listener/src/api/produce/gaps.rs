@@ -1,6 +1,6 @@
 //! Keeps a producer's batches free of gaps while a partition changes its leader.
 //!
-//! A batch that the old leader redirects takes the longer way, so the batches behind it wait for its answer.
+//! A batch that the old leader redirects takes longer to arrive, so later batches wait for its response.
 //!
 //! During a failover a batch can fail with an unknown outcome and still be appended, while the batch behind it reaches the
 //! new leader first and is out of order. librdkafka takes that as proof that the earlier batch was not appended. It sends it
@@ -35,7 +35,8 @@ pub(crate) struct Gaps {
 }
 
 impl Gaps {
-    /// Registers a request, once those that another revision routed are answered. Call it in the order of the requests.
+    /// Registers a request, after waiting for requests that were routed by another catalogue revision. Call it in
+    /// request order.
     pub(super) async fn begin(&self, revision: u64) -> RwLockReadGuard<'_, ()> {
         if self.routed_by.swap(revision, Ordering::Relaxed) != revision {
             drop(self.in_flight.write().await);
@@ -43,7 +44,7 @@ impl Gaps {
         self.in_flight.read().await
     }
 
-    /// Records the errors of a request, and makes those gaps retriable that an earlier failure explains.
+    /// Records a request's errors. An out-of-order error that follows an earlier failure becomes retriable.
     pub(super) async fn end(
         &self,
         request: RwLockReadGuard<'_, ()>,

@@ -1,6 +1,7 @@
-//! Produce: batches pass to the log as they are. Two stages, so that a client with several requests in flight is not
-//! slowed to one at a time: the batches are put on their way in the order of the requests, then their answers are
-//! awaited, while the next request is on its way already.
+//! Produce: passes record batches to the log unchanged.
+//!
+//! A request has two stages. It first sends its batches, in request order, and then waits for the brokers' replies. The
+//! next request can send while this one waits, so a client keeps several requests in flight.
 
 mod gaps;
 mod request;
@@ -31,23 +32,23 @@ use crate::wire::codes::{
 };
 use crate::wire::write::Writer;
 
-/// First version whose batches can be taken. Earlier ones are announced so that clients compress, and refused.
+/// The oldest version that is accepted. Older versions are announced only so that clients compress, and are refused.
 const SERVED_FROM: i16 = 3;
 
 /// First version that may carry zstd.
 const ZSTD_FROM: i16 = 7;
 
-/// How long a request may take at most and at least, whatever it says.
+/// The lower and upper bound of a request's timeout.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(120));
 
-/// What became of one partition's batch.
+/// The outcome of one partition's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Done {
     error: i16,
     base_offset: i64,
     append_time_ms: i64,
     log_start: i64,
-    /// How long the broker wants to be left alone.
+    /// How long the broker asks the client to wait.
     throttle_ms: u64,
 }
 
@@ -74,10 +75,10 @@ struct Underway {
 /// A batch that was sent, or the reason why it was not.
 type Sent = Result<Underway, Done>;
 
-/// Begins a produce request.
+/// Decodes a produce request and returns the future that answers it.
 ///
 /// # Errors
-/// [`Unreadable`] when its bytes are not what the protocol says.
+/// [`Unreadable`] if the request is malformed.
 pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadable> {
     let request = Request::read(call.head.version, call.body)?;
     let (ctx, head) = (Arc::clone(ctx), call.head);
@@ -110,21 +111,21 @@ fn refused((partition, done): (Option<PartitionId>, &mut Done)) -> Option<(Parti
     (done.error != NONE).then_some((partition?, &mut done.error))
 }
 
-/// Whether the bytes are such a request.
+/// Checks that the bytes are a produce request.
 ///
 /// # Errors
-/// [`Unreadable`] when they are not.
+/// [`Unreadable`] if the request is malformed.
 pub(super) fn readable(call: Call) -> Result<(), Unreadable> {
     let request = Request::read(call.head.version, call.body)?;
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     for records in partitions.filter_map(|partition| partition.records.as_ref()) {
-        // Whether it is a batch is for the partition's answer to say.
+        // An invalid batch fails only its partition, not the request.
         let _ = BatchHead::read(records);
     }
     Ok(())
 }
 
-/// Puts every batch on its way, in order. Requests of one connection come here one after the other.
+/// Sends every batch to its leader, in order. Only one request of a connection runs this at a time.
 async fn send(
     ctx: &Ctx,
     head: &Head,
@@ -136,7 +137,7 @@ async fn send(
     let early = request.acks == 0;
     let mut all = Vec::new();
     for asked in &request.topics {
-        let topic = look(ctx, topics, asked);
+        let topic = look_up(ctx, topics, asked);
         for partition in &asked.partitions {
             let sent = match topic
                 .clone()
@@ -160,7 +161,7 @@ async fn topics(ctx: &Ctx, request: &Request) -> Arc<Topics> {
     ctx.topics_with(names).await
 }
 
-fn look(ctx: &Ctx, topics: &Topics, asked: &RequestTopic) -> Result<Arc<Topic>, i16> {
+fn look_up(ctx: &Ctx, topics: &Topics, asked: &RequestTopic) -> Result<Arc<Topic>, i16> {
     match &asked.key {
         TopicKey::Name(name) => metadata::named(ctx, topics, super::utf8(name)),
         TopicKey::Id(id) => topics
@@ -171,7 +172,7 @@ fn look(ctx: &Ctx, topics: &Topics, asked: &RequestTopic) -> Result<Arc<Topic>, 
     }
 }
 
-/// What can be refused by looking at the header of the batch alone. The broker judges the rest.
+/// Runs the checks that need only the request and the batch header. The broker checks the rest.
 fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Result<(), i16> {
     if head.version < SERVED_FROM {
         return Err(UNSUPPORTED_VERSION);
@@ -200,7 +201,7 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
     Ok(())
 }
 
-/// The few fields of a batch's header that are looked at here.
+/// The fields of a batch header that the listener checks.
 struct BatchHead {
     bytes: usize,
     attributes: u16,
@@ -213,7 +214,7 @@ impl BatchHead {
     /// Length of a header without records.
     const BYTES: usize = 61;
 
-    /// Reads the head of records that must be exactly one batch.
+    /// Reads the header of `records`, which must hold exactly one batch.
     fn read(records: &[u8]) -> Result<Self, i16> {
         let field = |at: usize| records.get(at..);
         let length = field(8)
@@ -232,7 +233,7 @@ impl BatchHead {
             return Err(CORRUPT_MESSAGE);
         }
         if length < there {
-            // More than one batch, or something behind it.
+            // There is a second batch, or there are trailing bytes.
             return Err(INVALID_RECORD);
         }
         Ok(Self {
@@ -303,15 +304,15 @@ fn refusal(failed: &CallFailed) -> Done {
     }
     let error = failed.raw_error();
     let error = if error == RawError::ThrottlingQuotaExceeded {
-        // Nothing was appended: the client waits as long as it is told and sends the batch again.
+        // Nothing was appended. The client waits for the throttle time and sends the batch again.
         NOT_LEADER_OR_FOLLOWER
     } else {
         error.number()
     };
-    tracing::debug!(code = name(error), %failed, "a batch is refused");
+    tracing::debug!(code = name(error), %failed, "a batch was refused");
     Done {
         throttle_ms: failed.throttled_ms().unwrap_or(0),
-        // A producer that is told of a defect may send a batch twice that is in the log.
+        // After `UNKNOWN_SERVER_ERROR`, a producer may duplicate a batch that is already in the log.
         ..Done::refused(if error < 0 {
             KAFKA_STORAGE_ERROR
         } else {
@@ -336,7 +337,7 @@ fn count(ctx: &Ctx, request: &Request, done: &[Done]) {
 fn answer(head: &Head, request: &Request, done: &[Done]) -> Answer {
     let refused = |done: &Done| done.error != NONE;
     if request.acks == 0 {
-        // Nobody reads an answer; that something went wrong is seen by the connection's end.
+        // With `acks=0` there is no response, so closing the connection is the only way to report an error.
         return Answer {
             close: done.iter().any(refused),
             ..Answer::default()
@@ -386,7 +387,7 @@ fn put_partition(writer: &mut Writer, version: i16, partition: &Partition, done:
         writer.i64(done.log_start);
     }
     if version >= 8 {
-        // Batches are taken or refused whole, so no record is at fault by itself.
+        // A batch is accepted or refused as a whole, so there are no per-record errors.
         writer.count(0);
         match why(done.error) {
             Some(why) => writer.text(why.as_bytes()),
@@ -396,11 +397,13 @@ fn put_partition(writer: &mut Writer, version: i16, partition: &Partition, done:
     writer.no_tags();
 }
 
-/// What is said beside a code where the code alone does not tell.
+/// The error message for codes that need an explanation.
 fn why(error: i16) -> Option<&'static str> {
     match error {
         TRANSACTIONAL_ID_AUTHORIZATION_FAILED => Some(super::coordinator::NO_TRANSACTIONS),
-        INVALID_RECORD => Some("a request has one batch of the newest format for each partition"),
+        INVALID_RECORD => {
+            Some("a request must have exactly one valid v2 record batch for each partition")
+        }
         KAFKA_STORAGE_ERROR => Some("the broker's disk is full or failing; see the broker's log"),
         _ => None,
     }
@@ -418,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn records_must_be_exactly_one_batch_of_the_newest_format() {
+    fn records_must_be_exactly_one_v2_batch() {
         assert!(BatchHead::read(&batch(58, 2, 70)).is_ok());
         let refused = |records: &[u8]| BatchHead::read(records).err();
         assert_eq!(refused(&batch(58, 1, 70)), Some(INVALID_RECORD));
@@ -470,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn without_acknowledgement_there_is_no_answer_and_an_error_ends_the_connection() {
+    fn acks_0_gets_no_response_and_an_error_closes_the_connection() {
         let head = Head {
             api: Api::Produce,
             version: 9,

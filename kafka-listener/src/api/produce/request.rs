@@ -1,4 +1,4 @@
-//! The request, read by hand: batches are slices of what was received.
+//! Decodes a produce request by hand, so that its batches are slices of the received frame.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ pub(super) struct Request {
     pub(super) topics: Vec<RequestTopic>,
 }
 
-/// How a topic is named.
+/// A topic's name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TopicKey {
     Name(Bytes),
@@ -29,7 +29,7 @@ pub(super) struct RequestTopic {
     pub(super) partitions: Vec<Partition>,
 }
 
-/// What is produced to one partition.
+/// The records for one partition.
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) index: i32,
@@ -40,7 +40,7 @@ impl Request {
     /// Reads a request of any announced version.
     ///
     /// # Errors
-    /// [`Malformed`] when the bytes are not what the protocol says.
+    /// [`Malformed`] if the request is malformed.
     pub(super) fn read(version: i16, body: Bytes) -> Result<Self, Malformed> {
         let flexible = flexible_request(Api::Produce, version);
         let mut reader = Reader::new(body);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_a_request_is_refused() {
+    fn a_truncated_request_is_refused() {
         let body = b"\0\xff\xff\0\0\x75\x30\x02\x02t\x02\0\0\0\x05\x03ab\0\0\0";
         assert!(Request::read(9, Bytes::from_static(body)).is_ok());
         for length in 0..body.len() {
