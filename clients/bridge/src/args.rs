@@ -12,7 +12,7 @@ use crate::value::Value;
 /// The largest integer that a JavaScript `number` holds exactly.
 const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// About 300 years, which no clock overflows on.
+/// About 300 years, which is small enough not to overflow any clock.
 const SECONDS_MAX: f64 = 1e10;
 
 /// Named arguments. Each can be taken once, and null counts as absent.
@@ -54,7 +54,7 @@ impl Args {
         })
     }
 
-    /// A record without its payload: the `key` and the `headers`.
+    /// Takes the `key` and `headers` arguments, and returns a function that adds them to a record.
     pub(crate) fn envelope(&mut self) -> Outcome<impl Fn(Record) -> Record + use<>> {
         let key: Option<Bytes> = self.optional("key")?;
         let headers: Vec<(Bytes, Option<Bytes>)> = self.or_default("headers")?;

@@ -1,4 +1,4 @@
-//! Keeps the objects that a language has opened, and routes each call to its object.
+//! Holds the objects that Python or Node.js has opened, and routes each call to its object.
 
 use std::collections::HashMap;
 use std::mem::{ManuallyDrop, take};
@@ -33,7 +33,7 @@ enum Object {
     Opening,
     Connection(Connection),
     Producer(Connection, IdempotentProducer),
-    /// With the token that says whether its client is closed.
+    /// The token is cancelled when the reader's client closes.
     Reader(Arc<tokio::sync::Mutex<Reader>>, CancellationToken),
     Tokens(Arc<Tokens>),
     Worker(Arc<Worker>),
@@ -44,7 +44,7 @@ enum Object {
 struct Handles(Arc<Mutex<HashMap<u64, (Object, CancellationToken)>>>);
 
 impl Bridge {
-    /// Starts the thread. One is enough, because the interpreter is slower.
+    /// Starts the runtime thread. One thread is enough, because the interpreter is the bottleneck.
     ///
     /// # Errors
     /// When the system refuses a thread or a file descriptor.
@@ -67,8 +67,8 @@ impl Bridge {
 
     /// Starts a call on an object.
     ///
-    /// The calls named `open.…` make the object, under a handle that was never used. `release` drops it, and also
-    /// cancels an unfinished `open.…`. Publishes on one client keep the order of their calls.
+    /// A call named `open.…` creates an object under a new handle. `release` drops the object, and also cancels an
+    /// unfinished `open.…`. Publishes on one client keep the order of their calls.
     pub fn call(&self, handle: u64, name: &str, args: Value, mut reply: Reply) {
         let Some((runtime, handles)) = self.state.as_deref().filter(|_| !self.is_forked()) else {
             return reply.send(Err(Failure::forked()));

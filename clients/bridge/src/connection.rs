@@ -1,4 +1,4 @@
-//! Connects a client, and serves the calls on it that concern the connection and streams.
+//! Connects a client, and serves the calls about its connection and streams.
 
 use std::io::{Write as _, stderr};
 
@@ -37,7 +37,7 @@ impl Connection {
         }
         builder = match tokens {
             Some(tokens) => builder.token_source(tokens),
-            // The language has no other way to hear of it before its calls fail.
+            // Print the failure, because the application otherwise learns of it only when its calls fail.
             None => builder.on_token_failure(|error| {
                 let _ = writeln!(stderr(), "felix: the token was not renewed: {error}");
             }),

@@ -1,4 +1,4 @@
-//! Describes errors to the languages, and sorts them into the kinds that become exception classes.
+//! Converts errors for Python and Node.js, and sorts them into the kinds that become exception classes.
 
 use felix_client::{
     CacheFailed, CallFailed, CommitFailed, ConnectFailed, Error, PublishFailed, ReadFailed,

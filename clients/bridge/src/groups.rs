@@ -22,7 +22,7 @@ pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome 
     }
 }
 
-/// `shard, offset, attempts, payload, key, headers, time, skipped`.
+/// Converts a record to the row `shard, offset, attempts, payload, key, headers, time, skipped`.
 pub(crate) fn record(record: GroupRecord) -> Value {
     row![
         record.shard,
@@ -100,7 +100,7 @@ async fn configure(group: &Group, mut args: Args) -> Outcome {
     Ok(group.set_settings(settings).await?.into())
 }
 
-/// Serves a call on the given `shard`, or else on all, and lists the results.
+/// Runs a call on the given `shard`, or on every shard if none is given, and lists the results.
 async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
     let shards = match args.optional::<u32>("shard")? {
         Some(shard) => shard..=shard,

@@ -1,8 +1,8 @@
 //! Runs the Rust client for the Python and Node.js packages, as named calls and a queue of results.
 //!
-//! A language picks a number for each object that it opens (a *handle*) and makes [calls](Bridge::call) on it. No call
-//! blocks: its outcome arrives in a [`Results`] queue, which the language drains on its own thread. The bridge never
-//! calls into an interpreter, so an interpreter may exit at any moment.
+//! The host language picks a number for each object that it opens (a *handle*) and makes [calls](Bridge::call) on it.
+//! No call blocks: its outcome arrives in a [`Results`] queue, which the host drains on its own thread. The bridge
+//! never calls into an interpreter, so an interpreter may exit at any moment.
 //!
 //! Types, names and defaults for users live in the packages. Begin with `bridge.rs`, which routes the calls.
 

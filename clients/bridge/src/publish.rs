@@ -17,15 +17,15 @@ use crate::results::Reply;
 use crate::value::Value;
 
 /// How long a flush waits for answers, and how long an at-least-once publish is repeated.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const RESEND_PAUSE: Duration = Duration::from_millis(200);
 
-/// Where records go.
+/// The destination of a publish.
 #[derive(Debug)]
 pub(crate) enum Target {
     Stream(Publisher),
-    /// A stream, with a resend whenever the outcome is unknown.
+    /// A stream publisher that resends whenever the outcome is unknown.
     AtLeastOnce(Publisher),
     Producer(IdempotentProducer),
 }
@@ -59,7 +59,7 @@ impl Target {
     }
 }
 
-/// The records of a call: its `payloads`, or else its `payload`, where `tombstone` stands for a null one.
+/// Builds a call's records from `payloads`, or else from `payload`. If `tombstone` is set, it builds one tombstone.
 pub(crate) fn records(args: &mut Args) -> Outcome<Vec<Record>> {
     let envelope = args.envelope()?;
     if args.or_default("tombstone")? {
@@ -78,13 +78,13 @@ pub(crate) fn records(args: &mut Args) -> Outcome<Vec<Record>> {
 #[derive(Debug)]
 pub(crate) enum Command {
     Publish(Target, Vec<Record>),
-    /// Answered once all earlier publishes are.
+    /// Completes once all earlier publishes are answered.
     Flush,
     /// A flush that then closes the client.
     Close(Client),
 }
 
-/// The queue of one client. Callers bound it by waiting for their answers.
+/// One client's publish queue. It is unbounded, so callers limit it by waiting for their answers.
 #[derive(Clone, Debug)]
 pub(crate) struct Outbox(mpsc::UnboundedSender<(Command, Reply)>);
 
@@ -108,7 +108,7 @@ async fn run(mut queue: mpsc::UnboundedReceiver<(Command, Reply)>) {
     while let Some((command, mut reply)) = queue.recv().await {
         let failure = unreachable.pop();
         let Command::Publish(target, records) = command else {
-            let _ = timeout(PATIENCE, answers.wait()).await;
+            let _ = timeout(TIMEOUT, answers.wait()).await;
             if let Command::Close(client) = command {
                 client.close().await;
             }
@@ -143,7 +143,7 @@ async fn resend(
     records: Vec<Record>,
     mut outcome: Result<Published, PublishFailed>,
 ) -> Result<Published, PublishFailed> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(failed) = &outcome
         && matches!(failed.retry(), Retry::Retry | Retry::OutcomeUnknown)
         && Instant::now() < deadline

@@ -1,4 +1,4 @@
-//! Reads subscriptions and watches in batches. Nothing is read until the language asks, which bounds memory.
+//! Reads subscriptions and watches in batches. It reads only when the application asks, which bounds memory.
 //!
 //! A read returns a list of signals, each a list that begins with its kind and its shard:
 //!
@@ -23,7 +23,7 @@ use crate::value::{Value, fields, row};
 /// A read stops collecting once it holds this many bytes.
 const READ_BYTES: usize = 512 * 1024;
 
-/// What an item counts for besides its payload.
+/// The overhead counted for each item, in addition to its payload.
 const ITEM_BYTES: usize = 256;
 
 /// An open subscription or watch.
@@ -35,7 +35,7 @@ pub(crate) enum Reader {
 }
 
 impl Reader {
-    /// Also returns where each shard begins, as `shard, log, next offset`.
+    /// Opens a subscription. Also returns where each shard begins, as `shard, log, next offset`.
     pub(crate) async fn subscribe(client: Client, mut args: Args) -> Outcome<(Self, Value)> {
         let stream = args.text("stream")?;
         let start: Start = args.or_default("start")?;
@@ -132,7 +132,8 @@ impl Reader {
     }
 }
 
-/// Adds a signal. Events join those before them if they continue the same log, because a signal costs more than a row.
+/// Adds a signal. Events that continue the same log are merged into the previous signal, because a row is cheaper than
+/// a signal.
 fn push(signals: &mut Vec<Value>, mut signal: Value) {
     use Value::{Int, List};
     if let (Some(List(last)), List(new)) = (signals.last_mut(), &mut signal)

@@ -1,4 +1,4 @@
-//! Queues the outcomes of calls until a language takes them.
+//! Queues the outcomes of calls until the host language takes them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Results {
         }
     }
 
-    /// Where the answer to call `id` goes.
+    /// Creates the [`Reply`] for call `id`.
     pub fn reply(self: &Arc<Self>, id: u64) -> Reply {
         Reply(Some((Arc::clone(self), id)))
     }
@@ -48,7 +48,8 @@ impl Results {
         std::mem::take(&mut *self.lock())
     }
 
-    /// Blocks until there is an answer, and says whether there is one. Only for a queue without `wake`.
+    /// Blocks until there is an answer or `timeout` passes. Returns whether there is one. Only for a queue without
+    /// `wake`.
     pub fn wait(&self, timeout: Duration) -> bool {
         let mut answers = self.lock();
         self.filled

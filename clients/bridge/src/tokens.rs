@@ -1,4 +1,4 @@
-//! Gets tokens from a function in the language. The language waits in a call until a token is wanted.
+//! Gets tokens from a function in the host language. The host waits in a `next` call until the client needs a token.
 
 use felix_client::TokenSource;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -8,7 +8,7 @@ use crate::failure::Outcome;
 
 type Request = oneshot::Sender<Result<String, String>>;
 
-/// The language's end of a token provider.
+/// The host language's end of a token provider.
 #[derive(Debug)]
 pub(crate) struct Tokens(Mutex<(mpsc::UnboundedReceiver<Request>, Option<Request>)>);
 
@@ -26,7 +26,7 @@ impl Tokens {
         (Self(Mutex::new((queue, None))), source)
     }
 
-    /// Answers the last request with `token` or `error`, and waits for the next. False when no more will come.
+    /// Answers the last request with `token` or `error`, and waits for the next. Returns false when no more will come.
     pub(crate) async fn next(&self, mut args: Args) -> Outcome {
         let (queue, current) = &mut *self.0.lock().await;
         if let Some(request) = current.take() {

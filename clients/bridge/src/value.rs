@@ -1,4 +1,4 @@
-//! The values that cross between a language and the bridge.
+//! The values that pass between the host language and the bridge.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ pub enum Value {
     /// `None`, `null` or `undefined`.
     #[default]
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// An integer that fits a JavaScript `number`, such as a shard or a time.
     Int(i64),
@@ -22,7 +22,7 @@ pub enum Value {
     Text(String),
     /// A payload or a key.
     Bytes(Bytes),
-    /// A sequence. Frequent results are lists, because names cost time.
+    /// A list. Frequent results use lists, because field names are slow to convert.
     List(Vec<Self>),
     /// Named fields.
     Map(Vec<(Cow<'static, str>, Self)>),

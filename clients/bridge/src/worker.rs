@@ -1,4 +1,4 @@
-//! Runs the Rust worker with a handler in the language. The language takes jobs in batches and reports each outcome.
+//! Runs the Rust worker with a handler in the host language. The host takes jobs in batches and reports each outcome.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Worker {
             async move {
                 match outcome.await {
                     Ok(outcome) => outcome,
-                    // The language has left. The job is released when the grace period ends.
+                    // The host has dropped the job. The worker releases it when the grace period ends.
                     Err(_) => std::future::pending().await,
                 }
             }
@@ -75,7 +75,7 @@ impl Worker {
         }))
     }
 
-    /// Waits for jobs, each as `id, record`. Null once the worker has stopped.
+    /// Waits for jobs and returns each as `id, record`. Returns null once the worker has stopped.
     pub(crate) async fn next(&self) -> Outcome {
         let mut messages = Vec::new();
         self.messages

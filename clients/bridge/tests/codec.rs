@@ -20,7 +20,7 @@ mod tests {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn a_call_is_read_whole_and_no_part_of_it_is_a_call(args in values()) {
+        fn a_complete_call_is_decoded_and_a_truncated_one_is_refused(args in values()) {
             let whole = Bytes::from(call(&args));
             let mut input = whole.clone();
             let read = read_call(&mut input).unwrap();
