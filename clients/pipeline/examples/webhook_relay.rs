@@ -21,7 +21,7 @@ use felix_pipeline::webhook::{Targets, Webhook};
 use futures_util::future::try_join_all;
 use serde::Deserialize;
 
-/// With its headers, a request fits a stream's default record limit.
+/// Leaves space for headers within a stream's default record limit.
 const BODY_BYTES_MAX: usize = 1_000_000;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -122,7 +122,7 @@ async fn group(client: &Client, settings: &Settings, name: &str) -> Result<Group
     Ok(group)
 }
 
-/// The sender hears 202 only once the stream has the request.
+/// Answers 202 only after the stream has stored the request.
 async fn store(
     State(publisher): State<Publisher>,
     headers: HeaderMap,

@@ -81,7 +81,7 @@ impl<'a> Connector<'a> {
         crate::loops::check(self.plan, self.felix.as_ref(), partitions).await
     }
 
-    /// Comes before the first request to a cluster, which would merely time out after a refused login.
+    /// Tests the login before the first request to a cluster. After a refused login, that request would only time out.
     fn try_login(&self, cluster: &Cluster) -> Outcome {
         if !self.logins.lock().contains(&cluster.name) {
             kafka::try_login(cluster, &self.plan.directory)?;
@@ -152,7 +152,7 @@ impl<'a> Connector<'a> {
         })
     }
 
-    /// A token that may only write cannot tell, so only "not found" counts.
+    /// Opens a cache, and fails only on `not_found`. Other errors are ignored, because a write-only token cannot read.
     pub(crate) async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
         let cache = self.felix()?.client.cache(name).map_err(felix::failure)?;
         match cache.get(name).await {
@@ -229,8 +229,8 @@ impl<'a> Connector<'a> {
     }
 }
 
-/// For `start: latest`, commits the present ends of a new group. So a restart skips nothing that arrived since, and a
-/// partition that is added later is read from its beginning.
+/// For `start: latest`, commits the current end offsets for a new group. A restart then skips nothing that arrived
+/// since, and a partition that is added later is read from its beginning.
 pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome {
     if plan.start == Start::Earliest {
         return Ok(());

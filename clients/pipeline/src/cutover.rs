@@ -1,8 +1,9 @@
 //! Translates a consumer group's offset in a source partition into an offset in its copy.
 //!
-//! Each copy names its source record in a header. The group starts where it already is in the copy, and passes a record
-//! only if the header proves that the group has read it at the source. So it never moves back and skips nothing, whatever
-//! gaps, repeats or foreign records the copy has. No state is kept outside the records.
+//! Each copied record names its source record in a header. The group starts at its current offset in the copy, and
+//! moves past a record only if the header proves that the group has read it at the source. So the group never moves
+//! back and skips nothing, even if the copy has gaps, duplicates or other writers' records. No state is kept outside
+//! the records.
 
 use std::ops::ControlFlow;
 
@@ -16,7 +17,7 @@ pub(crate) fn header_expression(pipeline: &str) -> String {
     format!("'{pipeline}/' + topic + '/' + string(partition) + '/' + string(offset)")
 }
 
-/// A group's way through one partition of a copy.
+/// Tracks a group's offset while it moves through one partition of a copy.
 pub struct Translation {
     /// The header's value without the offset.
     prefix: String,
@@ -24,7 +25,7 @@ pub struct Translation {
     committed: u64,
     /// The group's offset in the copy so far.
     pub offset: u64,
-    /// The greatest source offset among the records that were passed.
+    /// The highest source offset that the group has moved past.
     pub passed: Option<u64>,
 }
 
@@ -48,7 +49,7 @@ impl Translation {
         }
     }
 
-    /// Passes the copy's next record if the group has read it. After `Break`, the translation is complete.
+    /// Moves past the copy's next record if the group has read it. After `Break`, the translation is complete.
     pub fn advance(&mut self, record: &Record) -> ControlFlow<Next> {
         let header = record.header(SOURCE_HEADER);
         match header.and_then(|header| header.strip_prefix(&self.prefix)?.parse().ok()) {

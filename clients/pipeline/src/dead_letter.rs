@@ -72,7 +72,7 @@ impl Failed<'_> {
         )
     }
 
-    /// Stands in for a letter that is too large for the dead letters. It only points to the source record.
+    /// Builds a replacement for a letter that is too large to store. It only points to the source record.
     pub(crate) fn short_letter(
         &self,
         plan: &Plan,
@@ -186,7 +186,7 @@ impl DeadLetter {
         })
     }
 
-    /// The same for every copy of a letter. The contents tell apart records whose offset was used twice.
+    /// An id that all copies of a letter share. It includes the contents, to distinguish records with a reused offset.
     pub(crate) fn identity(&self) -> String {
         let value = felix_model::key_hash(self.record.value.as_deref().unwrap_or_default());
         let time = self.record.timestamp_ms.unwrap_or(-1);

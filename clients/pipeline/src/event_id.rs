@@ -1,4 +1,4 @@
-//! Gives each event the id by which a webhook's receiver or a counter recognises a repeat.
+//! Gives each event an id, so that a webhook's receiver or a counter can detect duplicates.
 
 use std::sync::LazyLock;
 
@@ -14,11 +14,11 @@ pub(crate) struct EventIds {
     /// The pipeline and the destination.
     writer: String,
     run: Option<&'static str>,
-    /// Whether the key and the value count too, because a source may use a position twice.
+    /// Whether the id also covers the key and value, because a source may reuse a position.
     covers_contents: bool,
 }
 
-/// Names this process's pass over standard input, whose line numbers start again with every run.
+/// An id for this process's run over standard input, whose line numbers restart with every run.
 pub(crate) fn run_of(plan: &Plan) -> Option<&'static str> {
     static RUN: LazyLock<String> = LazyLock::new(crate::random_id);
     matches!(&plan.input, Input::File(path, _) if crate::file::is_standard(path))
@@ -46,7 +46,7 @@ impl EventIds {
         }
     }
 
-    /// A replay passes the run that first read the record as the origin's lineage.
+    /// Computes a record's id. In a replay, `origin.lineage` holds the id of the run that first read the record.
     pub(crate) fn of(&self, origin: &Origin, record: &Record) -> Digest {
         let mut hash = Context::new(&SHA256);
         let id = origin.partition.record_id(record.offset) + &record.part_suffix();

@@ -8,13 +8,13 @@ use std::fmt::Display;
 pub struct Failure {
     /// Decides what happens next.
     pub class: Class,
-    /// A stable word.
+    /// A stable error code.
     pub code: String,
-    /// For people.
+    /// A description for people.
     pub message: String,
 }
 
-/// What a failure says about the record.
+/// The kind of failure, which decides whether the record is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// The other side is down or refuses everything, and nothing was written. The pipeline waits.
@@ -59,7 +59,7 @@ impl Failure {
             && matches!(self.code.as_str(), "too_large" | "limit_exceeded")
     }
 
-    /// Puts what was being done in front of the message.
+    /// Prefixes the message with the action that failed.
     pub(crate) fn during(mut self, what: impl Display) -> Self {
         self.message = format!("{what}: {}", self.message);
         self

@@ -240,11 +240,11 @@ impl Sink for FileSink {
     }
 }
 
-/// Ends a last line that a crash cut short, so that it does not spoil the next record.
+/// Opens a file for appending. If a crash cut the last line short, ends that line so that the next record is intact.
 fn open_to_append(path: &Path) -> io::Result<File> {
     let mut file = OpenOptions::new().append(true).create(true).open(path)?;
     let mut last = [b'\n'];
-    // A file that may only be written stays as it is.
+    // Skip the check if the file is not readable.
     if let Some(end) = file.metadata()?.len().checked_sub(1)
         && let Ok(reader) = File::open(path)
     {
@@ -265,7 +265,7 @@ fn append(file: Option<&mut File>, text: &[u8]) -> io::Result<()> {
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
         {
-            // Nobody can read it any more. The status is the shell's for SIGPIPE.
+            // The reader has closed the pipe. Exit with the shell's status for SIGPIPE.
             std::process::exit(141);
         }
         return written;
@@ -274,7 +274,7 @@ fn append(file: Option<&mut File>, text: &[u8]) -> io::Result<()> {
     if !before.is_file() {
         return file.write_all(text);
     }
-    // Half a line would spoil the line that the next attempt writes.
+    // On failure, truncate the partial line, which would corrupt the next attempt's first line.
     file.write_all(text)
         .and_then(|()| file.sync_data())
         .inspect_err(|_| drop(file.set_len(before.len())))

@@ -1,4 +1,4 @@
-//! The parts that webhooks, token endpoints and schema registries share.
+//! HTTP helpers for webhooks, token endpoints and schema registries.
 
 use std::error::Error;
 use std::net::IpAddr;

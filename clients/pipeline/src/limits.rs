@@ -2,51 +2,52 @@
 
 use std::time::Duration;
 
-/// A pipeline file or a secret.
+/// The largest pipeline file or secret.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
-/// One line of a file source.
+/// The longest line of a file source.
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
 /// A task reads about two Kafka batches at a time. A larger record is read alone.
 pub(crate) const READ_BYTES: usize = 1_900_000;
 /// A task queues this many bytes in a Kafka producer at a time, unless `batch.size` is larger.
 pub(crate) const PRODUCE_BYTES: usize = 990_000;
-/// The same bound for many small records.
+/// The most records that a task reads at a time.
 pub(crate) const READ_RECORDS: usize = 10_000;
-/// One append to a stream. It fits the batch limit of Kafka clients that read the stream.
+/// The largest append to a stream. It fits the batch limit of Kafka clients that read the stream.
 pub(crate) const APPEND_BYTES: usize = 900_000;
-/// The error message in a dead letter.
+/// The longest error message in a dead letter.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
 /// The parser of expressions is recursive, so their size is bounded.
 pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
 /// Enough for the deepest expression of that size. Only the part in use takes memory.
 pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
-/// Evaluation is recursive too.
+/// The deepest expression. Evaluation is recursive, so the depth is bounded.
 pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
 /// Enough to evaluate an expression of that depth in a build that is not optimised.
 pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 /// How many lookups may depend on each other's results.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
-/// A task delivers what it has once evaluation has cost this much. That bounds its memory, and lets it be stopped.
+/// A task delivers its results once their evaluation has cost this much. That bounds its memory and lets it be stopped.
 pub(crate) const SLICE_COST: u64 = 2_000_000;
-/// A schema file, or a registry's answer.
+/// The largest schema file or registry response.
 pub(crate) const SCHEMA_BYTES_MAX: u64 = 4 << 20;
-/// The schemas that one schema refers to, directly or not.
+/// The most schemas that one schema may refer to, directly or indirectly.
 pub(crate) const SCHEMA_REFERENCES_MAX: usize = 256;
-/// The schemas of one registry that stay in memory.
+/// The most schemas of one registry that are cached.
 pub(crate) const SCHEMAS_KEPT_MAX: usize = 10_000;
-/// The schemas that one task asks a registry for at once.
+/// The most concurrent requests from one task to a registry.
 pub(crate) const SCHEMA_REQUESTS_MAX: usize = 8;
-/// Avro and Protobuf are converted recursively.
+/// The deepest Avro or Protobuf value. They are converted recursively.
 pub(crate) const DATA_DEPTH_MAX: usize = 100;
-/// A few bytes of Avro can announce any number of items.
+/// The most memory for one Avro value. A few bytes of Avro can declare any number of items.
 pub(crate) const AVRO_MEMORY_MAX: usize = 256 << 20;
-/// The fields of an Avro record times its named types, above which it is read in the slower way that takes less memory.
+/// If an Avro record's field count times its number of named types exceeds this, a slower reader that uses less memory
+/// is used.
 pub(crate) const AVRO_NAME_COPIES_MAX: usize = 1024;
-/// Converting a decimal takes quadratic time.
+/// The most digits in a decimal. Converting one takes quadratic time.
 pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;
-/// A request to a broker or a webhook.
+/// The timeout of a request to a broker or a webhook.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first login to a Kafka cluster, or a request for a token or a schema.
+/// The timeout of the first login to a Kafka cluster, and of a request for a token or a schema.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A send without an answer counts as blocked after this long.
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);

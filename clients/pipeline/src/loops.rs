@@ -1,4 +1,4 @@
-//! Refuses a pipeline that would read what it writes, by the identity of its clusters and the names of real topics.
+//! Refuses a pipeline that would read its own output. It asks the brokers for their cluster ids and real topic names.
 
 use crate::config::{Cluster, Input, Plan, SOURCE_TOPIC, Target};
 use crate::failure::Outcome;
@@ -68,7 +68,8 @@ async fn looping_topic(
     }
 }
 
-/// Whether a Kafka cluster serves this very stream. No id says so; but then it sees an offset that is committed natively.
+/// Whether a Kafka cluster serves this same stream. No id reveals that, so this commits an offset over the native
+/// protocol and checks whether the Kafka cluster sees it.
 async fn serves(
     plan: &Plan,
     cluster: &Cluster,

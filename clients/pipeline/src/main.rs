@@ -1,6 +1,7 @@
 //! Starts `felix-pipeline`.
 
-/// It serves librdkafka too. Most of a record's allocations are freed by another thread, which is slow with glibc.
+/// librdkafka uses this allocator too. Most of a record's allocations are freed by another thread, which is slow with
+/// glibc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! Stores with each committed offset which log it belongs to, so that it is never applied to a recreated one.
+//! Stores the log's id with each committed offset, so that the offset is never applied to a recreated log.
 //!
 //! An offset's metadata is its lineage, followed by `;log=SCOPE/ID@OFFSET` once the log is known.
 
@@ -11,7 +11,7 @@ use crate::record::{Partition, Position};
 
 const SEPARATOR: &str = ";log=";
 
-/// Tells a topic or stream from earlier ones of its name.
+/// Distinguishes a topic or stream from earlier ones with the same name.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct LogId {
     /// The cluster that gave out the id.
@@ -19,7 +19,7 @@ pub(crate) struct LogId {
     id: String,
 }
 
-/// Where the records of a partition were read.
+/// The log from which a partition's records were read.
 #[derive(Clone, Default)]
 pub(crate) struct Mark {
     pub(crate) log: Option<LogId>,
@@ -29,13 +29,13 @@ pub(crate) struct Mark {
     pub(crate) committed: Option<u64>,
 }
 
-/// A feed keeps it current, and commits read it.
+/// A mark that the feed updates and commits read.
 pub(crate) type SharedMark = Arc<Mutex<Mark>>;
 
 /// The marks of one source.
 #[derive(Default)]
 pub(crate) struct Marks {
-    /// What the group had when it was last asked.
+    /// The marks from the group's committed offsets, as last fetched.
     stored: Mutex<BTreeMap<Partition, Mark>>,
     read: Mutex<BTreeMap<Partition, SharedMark>>,
 }
@@ -52,14 +52,15 @@ impl LogId {
         *self == Self::new(cluster, &self.id)
     }
 
-    /// Offsets that a tool carried over from another cluster are meant for this log.
+    /// Whether this log is a recreation of `old`. An id from another cluster does not count, because a tool copied
+    /// those offsets on purpose.
     pub(crate) fn replaces(&self, old: &Self) -> bool {
         self.scope == old.scope && self.id != old.id
     }
 }
 
 impl Marks {
-    /// Splits what the group stores into a position, and a mark that is kept for [`open`](Self::open).
+    /// Splits a committed offset's metadata into a position and a mark. The mark is kept for [`open`](Self::open).
     pub(crate) fn decode(
         &self,
         partition: &Partition,
@@ -88,7 +89,8 @@ impl Marks {
         })
     }
 
-    /// Brokers drop the offsets of a deleted topic. Then only the log that this instance read shows the change.
+    /// Returns a partition's mark. Brokers drop a deleted topic's offsets, so without a stored mark it keeps the log id
+    /// that this instance last read, which still reveals the recreation.
     pub(crate) fn open(&self, partition: &Partition) -> SharedMark {
         let shared = self
             .read

@@ -2,8 +2,8 @@
 //!
 //! Each record carries its source offset in a header, so the position is stored atomically with the output and the
 //! stream keeps its retention. All owners of a source partition write as one idempotent producer, so the broker accepts
-//! an append only at that producer's next sequence. If an earlier owner has written, or an attempt whose answer was
-//! lost, the append is refused and the writer reads what it missed.
+//! an append only at that producer's next sequence. If an earlier owner or an unanswered attempt has written since, the
+//! append is refused and the writer reads what it missed.
 //!
 //! The header also names the *lineage*, a random id that the group stores with the partition's offset. A recreated topic
 //! or a reset group gets a new lineage, so its records are not taken for duplicates.
@@ -35,7 +35,7 @@ pub trait Log: Send + Sync {
     /// The offset after the last record that the leader has taken, committed or not.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>>;
 
-    /// Some committed records from an offset on, and the offset at which to go on. It may wait briefly for them.
+    /// Reads some committed records from `from`, and returns them with the next offset to read. It may wait briefly.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>>;
 
     /// Appends all the records if `sequence` is the producer's next, or if the shard does not know the producer.
@@ -48,7 +48,7 @@ pub trait Log: Send + Sync {
     ) -> BoxFuture<'a, Outcome<Option<u32>>>;
 }
 
-/// What one instance knows of a shard.
+/// One instance's view of a shard: each producer's position and sequence.
 #[derive(Default)]
 pub struct Writer {
     /// The offsets that were read.
@@ -89,7 +89,7 @@ impl Writer {
         ))
     }
 
-    /// Reads backwards until it finds a record of the producer. An instance reads no offset twice in this way.
+    /// Finds the producer's last source position by reading backwards. An instance never searches an offset twice.
     async fn position(&mut self, log: &dyn Log, producer: &str) -> Outcome<Option<SourcePosition>> {
         let (mut low, end) = match self.range {
             Some(range) => range,
@@ -118,7 +118,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Reads a whole range before it believes any of it: a position is the greatest only once the rest is known.
+    /// Reads positions from a range. It records them only after the whole range is read, because a later record may
+    /// hold a higher one.
     async fn learn(&mut self, log: &dyn Log, mut from: u64, to: u64) -> Outcome {
         let mut found = BTreeMap::new();
         while from < to {

@@ -51,7 +51,7 @@ impl Record {
         std::str::from_utf8(value.as_ref()?).ok()
     }
 
-    /// What follows the offset in the id of a part: `.PART`. It is empty for a whole record.
+    /// The suffix that follows the offset in a part's id: `.PART`. It is empty for a whole record.
     pub(crate) fn part_suffix(&self) -> String {
         self.part
             .map_or_else(String::new, |part| format!(".{part}"))
@@ -93,7 +93,7 @@ impl fmt::Display for Partition {
     }
 }
 
-/// What a consumer group stores for a partition.
+/// A consumer group's stored position in a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The next offset to read.

@@ -12,21 +12,21 @@ pub trait Sink: Send + Sync {
     fn send<'a>(&'a self, origin: &'a Origin, records: &'a [Record])
     -> BoxFuture<'a, Vec<Outcome>>;
 
-    /// Whether the records of one call are written in order, and none succeeds behind one that must be sent again.
-    /// Other sinks get only records that may overtake each other.
+    /// Whether one call writes its records in order, and none succeeds after one that must be resent. Other sinks get
+    /// only records that are safe to reorder.
     fn keeps_order(&self) -> bool;
 
     /// Discards what is queued, because a task that queued it has lost its partition.
     fn cancel(&self) {}
 }
 
-/// Where the records of a call were read.
+/// The source of a call's records.
 #[derive(Clone)]
 pub struct Origin {
     /// Their source partition.
     pub partition: Partition,
-    /// Empty unless the delivery is `effectively_once`; see [`crate::once`]. The replay of a line of standard input to a
-    /// webhook or a counter names the run that read it.
+    /// Empty unless the delivery is `effectively_once`; see [`crate::once`]. When a line of standard input is replayed
+    /// to a webhook or a counter, it holds the id of the run that read the line.
     pub lineage: String,
 }
 

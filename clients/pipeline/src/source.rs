@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::failure::{Failure, Outcome};
 use crate::record::{Partition, Position, Record};
 
-/// Topics, streams or a file, together with the consumer group that shares them out.
+/// Topics, streams or a file, together with the consumer group that assigns their partitions.
 pub trait Source: Send + Sync {
     /// Every partition that the pipeline's instances share.
     fn partitions(&self) -> BoxFuture<'_, Outcome<Vec<Partition>>>;
@@ -34,7 +34,7 @@ pub trait Source: Send + Sync {
     /// The offset after the last record of each partition.
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>>;
 
-    /// The end of each partition, or why that one does not answer within `patience`.
+    /// The end offset of each partition, or an error for one that does not answer within `patience`.
     fn each_end<'a>(
         &'a self,
         partitions: &'a [Partition],
@@ -75,7 +75,7 @@ pub enum Change {
     Failed(Failure),
 }
 
-/// Where a reading outside the group begins.
+/// The start of a read that uses no group.
 #[derive(Clone, Copy)]
 pub(crate) enum Seek {
     Offset(u64),
@@ -85,17 +85,17 @@ pub(crate) enum Seek {
 
 /// The records of one partition, in order.
 pub trait Feed: Send {
-    /// Waits for more records; none means that the position has jumped, or else that the input has ended. Call it again
+    /// Waits for more records. An empty result means that the position has jumped or the input has ended. Call it again
     /// after a failure, unless that is [`Rejected`](crate::failure::Class::Rejected).
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>>;
 
-    /// The jump for which [`next`](Self::next) last gave no records.
+    /// Takes the jump that made [`next`](Self::next) return no records.
     fn take_jump(&mut self) -> Option<Jump> {
         None
     }
 }
 
-/// A move of a feed's position that no record accounts for.
+/// A change in a feed's position that was not caused by reading a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Jump {
     /// Why it moved.
@@ -113,13 +113,13 @@ pub enum Cause {
     NoRecords,
     /// Retention or a deletion removed records that were not read.
     Removed,
-    /// The log lost its newest records, and gives their offsets to others.
+    /// The log lost its newest records and reuses their offsets.
     Truncated,
     /// The topic or stream was deleted and created again.
     Recreated,
 }
 
-/// What a copy of a topic or stream is created with.
+/// The partition count and settings for a copy of a topic or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// The number of partitions.

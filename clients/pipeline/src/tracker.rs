@@ -1,7 +1,7 @@
-//! Decides which offsets may be committed: never one past a record that is still in work.
+//! Decides which offsets may be committed. A commit never passes an unfinished record.
 //!
 //! A pure state machine. Each assigned partition has a window of the records that were read, with the number of
-//! destinations that each still owes. The first unfinished record is the watermark.
+//! destinations that have not finished each one. The first unfinished record is the watermark.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,15 +34,15 @@ pub struct Ticket {
 
 /// A position to store. Hand it to [`Tracker::confirm`] once the group has it.
 pub struct Commit {
-    /// Whose position it is.
+    /// The assignment that the position belongs to.
     pub ticket: Ticket,
-    /// What to store.
+    /// The position to commit.
     pub position: Position,
     /// How many of the assignment's records lie before it.
     covers: u64,
 }
 
-/// How far an assigned partition has come.
+/// The progress of an assigned partition.
 pub struct Progress {
     /// The partition.
     pub partition: Partition,
@@ -50,7 +50,7 @@ pub struct Progress {
     pub position: Option<u64>,
     /// The offset that the group has.
     pub committed: Option<u64>,
-    /// Unfinished records, counted once for each destination that they owe.
+    /// Unfinished records, counted once for each destination that has not finished them.
     pub in_flight: u64,
 }
 
@@ -58,7 +58,7 @@ pub struct Progress {
 #[derive(Default)]
 struct Window {
     epoch: u64,
-    /// Offset and destinations owed of each record from the watermark on.
+    /// For each record from the watermark on: its offset, and how many destinations have not finished it.
     open: VecDeque<(u64, u32)>,
     finished: u64,
     confirmed: u64,
@@ -123,7 +123,7 @@ impl Tracker {
         })
     }
 
-    /// Adds records that each owe this many destinations. Records are numbered in the order read; this returns the
+    /// Adds records that each go to this many destinations. Records are numbered in the order read; this returns the
     /// number of the first.
     pub fn admit(
         &mut self,

@@ -24,7 +24,8 @@ pub(crate) struct Transform {
     pub(crate) remove: Vec<Vec<String>>,
     pub(crate) key: Option<Expression>,
     pub(crate) headers: Vec<(String, Expression)>,
-    /// A webhook trusts the headers that the file sets, so it must never get the producer's in their place.
+    /// A webhook trusts the headers that the file sets, so it must never get the producer's headers of those names
+    /// instead.
     pub(crate) removes_skipped_headers: bool,
     pub(crate) timestamp: Option<Expression>,
 }
@@ -94,7 +95,7 @@ impl Transform {
         };
         for (index, item) in (0..).zip(&items) {
             match add_part(&subject.with_item(index, item)) {
-                // Going on notes the lookups of all items, so that they are fetched together.
+                // Continue, so that the lookups of all items are collected and fetched together.
                 Err(fault) if fault.failure.code == LOOKUP_LIMIT => unanswered = Some(fault),
                 result => result?,
             }

@@ -16,11 +16,12 @@ use crate::limits::REQUEST_TIMEOUT;
 
 pub(super) struct Tokens {
     read: Option<String>,
-    /// It may read too.
+    /// The token for skipping records. It also allows reading.
     skip: Option<String>,
 }
 
-/// The token that a request needs. Only its file is read, because a reader may have no access to the other.
+/// Reads the token that a request needs. It opens only that token's file, because the user may not be able to read the
+/// other.
 pub(super) fn token_for(plan: &Plan, method: &Method) -> Outcome<Option<String>> {
     let file = plan.admin.as_ref().and_then(|admin| {
         if method.is_safe() {
@@ -50,7 +51,7 @@ impl Tokens {
         let given = headers
             .get(header::AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        // Comparing digests takes a time that says nothing about the token.
+        // Compare digests, so that the timing reveals nothing about the token.
         let has = |token: &Option<String>| {
             given.zip(token.as_ref()).is_some_and(|(given, token)| {
                 digest(&SHA256, given).as_ref() == digest(&SHA256, token.as_bytes()).as_ref()
@@ -70,7 +71,7 @@ impl Tokens {
     }
 }
 
-/// Also bounds the time that a request's body may take.
+/// Checks a request's token, and limits how long the request may take, including its body.
 pub(super) async fn authorize(
     State(tokens): State<Arc<Tokens>>,
     request: Request,

@@ -20,7 +20,7 @@ use crate::engine::status::{Blocked, PartitionStatus, Status};
 use crate::limits::STATUS_INTERVAL;
 
 const BUCKETS: [f64; 10] = [0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0, 600.0, 3600.0];
-/// Few enough that clients cannot take the descriptors that the pipeline needs.
+/// Low enough that HTTP clients cannot use up the file descriptors that the pipeline needs.
 const LIMITS: Limits = Limits {
     connections: 256,
     per_address: 32,
@@ -45,7 +45,7 @@ pub(super) async fn serve(
     let metrics = builder
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| Exit(1, error.to_string()))?;
-    // An alert needs the zero before the first failure.
+    // Export zeros at the start, so that an alert on an increase sees the first failure.
     metrics::counter!("felix_pipeline_dlq_failures_total").increment(0);
     metrics::counter!("felix_pipeline_records_lost_total").increment(0);
     metrics::counter!("felix_pipeline_source_resets_total").increment(0);
@@ -101,7 +101,7 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Needs no token, so it gives no details.
+/// The health check needs no token, so it gives no details.
 async fn health(State(server): State<Arc<Server>>) -> (StatusCode, &'static str) {
     match server.status().source_down {
         None => (StatusCode::OK, "ok\n"),
@@ -122,7 +122,7 @@ impl Server {
         self.engine.status(&self.instance)
     }
 
-    /// The gauges are made from the status, so those of a revoked partition disappear with it.
+    /// Renders the metrics. Gauges are built from the status, so a revoked partition's gauges disappear.
     fn metrics(&self) -> String {
         type Gauge = fn(&PartitionStatus) -> Option<u64>;
         let gauges: [(&str, Gauge); 7] = [
@@ -154,7 +154,7 @@ impl Server {
                     part.topic, part.partition
                 );
             }
-            // The alert must outlive the partitions, which an outage takes away.
+            // An outage revokes all partitions. Keep reporting the block, so that the alert keeps firing.
             if let Some(down) = status
                 .source_down
                 .as_ref()

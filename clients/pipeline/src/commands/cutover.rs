@@ -89,7 +89,7 @@ impl Cutover {
         }
     }
 
-    /// Returns the warnings. Nothing is committed unless every partition can be translated.
+    /// Moves one group and returns the warnings. Commits nothing unless every partition can be translated.
     fn move_group(
         &self,
         mover: &GroupMove<'_>,

@@ -33,7 +33,7 @@ pub(super) enum Command {
     },
     /// Print dead letters with their records, as JSON
     Peek(Choice),
-    /// Run dead letters through their destination again, as the file has it now
+    /// Send dead letters to their destination again, using the current pipeline file
     Replay {
         #[command(flatten)]
         change: Change,
@@ -41,7 +41,7 @@ pub(super) enum Command {
         #[arg(long)]
         overwrite: bool,
     },
-    /// Mark dead letters as dealt with
+    /// Mark dead letters as resolved without replaying them
     Drop(Change),
 }
 
@@ -66,15 +66,15 @@ pub(super) struct Change {
     /// Every dead letter of the pipeline
     #[arg(long, conflicts_with_all = ["ids", "filter", "code"], required_unless_present_any = ["ids", "filter", "code"])]
     all: bool,
-    /// Say what would happen, and write nothing
+    /// Show what would happen, and write nothing
     #[arg(long)]
     dry_run: bool,
-    /// At most this many each second
+    /// Process at most this many dead letters each second
     #[arg(long)]
     rate: Option<NonZeroU32>,
 }
 
-/// The chosen dead letters that are still open, each once.
+/// Reads the selected dead letters that are unresolved, without duplicates.
 struct DeadLetterReader<'a> {
     plan: &'a Plan,
     settings: &'a DeadLetters,
@@ -87,11 +87,11 @@ struct DeadLetterReader<'a> {
     pass: Pass,
     /// The identities that a replay checked for newer data. A letter that arrived later waits for the next replay.
     checked: Option<BTreeSet<String>>,
-    /// Takes the audit entries.
+    /// The sink for audit entries.
     sink: Option<Arc<dyn Sink>>,
 }
 
-/// One reading of the dead letters.
+/// The state of one pass over the dead letters.
 #[derive(Default)]
 struct Pass {
     feed: Option<Box<dyn Feed>>,
@@ -216,7 +216,7 @@ impl Command {
     }
 }
 
-/// The log is read once for these, because an audit entry comes after its letter.
+/// Collects the identities of resolved letters. This needs its own pass, because an audit entry comes after its letter.
 async fn read_resolved(
     connector: &Connector<'_>,
     settings: &DeadLetters,
@@ -289,7 +289,7 @@ impl DeadLetterReader<'_> {
             .is_true(filter, &Subject::new(&letter.partition, &record))
     }
 
-    /// Says what was passed over, and fails if a letter that was asked for is missing.
+    /// Warns about the letters that were left out, and fails if a requested letter is missing.
     fn finish(&self) -> Result<(), Exit> {
         let Pass {
             foreign,

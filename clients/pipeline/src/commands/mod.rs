@@ -39,7 +39,7 @@ enum Command {
         /// The pipeline file
         file: PathBuf,
     },
-    /// Show what each step makes of one record, without a broker
+    /// Show the result of each step for one record, without a broker
     Explain(offline::Explain),
     /// Show the lag of each partition and what blocks it
     Status {
@@ -61,7 +61,7 @@ enum Command {
     Dlq(dlq::Command),
     /// Move consumer groups from the source topics to their copies, without skipping a record
     Cutover(cutover::Cutover),
-    /// Convert a StreamForge file. What cannot be carried over is named on standard error
+    /// Convert a StreamForge file. Settings that cannot be converted are listed on standard error
     Migrate {
         /// The StreamForge file, as YAML or JSON
         file: PathBuf,
@@ -91,7 +91,7 @@ impl From<Failure> for Exit {
 /// Runs the command that the arguments name, and exits.
 pub fn main() -> ! {
     let cli = Cli::parse();
-    // These print their own results. librdkafka would add an error for each broker that it does not need.
+    // The `dlq` commands print their own results, and librdkafka would log an error for each unneeded broker.
     if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
         felix_process::log_to_stderr();
     }
@@ -221,7 +221,7 @@ fn show_problems(file: &Path, level: &str, problems: &[Problem]) {
     }
 }
 
-/// Prints a line that may hold users' text.
+/// Prints a line that may contain untrusted text.
 fn say(line: &str) {
     write_line(&printable(line));
 }
@@ -236,7 +236,7 @@ fn write_line(line: &str) {
     }
 }
 
-/// Escapes control characters, so that a record cannot drive the terminal.
+/// Escapes control characters, so that a record cannot send commands to the terminal.
 fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {

@@ -47,7 +47,7 @@ pub(super) struct Explain {
     record: Option<PathBuf>,
 }
 
-/// Stands in for the caches and counters.
+/// Test data that replaces the caches and counters.
 #[derive(Default)]
 struct Given(BTreeMap<String, BTreeMap<String, serde_json::Value>>);
 
@@ -82,7 +82,7 @@ impl Check {
     }
 }
 
-/// Leaves out the sinks and schemas that a run would create.
+/// Checks the connections. Skips the sinks and schemas that a run would create.
 async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
     if let Some(decoder) = &plan.decoder {

@@ -31,7 +31,7 @@ struct Row {
     lag: Option<u64>,
     /// How many records after the committed offset the source no longer has.
     lost: u64,
-    /// Why the partition does not say where it ends.
+    /// Why the partition's end offset is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     down: Option<String>,
 }
@@ -50,7 +50,7 @@ impl Report {
                     .filter(|status| status.pipeline == plan.name),
             );
         }
-        // An instance already knows that asking the source would only time out.
+        // If an instance reports that the source is down, asking the source would only time out.
         if instances
             .iter()
             .any(|instance| instance.source_down.is_some())
@@ -89,7 +89,7 @@ impl Report {
         })
     }
 
-    /// Fails if the report lacks the partitions because the source is down, or the end of one of them.
+    /// Fails if the source is down, or if a partition's end offset is unknown.
     pub(super) fn outcome(&self) -> Result<(), Exit> {
         match self
             .instances
@@ -203,7 +203,7 @@ async fn rows(source: &dyn Source) -> Outcome<Vec<Row>> {
     if let Some(Err(failure)) = answers.first().filter(|_| up.is_empty()) {
         return Err(failure.clone());
     }
-    // In this order, an instance that moves on meanwhile cannot seem to have lost records.
+    // Read the start offsets before the committed ones. Otherwise a running instance could appear to have lost records.
     let starts = source.starts(&up).await?;
     let committed = source.committed(&partitions).await?;
     let bounds = starts.into_iter().zip(source.ends(&up).await?);

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::schema::registry::Registry;
 
-/// Properties of librdkafka that would take the place of a key of the file.
+/// The librdkafka properties that would override a key of the file.
 const OVERRIDES: [(&str, &str); 3] = [
     ("metadata.broker.list", "`brokers`"),
     ("security.protocol", "`tls` and `sasl`"),
@@ -367,7 +367,7 @@ impl Checker<'_> {
         None
     }
 
-    /// The one key among these that is given.
+    /// Returns the key that is set, or reports an error unless exactly one is.
     pub(super) fn one_of(
         &mut self,
         place: LineColumn,

@@ -7,7 +7,7 @@ use crate::cutover::{SOURCE_HEADER, header_expression};
 use crate::expression::Expression;
 
 impl Checker<'_> {
-    /// The header that such a destination adds to each record.
+    /// Checks a `cutover` destination, and returns the header that it adds to each record.
     pub(super) fn cutover_header(
         &mut self,
         at: &At<file::Destination>,

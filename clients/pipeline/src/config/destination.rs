@@ -110,7 +110,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Where a destination writes, and its default name.
+    /// Returns a destination's target and its default name.
     pub(super) fn target(
         &mut self,
         to: &file::Destination,

@@ -27,17 +27,17 @@ pub(crate) struct PipelineFile {
     pub(crate) registries: Entries<At<Registry>>,
     /// The connection to Felix; that of `felixctl` by default.
     pub(crate) felix: Option<Felix>,
-    /// What to read.
+    /// The topics, streams or file to read.
     pub(crate) source: At<Source>,
     /// Each record is offered to every destination.
     pub(crate) destinations: At<Vec<At<Destination>>>,
-    /// Where failed records go.
+    /// The destination for failed records.
     pub(crate) dead_letters: Option<At<DeadLetters>>,
-    /// How a record that a destination refused is tried again. An outage is always waited out.
+    /// How to retry a record that a destination refused. During an outage, the pipeline retries without limit.
     pub(crate) retry: Option<At<Retry>>,
     /// Bounds the work of one destination on one record. A record over a limit is never skipped.
     pub(crate) limits: Option<Limits>,
-    /// Records of one partition that may be read and not committed; 10000 by default.
+    /// The most uncommitted records of one partition; 10000 by default.
     pub(crate) max_in_flight: Option<At<u64>>,
     /// How often offsets are committed; `1s` by default.
     pub(crate) commit_interval: Option<At<String>>,
@@ -257,11 +257,11 @@ pub(crate) struct Source {
     pub(crate) registry: Option<At<String>>,
     /// The consumer group; the pipeline's name by default.
     pub(crate) group: Option<String>,
-    /// Where a new group begins; `earliest` by default.
+    /// The position at which a new group begins; `earliest` by default.
     pub(crate) start: Option<Start>,
     /// How long a dead instance keeps its partitions; `30s` by default.
     pub(crate) session_timeout: Option<At<String>>,
-    /// What happens when records were removed from the source before they were read; `warn` by default.
+    /// The action when the source removed records before they were read; `warn` by default.
     pub(crate) on_data_loss: Option<OnDataLoss>,
 }
 
@@ -298,7 +298,7 @@ pub(crate) enum Format {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Destination {
-    /// Names it in metrics and dead letters; the topic, stream, cache, host or file by default.
+    /// The destination's name in metrics and dead letters; the topic, stream, cache, host or file by default.
     pub(crate) name: Option<String>,
     /// A Kafka topic. `{topic}` stands for the source topic.
     pub(crate) topic: Option<String>,
@@ -339,7 +339,7 @@ pub(crate) struct Destination {
     /// Makes one record of each item of this list. The other steps see `item` and `index`.
     #[serde(default, deserialize_with = "present")]
     pub(crate) split: Option<At<String>>,
-    /// What is written when the value is JSON's `null`; `keep` by default.
+    /// How to write a value that is JSON's `null`; `keep` by default.
     pub(crate) null_value: Option<NullValue>,
     /// Replaces the value.
     #[serde(default, deserialize_with = "present")]
@@ -367,16 +367,16 @@ pub(crate) struct Destination {
     pub(crate) encode: Option<At<Encode>>,
     /// The entry under `registries` for `encode`, if there are several.
     pub(crate) registry: Option<At<String>>,
-    /// What happens to records without a value; `pass` by default.
+    /// How to treat records without a value; `pass` by default.
     pub(crate) tombstones: Option<Tombstones>,
-    /// What happens to a record that fails; `dead_letter` if there are dead letters, or else `halt`.
+    /// The action for a record that fails; `dead_letter` if there are dead letters, or else `halt`.
     pub(crate) on_error: Option<At<OnError>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Partitioning {
-    /// As a Java producer does for a topic, and by its routing for a stream.
+    /// By key: as a Java producer does for a topic, and by the stream's routing for a stream.
     #[default]
     Key,
     /// The number of the source partition.
@@ -386,7 +386,7 @@ pub(crate) enum Partitioning {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Tombstones {
-    /// A tombstone passes the filter and the changes that need a value.
+    /// A tombstone bypasses the filter and the steps that need a value.
     #[default]
     Pass,
     /// Tombstones are filtered out.
@@ -446,24 +446,24 @@ pub(crate) struct DeadLetters {
     pub(crate) create: Option<bool>,
     pub(crate) stream: Option<String>,
     pub(crate) file: Option<PathBuf>,
-    /// Begins the names of the added headers; `x-felix-` by default.
+    /// The prefix of the added headers' names; `x-felix-` by default.
     pub(crate) header_prefix: Option<String>,
-    /// Beyond this many in a minute, an instance waits and raises the alarm.
+    /// The most dead letters in a minute. Above it, an instance waits and reports itself as blocked.
     pub(crate) max_per_minute: Option<At<u64>>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Retry {
-    /// Including the first; 3 by default.
+    /// The number of attempts, including the first; 3 by default.
     pub(crate) attempts: Option<At<u64>>,
     /// The first wait; `100ms` by default.
     pub(crate) backoff: Option<At<String>>,
     /// The longest wait; by default `30s`, or `backoff` if that is longer.
     pub(crate) backoff_max: Option<At<String>>,
-    /// How each wait grows; 2 by default.
+    /// The factor by which each wait grows; 2 by default.
     pub(crate) multiplier: Option<At<f64>>,
-    /// The largest share by which a wait is shortened; 0.1 by default.
+    /// The largest fraction by which a wait is randomly shortened; 0.1 by default.
     pub(crate) jitter: Option<At<f64>>,
 }
 
@@ -483,7 +483,7 @@ pub(crate) struct Admin {
 pub(crate) struct Test {
     pub(crate) name: String,
     pub(crate) input: Sample,
-    /// What `cache()` and `counter()` find, by cache and key.
+    /// The values that `cache()` and `counter()` return, by cache and key.
     #[serde(default)]
     pub(crate) caches: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
     /// The record that each destination gets. Only the parts given are compared. Other destinations must filter it out.

@@ -1,4 +1,4 @@
-//! Finds the pipelines that would read what they write, as far as the file shows it. [`crate::loops`] asks the brokers.
+//! Finds pipelines that would read their own output, using only the file. [`crate::loops`] also asks the brokers.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -62,7 +62,7 @@ pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
             && own.iter().any(|address| other.contains(address)))
 }
 
-/// A topic that a name or a simple pattern stands for. For other patterns it is their literal beginning.
+/// Returns a topic name that matches a name or a simple pattern. For a complex pattern, returns its literal prefix.
 fn example(name: &str) -> String {
     let (Some(pattern), Ok(part)) = (name.strip_prefix('^'), &*PART) else {
         return name.to_owned();

@@ -1,4 +1,4 @@
-//! Says what is wrong in a file, and where.
+//! Describes a problem in a file, with its line and column.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,7 +12,7 @@ pub struct Problem {
     pub line: u64,
     /// Counted from 1.
     pub column: u64,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     pub message: String,
 }
 

@@ -202,7 +202,7 @@ impl Checker<'_> {
         encoders
     }
 
-    /// Warns if the readers of a destination are likely to expect another format than they get.
+    /// Warns if a destination's readers probably expect a different format from the one they will get.
     pub(super) fn warn_of_changed_format(&mut self, at: &At<file::Destination>) {
         let (to, source) = (&at.value, &self.file.source.value);
         let decodes = |part| {

@@ -75,7 +75,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports a `remove` or a `null_value` that would not do what it says.
+    /// Reports a `remove` or a `null_value` that would not have the intended effect.
     fn effects(&mut self, to: &file::Destination, place: LineColumn) {
         let is_lines = to.file.is_some() && to.format != Some(Format::Records);
         for path in &to.remove {

@@ -1,4 +1,4 @@
-//! Warns about the steps of a destination whose results it cannot hold.
+//! Warns about steps whose results the destination cannot store.
 
 use super::Target;
 use super::check::Checker;

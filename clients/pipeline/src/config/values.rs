@@ -9,7 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// A value with the place where the file has it.
+/// A value with its position in the file.
 #[derive(Clone)]
 pub(crate) struct At<T> {
     pub(crate) value: T,
@@ -92,7 +92,7 @@ impl<T: JsonSchema> JsonSchema for Entries<T> {
     }
 }
 
-/// Keeps a key with nothing after it from counting as absent, which would turn off a filter or TLS.
+/// Does not treat a key without a value as absent, because that would silently turn off a filter or TLS.
 pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

@@ -1,4 +1,4 @@
-//! Takes one batch to one destination: sends, retries, and applies `on_error` to what fails.
+//! Delivers one batch to one destination: sends, retries, and applies `on_error` to failed records.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::transform::{Fault, Transformed};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The way from one task to one destination.
+/// Delivers one task's records to one destination.
 pub(super) struct Route<'a> {
     pub(super) engine: &'a Engine,
     pub(super) ticket: &'a Ticket,
@@ -32,7 +32,7 @@ pub(super) struct Route<'a> {
     pub(super) sink: &'a dyn Sink,
 }
 
-/// What is known about a record that is being sent.
+/// The state of a record that is being sent.
 #[derive(Clone, Copy)]
 struct Sending<'a> {
     number: u64,
@@ -234,7 +234,7 @@ impl Route<'_> {
         if at_most_once {
             return class == Class::Unavailable && has_attempts;
         }
-        // A halted record goes on by itself when the destination is repaired.
+        // Keep retrying a halted record, so that it resumes once the destination is repaired.
         let halts = self.destination.on_error == OnError::Halt && !self.has_end();
         halts || (class == Class::Transient && has_attempts)
     }
@@ -362,7 +362,7 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Waits until at least one dead letter may be written, and says how many.
+    /// Waits until the rate limit allows at least one dead letter, and returns how many it allows.
     async fn allowance(
         &self,
         alarm: &Alarm<'_>,
@@ -426,7 +426,7 @@ impl Route<'_> {
             == Ok(true)
     }
 
-    /// A pipeline that reads a file stops with an error where another would halt.
+    /// Whether the source is a file. Such a pipeline exits with an error instead of blocking.
     fn has_end(&self) -> bool {
         matches!(self.engine.plan.input, Input::File(..))
     }

@@ -35,7 +35,7 @@ use crate::tracker::{Rule, Tracker};
 /// The wait after a failed commit.
 const COMMIT_RETRY: Duration = Duration::from_millis(250);
 
-/// What a pipeline reads and writes.
+/// A pipeline's source and sinks.
 pub struct Endpoints {
     /// The source.
     pub source: Arc<dyn Source>,
@@ -133,7 +133,8 @@ impl Engine {
         assigned.failure.map_or(Ok(()), Err)
     }
 
-    /// A failed commit is never a reason to stop or to rejoin: the next one covers it.
+    /// Commits the offsets that are due. A failure never stops the pipeline or rejoins the group: the next commit
+    /// covers it.
     async fn commit(&self) {
         let due = self.tracker.lock().due();
         if due.is_empty() {

@@ -86,7 +86,7 @@ impl PartitionTask {
         let mut tracker = self.engine.tracker.lock();
         tracker.seek(&self.ticket, jump.to);
         if matches!(jump.cause, Cause::Truncated | Cause::Recreated) {
-            // Under the old lineage, the new records would be taken for duplicates.
+            // With the old lineage, destinations would drop the new records as duplicates.
             self.origin.lineage.clear();
             tracker.set_lineage(&self.ticket, "");
             self.engine.commit_wanted.notify_one();
@@ -123,7 +123,7 @@ impl PartitionTask {
         )
     }
 
-    /// Records with rising offsets, as many as the tracker has room for.
+    /// Returns the next run of records with rising offsets, limited by the tracker's free capacity.
     async fn next_batch(
         &self,
         feed: &mut dyn Feed,
@@ -219,7 +219,7 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Drops a record at the destinations that it halts. The others apply their `on_error`.
+    /// Drops a record at the destinations that it blocks. The others apply their `on_error`.
     async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
         for route in Vec::from_iter(self.routes()) {
             if route.halts_for(failure) {
@@ -315,7 +315,7 @@ impl PartitionTask {
     }
 }
 
-/// Waits out failures of the source, with the alarm raised.
+/// Backs off after failures of the source, and shows the task as blocked meanwhile.
 struct Waiting<'a> {
     engine: &'a Engine,
     alarm: Alarm<'a>,
@@ -344,7 +344,8 @@ impl<'a> Waiting<'a> {
         .await;
     }
 
-    /// An idle partition says nothing when it has recovered, so a long silence clears the alarm.
+    /// Clears the alarm if a read goes on for a long time without an error. An idle partition gives no other sign of
+    /// recovery.
     async fn clear_if_slow<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if self.failures > 0 {

@@ -1,4 +1,4 @@
-//! Decides when a record that was split has ended at one destination, and how.
+//! Tracks the parts of a split record, and decides the record's outcome at one destination.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) enum End<'a> {
     Failed(Failed<'a>),
 }
 
-/// The split records of one queue, by their number in the tracker: how many parts remain, and the worst end so far.
+/// For each split record in a queue, by its tracker number: the remaining parts and the worst outcome so far.
 #[derive(Default)]
 pub(super) struct Parts<'a>(BTreeMap<u64, (usize, End<'a>)>);
 
@@ -21,7 +21,7 @@ impl<'a> Parts<'a> {
         self.0.insert(number, (count, End::Delivered));
     }
 
-    /// Notes the end of one part. Returns the end of its record if no other part remains.
+    /// Records one part's outcome. Returns the whole record's outcome once no parts remain.
     pub(super) fn end(&mut self, number: u64, end: End<'a>) -> Option<End<'a>> {
         let Some((count, before)) = self.0.remove(&number) else {
             return Some(end);

@@ -1,4 +1,4 @@
-//! Reports how far each partition has come and what blocks it.
+//! Reports each partition's progress and what blocks it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -14,11 +14,11 @@ use crate::now_ms;
 use crate::record::Partition;
 use crate::source::no_answer;
 
-/// Stand in for a destination's name when something else blocks a task.
+/// These replace the destination's name when the source or the dead letters block a task.
 pub(super) const SOURCE: &str = "source";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 
-/// What `/status` and the status cache hold. The console reads it too.
+/// An instance's status, as served at `/status` and stored in the status cache. The console reads it too.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) pipeline: String,
@@ -58,7 +58,7 @@ pub(crate) struct Blocked {
 #[derive(Default)]
 pub(super) struct Board {
     ends: BTreeMap<Partition, u64>,
-    /// The partitions that did not say where they end, while others did.
+    /// The partitions whose end offset could not be fetched while the others answered.
     silent: BTreeMap<Partition, Blocked>,
     /// By the number of the alarm.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
@@ -122,15 +122,15 @@ impl Engine {
         }
     }
 
-    /// Asks the source where the assigned partitions end, and notes whether it answers. A task would know neither: a
-    /// blocked one reads nothing, and an outage looks like an idle partition.
+    /// Fetches the end offsets of the assigned partitions, and records whether the source answers. The tasks cannot do
+    /// this: a blocked task reads nothing, and to a task an outage looks like an idle partition.
     pub(crate) async fn measure_lag(&self) {
         let progress = self.tracker.lock().progress();
         let mut partitions: Vec<Partition> =
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
         if partitions.is_empty() {
-            // An outage takes the partitions away. The group is not asked, because it does not answer during a join.
+            // An outage revokes the partitions. Do not ask the group, because it does not answer during a join.
             let mut all = source.partitions();
             let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
                 all
@@ -199,7 +199,7 @@ impl Engine {
         self.committed.borrow().elapsed().as_secs_f64()
     }
 
-    /// Drops the record with this id if it blocks a task, and says whether it does.
+    /// Drops the record with this id if it blocks a task. Returns whether it did.
     pub(crate) fn skip(&self, id: &str) -> bool {
         let blocks = self
             .board
@@ -220,7 +220,7 @@ impl Engine {
 }
 
 impl Blocked {
-    /// Keeps the start time of the block that it continues.
+    /// Keeps the start time of `before`, if this continues an earlier block.
     fn new(
         offset: Option<u64>,
         destination: &str,

@@ -48,8 +48,8 @@ const FUNCTIONS: [(&str, &str); 18] = [
 /// The keys of `hmac_sha256`, by name.
 pub(crate) type Secrets = BTreeMap<String, hmac::Key>;
 
-/// CEL cannot wait. A lookup that is not `known` fails and is noted as `wanted`; the task fetches those together and
-/// evaluates again.
+/// The results of `cache()` and `counter()`. CEL cannot wait, so a lookup that is not `known` fails and is added to
+/// `wanted`. The task then fetches all wanted keys and evaluates again.
 #[derive(Default)]
 pub(crate) struct Lookups {
     pub(crate) known: BTreeMap<(Table, String), Option<Bytes>>,
@@ -286,7 +286,7 @@ fn format_time(rfc3339: &str, format: &str, zone: &str) -> Result<Value, &'stati
     let time = time.in_tz(zone).map_err(|_| "there is no such time zone")?;
     jiff::fmt::strtime::format(format, &time)
         .map(Value::from)
-        .map_err(|_| "the format is faulty")
+        .map_err(|_| "the format is invalid")
 }
 
 fn sum(items: &[Value]) -> Option<Value> {

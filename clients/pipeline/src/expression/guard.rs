@@ -20,7 +20,7 @@ use crate::failure::{Failure, Outcome};
 /// The cost of compiling a pattern that is not written in the file.
 const PATTERN_COST: usize = 2000;
 
-/// Up to `Estimate`, a guard returns its last argument.
+/// A hidden function. The variants up to `Estimate` return their last argument.
 #[derive(Clone, Copy)]
 pub(super) enum Guard {
     /// Charges for a whole value.
@@ -35,11 +35,11 @@ pub(super) enum Guard {
     Round,
     /// Refuses a number that has more digits than a double.
     Number,
-    /// Does the same in a list.
+    /// Refuses such numbers in a list.
     Numbers,
     /// Charges for every step of a loop. It sorts the keys of a map, so that the result is the same every time.
     Loop,
-    /// Charges for what a method will do with a list of operands.
+    /// Charges in advance for the work that a method will do on its operands.
     Estimate,
     Matches,
     In,
@@ -209,7 +209,7 @@ fn read(meter: &Meter, value: &dyn Val) -> Outcome {
     meter.charge(values, bytes + values)
 }
 
-/// How many values a value holds, with itself, and the bytes of their text.
+/// Counts the values in a value, including itself, and the bytes of their text.
 fn size(value: &dyn Val) -> (usize, usize) {
     let add = |total: (usize, usize), part: (usize, usize)| (total.0 + part.0, total.1 + part.1);
     if let Some(text) = text(value) {

@@ -1,4 +1,4 @@
-//! Counts the work that one destination spends on one record, and ends it at the file's limits.
+//! Counts the work that one destination spends on one record, and stops it at the file's limits.
 //!
 //! Only the record and the expressions decide the count, never the clock, so every attempt has the same result.
 

@@ -55,7 +55,7 @@ pub(crate) struct Expression {
 
 /// An expression, or a value in its map literal.
 struct Part {
-    /// With its guards.
+    /// The syntax tree, with its guards inserted.
     tree: IdedExpr,
     needs: Needs,
     form: Form,
@@ -146,7 +146,7 @@ impl Expression {
         self.reads("value") || self.reads("raw") || !self.root.needs.fields.is_empty()
     }
 
-    /// The top-level fields of the value that it reads. `None` if it reads the whole value.
+    /// The top-level fields of `value` that the expression reads, or `None` if it reads the whole value.
     pub(crate) fn fields(&self) -> Option<impl Iterator<Item = &str>> {
         let fields = self.root.needs.fields.iter().map(String::as_str);
         (!self.reads("value") && !self.reads("raw")).then_some(fields)
@@ -161,7 +161,7 @@ impl Expression {
         matches!(&self.root.form, Form::Field(_, path) if !path.is_empty())
     }
 
-    /// The parts of it that cannot do what they seem to do.
+    /// Warnings about parts of the expression that do not do what they appear to do.
     pub(crate) fn warnings(&self) -> &[&'static str] {
         &self.root.needs.warnings
     }
@@ -225,7 +225,8 @@ impl Evaluator {
         }
     }
 
-    /// The result as a key or a header: text and bytes as they are, null as none, anything else as JSON.
+    /// Evaluates a key or a header. Text and bytes stay as they are, null becomes `None`, and anything else becomes
+    /// JSON.
     pub(crate) fn bytes(
         &self,
         expression: &Expression,
@@ -253,7 +254,7 @@ impl Evaluator {
         }
     }
 
-    /// The result as a whole value: bytes as they are, anything else as JSON.
+    /// Evaluates a whole value. Bytes stay as they are, and anything else becomes JSON.
     pub(crate) fn whole(&self, expression: &Expression, subject: &Subject<'_>) -> Outcome<Vec<u8>> {
         let mut out = Vec::new();
         if !self.copy(&expression.root, subject, &mut out)? {
@@ -382,7 +383,7 @@ fn raise(failure: Failure) -> ExecutionError {
     ExecutionError::function_error(&format!("@{}", failure.code), failure.message)
 }
 
-/// The library's messages quote values, so ours name only types.
+/// Converts the library's error. Its messages can quote record contents, so these name only types.
 fn explain(error: ExecutionError) -> Failure {
     let (code, message) = match error {
         ExecutionError::NoSuchKey(key) => ("no_such_key", format!("there is no field `{key}`")),

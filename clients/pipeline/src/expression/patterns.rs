@@ -36,7 +36,7 @@ impl Patterns {
             Ok(number) => number < regex.captures_len(),
             Err(_) => regex.capture_names().any(|name| name == Some(*group)),
         };
-        // The library would write nothing in the place of such a group.
+        // The library would silently replace a missing group with nothing.
         if !groups.iter().all(exists) && regex.is_match(text) {
             return Err(failed(
                 "the replacement names a group that the pattern lacks; write `${1}` before a letter, and `$$` for `$`",

@@ -43,7 +43,7 @@ fn operand(node: &mut IdedExpr, guard: Guard) -> i64 {
     operations
 }
 
-/// Rewrites a map or a list of which only one element is used. Using part of a variable copies nothing.
+/// Rewrites a map or list from which only one element is read. Reading part of a variable copies nothing.
 fn container(node: &mut IdedExpr) -> i64 {
     if matches!(node.expr, Expr::Ident(_) | Expr::Select(_)) {
         visit(node)
@@ -52,7 +52,7 @@ fn container(node: &mut IdedExpr) -> i64 {
     }
 }
 
-/// Returns the number of operations in the node, without those that its loops charge for themselves.
+/// Rewrites a node and returns its number of operations, excluding those that its loops charge themselves.
 fn visit(node: &mut IdedExpr) -> i64 {
     let read = |node: &mut IdedExpr| operand(node, Guard::Read);
     1 + match &mut node.expr {
@@ -118,7 +118,7 @@ fn visit_operands(call: &mut CallExpr) -> i64 {
     operations.sum()
 }
 
-/// Hands a call to a guard, if one must see all its operands together.
+/// Replaces a call with a guard, if the guard must see all the operands together.
 fn replacement(mut call: CallExpr) -> Expr {
     let name = call.func_name.clone();
     let guard = Guard::comparison(&name).or_else(|| (name == "matches").then_some(Guard::Matches));
@@ -140,7 +140,7 @@ fn replacement(mut call: CallExpr) -> Expr {
     }));
     let method = node(Expr::Literal(LiteralValue::String(name.into())));
     let list = |elements| node(Expr::List(ListExpr::new(elements)));
-    // A loop over nothing is how CEL binds a variable.
+    // CEL can bind a variable only with a loop, so this loops over an empty list.
     Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: list(Vec::new()),
         iter_var: "#unused".to_owned(),

@@ -11,7 +11,7 @@ use super::{Expression, decode, functions, text_or_bytes};
 use crate::failure::Outcome;
 use crate::record::{Partition, Record};
 
-/// The record that expressions see. Its value is parsed once, and only if one reads it.
+/// The record that expressions see. Its value is parsed at most once, when an expression first reads it.
 pub(crate) struct Subject<'a> {
     pub(crate) partition: &'a Partition,
     pub(crate) record: &'a Record,

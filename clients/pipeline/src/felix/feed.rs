@@ -1,4 +1,4 @@
-//! Reads one shard, and reports where its offsets do not go on from the last record.
+//! Reads one shard, and reports jumps in its offsets.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::once::Log;
 use crate::record::{Partition, Record};
 use crate::source::{Cause, Feed, Jump};
 
-/// An in-memory shard loses its contents under the same incarnation, so its log is asked for again after this long.
+/// An in-memory shard can lose its records and keep its incarnation, so its log id is checked at this interval.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ShardFeed {
@@ -22,7 +22,7 @@ pub(super) struct ShardFeed {
     shard: Shard,
     mark: SharedMark,
     next: Option<u64>,
-    /// Forgotten when the broker no longer knows it.
+    /// Cleared when the broker no longer knows this incarnation.
     stream: Option<Stream>,
     jump: Option<Jump>,
 }
@@ -114,7 +114,7 @@ impl ShardFeed {
         Ok(Vec::new())
     }
 
-    /// Learns which log the stream's name stands for, and starts again if it is a new one.
+    /// Looks up the stream's current log, and restarts from the oldest record if the log was replaced.
     async fn identify(&mut self) -> Outcome {
         let Partition { topic, index } = &self.shard.partition;
         let described = self.connection.describe(topic).await?;

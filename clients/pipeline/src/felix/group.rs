@@ -24,7 +24,7 @@ use crate::record::{Partition, Position};
 use crate::source::Change;
 
 const PROTOCOL: &str = "felix-pipeline";
-/// Trying again cannot cure these.
+/// Errors that a retry cannot fix.
 const FATAL: [RawError; 4] = [
     RawError::GroupAuthorizationFailed,
     RawError::InconsistentGroupProtocol,
@@ -73,7 +73,7 @@ impl Group {
     }
 
     /// Stays in the group, and reports each change of ownership.
-    pub(super) async fn take_part(self: Arc<Self>, changes: mpsc::UnboundedSender<Change>) {
+    pub(super) async fn run_membership(self: Arc<Self>, changes: mpsc::UnboundedSender<Change>) {
         let mut logged = None;
         loop {
             let mut owned = Vec::new();
@@ -172,7 +172,7 @@ impl Group {
             .ok_or_else(|| bad_call("the assignment is not a rank"))
     }
 
-    /// Owns this member's shards until the generation ends, and returns why it did.
+    /// Holds this member's shards until the generation ends, and returns the reason.
     async fn hold(
         &self,
         (rank, count): (u64, u64),
@@ -183,7 +183,7 @@ impl Group {
             let first = u64::from(felix_model::murmur2(partition.topic.as_bytes()));
             (first + u64::from(partition.index)).checked_rem(count) == Some(rank)
         };
-        let (mut heard, mut refresh) = (Instant::now(), Instant::now());
+        let (mut last_heartbeat, mut refresh) = (Instant::now(), Instant::now());
         loop {
             if refresh <= Instant::now()
                 && let Ok(Ok(mut added)) = timeout(self.session / 2, self.partitions()).await
@@ -209,11 +209,11 @@ impl Group {
                 RawError::UnknownMemberId,
             ];
             match timeout(self.session / 2, self.beat()).await {
-                Ok(Ok(())) => heard = Instant::now(),
+                Ok(Ok(())) => last_heartbeat = Instant::now(),
                 Ok(Err(failure)) if ends.iter().any(|error| is(&failure, *error)) => {
                     return failure;
                 }
-                _ if heard.elapsed() > self.session => {
+                _ if last_heartbeat.elapsed() > self.session => {
                     return Failure::unavailable("no_answer", "the group's broker does not answer");
                 }
                 _ => {}
@@ -271,7 +271,7 @@ impl Group {
             member: self.member().0,
             instance: None,
         }]) {
-            // Without it, the session ends by itself.
+            // If this fails, the session times out instead.
             let _ = self
                 .ask(KafkaLeave {
                     group: self.name.clone(),

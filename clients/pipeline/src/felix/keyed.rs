@@ -94,7 +94,7 @@ impl Sink for CacheSink {
 }
 
 impl CounterSink {
-    /// The broker remembers the record's id for a while, so most repeats do not count.
+    /// Adds a record to its counter. The broker remembers the record's id for a while, so it ignores most duplicates.
     async fn add(&self, origin: &Origin, record: &Record) -> Outcome {
         let Some(value) = &record.value else {
             return Ok(());

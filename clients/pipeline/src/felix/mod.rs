@@ -19,7 +19,7 @@ pub(crate) use self::source::StreamSource;
 use crate::config::Plan;
 use crate::failure::{Class, Failure, Outcome};
 
-/// The limits that one record can break. Any other, such as a full quota, would hit all records alike.
+/// The limits that a single record can exceed. Any other limit, such as a quota, affects all records.
 const RECORD_LIMITS: [&str; 4] = ["record_bytes", "message_too_large", "key_bytes", "overflow"];
 
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl Connection {
     }
 }
 
-/// The namespace that the environment names. `felixctl pipeline` puts its context's there.
+/// The namespace from the environment. `felixctl pipeline` sets it to the namespace of its context.
 fn inherited_namespace() -> Option<String> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     if let Some(namespace) = variable("FELIX_NAMESPACE") {
@@ -107,7 +107,7 @@ pub(crate) fn failure(error: impl Into<Error>) -> Failure {
     Failure::new(class, error.code(), &error)
 }
 
-/// For calls that carry no record, so that no failure of theirs is blamed on one.
+/// Classifies an error as an outage. Use it for calls that carry no record, so that no record is blamed.
 fn unavailable(error: impl Into<Error>) -> Failure {
     Failure {
         class: Class::Unavailable,

@@ -1,4 +1,4 @@
-//! Reads what a stream holds now, outside any group.
+//! Reads a stream's current records, without a group.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -23,19 +23,19 @@ const WAIT_MS: u32 = 2000;
 pub(super) struct Shard {
     connection: Connection,
     pub(super) partition: Partition,
-    /// Forgotten after any failure, so that a moved shard is found again.
+    /// Cleared after any failure, so that the next call finds the new leader of a moved shard.
     leader: Mutex<Option<Raw>>,
 }
 
-/// What a fetch found.
+/// The result of a fetch.
 pub(super) enum Page {
     Records {
         records: Vec<Record>,
         next: u64,
-        /// That of the last batch.
+        /// The generation of the last batch.
         generation: Option<u64>,
     },
-    /// The reader's records differ from the shard's from `end` on, where this generation ended.
+    /// The reader's records differ from the shard's starting at `end`, where `generation` ended.
     Diverged { generation: u64, end: u64 },
 }
 
@@ -205,7 +205,7 @@ impl Log for Shard {
         Box::pin(self.at_leader(|leader| self.offsets(leader)))
     }
 
-    /// Retention may have removed the first records; they are passed over.
+    /// Skips records that retention has removed.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>> {
         Box::pin(async move {
             match self.page(from, 0, None).await {
@@ -222,7 +222,7 @@ impl Log for Shard {
         })
     }
 
-    /// A conditional publish that cannot succeed is told the tail.
+    /// Finds the tail with a conditional publish that must fail, because the refusal reports the next offset.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>> {
         Box::pin(async move {
             let (Partition { topic, index }, probe) =
@@ -279,7 +279,8 @@ impl Log for Shard {
     }
 }
 
-/// Producer ids are 63 random bits, and so is the hash of a name that holds a lineage.
+/// Builds a batch. Producer ids are 63 random bits, and a hash of `producer` is as random because it contains the
+/// lineage.
 fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
     let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
     let producer = Some(ProducerStamp {

@@ -54,7 +54,8 @@ impl StreamSink {
         })
     }
 
-    /// With a lineage the count never changes, because a repeated record must find its first copy.
+    /// The stream's width. With a lineage it is never refreshed, because a repeated record must reach the same shard as
+    /// its first copy.
     async fn width(&self, origin: &Origin) -> Width {
         let (width, counted) = *self.width.lock();
         if counted.elapsed() < REFRESH_INTERVAL || !origin.lineage.is_empty() {
@@ -86,7 +87,7 @@ impl StreamSink {
             let (batch, _) = rest.split_at(fitting.count().max(1));
             match self.append(shard, origin, batch).await {
                 Ok(()) => outcomes.resize(outcomes.len() + batch.len(), Ok(())),
-                // Halving finds the record that is to blame.
+                // Halve the batch until the rejected record is alone.
                 Err(failure) if failure.class == Class::Rejected && batch.len() > 1 => {
                     most = batch.len() / 2
                 }

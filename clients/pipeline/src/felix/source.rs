@@ -125,7 +125,7 @@ impl Source for StreamSource {
 
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>> {
         let (sender, changes) = mpsc::unbounded_channel();
-        *self.member.lock() = Some(tokio::spawn(self.group.clone().take_part(sender)));
+        *self.member.lock() = Some(tokio::spawn(self.group.clone().run_membership(sender)));
         Ok(changes)
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct GroupMove<'a> {
     copy: GroupOffsets,
 }
 
-/// Where the group goes in one partition.
+/// The result of translating the group's offset in one partition.
 pub(crate) struct Moved {
     pub(crate) source: Partition,
     /// The group's offset in the source.
@@ -25,7 +25,7 @@ pub(crate) struct Moved {
     /// The group's offset in the copy before the move.
     pub(crate) before: Option<u64>,
     pub(crate) after: u64,
-    /// Why the group may get records again that it has read.
+    /// Why the group may receive records that it has already read.
     pub(crate) warning: Option<Failure>,
     /// The source offset of an unread record that lies before the beginning of the copy.
     pub(crate) missing: Option<u64>,

@@ -1,4 +1,4 @@
-//! Reads one partition's queue, and reports where its offsets do not go on from the last record.
+//! Reads one partition's queue, and reports jumps in its offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +31,11 @@ pub(super) struct QueueFeed {
     mark: SharedMark,
     /// The offset after the last record that was handed out.
     next: Option<u64>,
-    /// Where the position was lost, until the consumer has been moved.
+    /// Set when the position is lost, and cleared once the consumer has been moved.
     lost: Option<Lost>,
-    /// The offset that the consumer was last moved from. A fetch that was under way may be reset there once more.
+    /// The offset that the consumer was last moved from. A fetch that was in flight may report one more reset at it.
     handled: Option<u64>,
-    /// Drained, and not yet compared with the notices.
+    /// Records taken from the queue but not yet checked against the notices.
     held: Vec<Record>,
     has_read: bool,
     is_validated: bool,
@@ -46,7 +46,7 @@ pub(super) struct QueueFeed {
 enum Lost {
     /// The broker does not have this offset.
     At(u64),
-    /// The topic has this id now.
+    /// The topic was recreated with this id.
     Topic(LogId),
 }
 
@@ -94,7 +94,8 @@ impl Feed for QueueFeed {
                         self.jump_to(Cause::NoRecords, self.next.unwrap_or(to), to);
                     }
                 } else {
-                    // The callback reports only a queue that was empty, and a poll may stop short of that.
+                    // The callback fires only when an empty queue gets a message, and a poll may leave the queue
+                    // non-empty.
                     is_idle = timeout(IDLE_AFTER, self.filled.notified()).await.is_err();
                     may_have_passed |= !is_idle;
                 }
@@ -156,7 +157,8 @@ impl QueueFeed {
         })
     }
 
-    /// Has the broker compare the committed leader epoch with its log. librdkafka does so at a seek, but not when it resumes.
+    /// Makes the broker check the committed leader epoch against its log. librdkafka does this on a seek, but not on
+    /// resuming.
     async fn validate(&mut self) -> Outcome {
         let (consumer, partition) = (self.consumer.clone(), self.partition.clone());
         let sought = blocking(move || {
@@ -185,7 +187,7 @@ impl QueueFeed {
         Ok(())
     }
 
-    /// The consumer's callbacks log the errors that are not returned.
+    /// Takes the queued records. An error that follows a record is not returned; the consumer's callbacks log it.
     fn drain(&self) -> Outcome<Vec<Record>> {
         let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
         while bytes < READ_BYTES && records.len() < READ_RECORDS {
@@ -203,7 +205,8 @@ impl QueueFeed {
         Ok(records)
     }
 
-    /// The first records may be those of a recreated topic, and a gap in the offsets may be a reset.
+    /// Whether a notice may concern the held records. The first records may come from a recreated topic, and a gap in
+    /// the offsets may be a reset.
     fn may_follow_notice(&self) -> bool {
         let mut next = self.next.filter(|_| self.has_read);
         self.held

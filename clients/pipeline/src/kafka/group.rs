@@ -28,7 +28,7 @@ use crate::source::Change;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The refusals that trying again cannot cure, and what to do about each.
+/// The refusals that a retry cannot fix, with advice for each.
 const FATAL: [(Code, &str); 6] = [
     (
         Code::InvalidSessionTimeout,
@@ -56,7 +56,7 @@ pub(super) struct Group {
     pub(super) names: Vec<String>,
     /// Replaced when a topic is recreated, because librdkafka would wait for the old topic's leader epoch.
     consumer: Mutex<Arc<BaseConsumer<Member>>>,
-    /// The topics that the names stood for when they were last looked up.
+    /// The topics that matched `names` at the last lookup.
     topics: Mutex<Vec<String>>,
     is_leaving: AtomicBool,
 }
@@ -66,13 +66,13 @@ pub(super) struct Group {
 pub(super) struct Member {
     consumer: OnceLock<Weak<BaseConsumer<Self>>>,
     changes: OnceLock<mpsc::UnboundedSender<Change>>,
-    /// Split off at the assignment, until a task takes them.
+    /// Each partition's queue, held here from the assignment until a task takes it.
     pub(super) queues: Mutex<BTreeMap<Partition, PartitionQueue<Self>>>,
     pub(super) notices: Mutex<Notices>,
     pub(super) cluster_id: OnceLock<Option<String>>,
     log: ClientLog,
     poller: OnceLock<Thread>,
-    /// Dropped once the poller has found its queue empty.
+    /// Senders that are dropped once the poller finds its queue empty, which wakes `await_notices`.
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
     /// A poll returns nothing both for an empty queue and for an event that a callback took. This tells them apart.
     was_called: AtomicBool,
@@ -103,7 +103,7 @@ impl Group {
             tokio::spawn(self.clone().follow_patterns());
         }
         let poller = std::thread::Builder::new().spawn(move || {
-            if let Err(failure) = self.take_part(&changes) {
+            if let Err(failure) = self.run_membership(&changes) {
                 let _ = changes.send(Change::Failed(failure));
             }
         });
@@ -159,7 +159,7 @@ impl Group {
         Ok(topics)
     }
 
-    fn take_part(&self, changes: &mpsc::UnboundedSender<Change>) -> Outcome {
+    fn run_membership(&self, changes: &mpsc::UnboundedSender<Change>) -> Outcome {
         loop {
             let consumer = self.consumer();
             let _ = consumer.context().changes.set(changes.clone());

@@ -40,7 +40,8 @@ impl Identity {
         .await
     }
 
-    /// Felix's ids begin with `felix.TENANT`, and single nodes and older clusters have no more than that.
+    /// Whether the cluster is Felix, whose ids begin with `felix.TENANT`. Single nodes and older clusters add no
+    /// suffix.
     pub(crate) fn is_felix(&self) -> bool {
         self.id.as_ref().is_some_and(|id| id.starts_with("felix."))
     }

@@ -37,7 +37,7 @@ use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
-/// The guarantees rest on these settings, so `properties` may not change them.
+/// The delivery guarantees depend on these settings, so `properties` may not change them.
 const RESERVED: [&str; 19] = [
     "acks",
     "request.required.acks",

@@ -1,8 +1,8 @@
 //! Learns the ids of topics, and where fetching was reset, from librdkafka's log.
 //!
-//! Its Rust interface offers neither. It queues both lines before it fetches the records that they concern, but another
-//! thread reads them, so a feed must wait for that thread. librdkafka is built into the program, and the tests of
-//! recreated and trimmed topics fail if a new version words these lines differently.
+//! librdkafka's Rust interface exposes neither. It queues each log line before it fetches the affected records, but
+//! another thread reads the lines, so a feed must wait for that thread. librdkafka is linked statically, and the tests
+//! of recreated and trimmed topics fail if a new version changes these lines.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::record::Partition;
 /// The id of a topic that librdkafka has not looked up, or whose broker is older than Kafka 2.8.
 const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 
-/// What one consumer has logged.
+/// The notices that one consumer has logged.
 #[derive(Default)]
 pub(super) struct Notices {
     topic_ids: BTreeMap<String, String>,
@@ -60,7 +60,7 @@ impl Notices {
         self.has_recreated_topic
     }
 
-    /// The first offset that the broker did not have. Those at `handled` are forgotten.
+    /// The first offset that the broker did not have. Resets at `handled` are discarded.
     pub(super) fn reset(&mut self, partition: &Partition, handled: Option<u64>) -> Option<u64> {
         let resets = self.resets.get_mut(partition)?;
         resets.retain(|offset| Some(*offset) != handled);

@@ -28,7 +28,7 @@ const ERRORS: [&str; 6] = [
     "invalid_scope",
 ];
 
-/// Where tokens come from. librdkafka stores it as `sasl.oauthbearer.config` and passes it to the callback.
+/// The source of tokens. librdkafka stores it as `sasl.oauthbearer.config` and passes it to the callback.
 #[derive(Serialize, Deserialize)]
 pub(super) enum TokenSource {
     File(PathBuf),
@@ -43,8 +43,8 @@ pub(super) struct Endpoint {
     pub(super) scope: Option<String>,
 }
 
-/// Lets a `ClientContext` log in with OAUTHBEARER. Tokens are renewed only while its client is polled.
-/// A method that is named here is called first.
+/// Lets a `ClientContext` log in with OAUTHBEARER. Tokens are renewed only while its client is polled. The optional
+/// argument names a method to call before each renewal.
 macro_rules! token_callback {
     ($($first:ident)?) => {
         const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;

@@ -19,7 +19,7 @@ use crate::record::{Partition, Record};
 /// One group on one cluster.
 pub(super) struct GroupOffsets(BaseConsumer<Quiet>);
 
-/// Errors are returned by the calls, so they are not logged too.
+/// A client context that logs no errors, because the calls return them.
 pub(super) struct Quiet;
 
 impl GroupOffsets {
@@ -81,8 +81,8 @@ impl GroupOffsets {
         Ok((oldest.max(0).cast_unsigned(), end.max(0).cast_unsigned()))
     }
 
-    /// Whether a partition ends before an offset. Felix lists an end without the control records at its tail, and a
-    /// consumer may have committed past them.
+    /// Whether a partition ends before an offset. The end offset that Felix reports excludes trailing control records,
+    /// and a consumer may have committed past them.
     pub(super) fn ends_before(&self, partition: &Partition, offset: u64) -> Outcome<bool> {
         let (_, end) = self.bounds(partition)?;
         if offset <= end {
@@ -94,7 +94,7 @@ impl GroupOffsets {
         Ok(positions.elements().first().and_then(offset_of) < Some(offset))
     }
 
-    /// Shows records to `visit` until it breaks. Returns `None` at the end of the partition.
+    /// Passes records to `visit` until it breaks. Returns `None` at the end of the partition.
     pub(super) fn read<T>(
         &self,
         partition: &Partition,

@@ -1,4 +1,4 @@
-//! Reads what a topic holds now, outside any group.
+//! Reads a topic's current records, without a group.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -27,7 +27,8 @@ pub(super) struct Sender(Mutex<(ClientConfig, Option<Arc<ThreadedProducer<Report
 #[derive(Default)]
 struct Reports(ClientLog);
 
-/// Collects the failures of one call. Each record in flight holds it, and the last to let go hands them over.
+/// Collects the failures of one call. Each record in flight holds a reference, and dropping the last sends the
+/// failures.
 struct Call {
     failures: Mutex<Vec<(usize, Failure)>>,
     done: Option<oneshot::Sender<Vec<(usize, Failure)>>>,
@@ -90,7 +91,7 @@ impl Sender {
         records: &[Record],
     ) -> Vec<Outcome> {
         let (mut outcomes, mut rest) = (Vec::with_capacity(records.len()), records);
-        // The file may ask for larger batches. A hundredth is left for their headers.
+        // The file may set a larger `batch.size`. Leave 1 % of it for batch headers.
         let bytes_max = PRODUCE_BYTES.max(self.batch_bytes() / 100 * 99);
         while !rest.is_empty() {
             let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! Names the topic settings that a copy does not honour.
+//! Finds the topic settings that differ in a copy or have no effect there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::admin::Admin;
 use crate::config::{Cluster, SOURCE_TOPIC, Topic};
 use crate::failure::{Failure, Outcome};
 
-/// These decide which records a topic keeps, so they are compared even if the source has them from its broker.
+/// These decide which records a topic keeps, so they are compared even if the source uses its broker's default.
 const ALWAYS_COMPARED: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// Felix stores every other setting without applying it.
 const APPLIED_BY_FELIX: [&str; 5] = [

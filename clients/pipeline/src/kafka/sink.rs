@@ -29,7 +29,7 @@ pub(crate) struct TopicSink {
     topic: Topic,
     directory: PathBuf,
     may_repeat: bool,
-    /// What new topics are modelled on. Dead letters have none.
+    /// The template for new topics. Dead letters have none.
     model: Option<Model>,
     /// The source's patterns, if a topic that appears later could be copied to one that they match.
     read_too: Vec<String>,
@@ -58,7 +58,7 @@ impl TopicSink {
         let defaults = [
             ("partitioner", "murmur2_random"),
             ("linger.ms", "2"),
-            // The broker judges the size. It refuses whole batches, so a record near the limit must travel alone.
+            // Let the broker enforce the size. It refuses whole batches, so a record near the limit is sent alone.
             ("message.max.bytes", "1000000000"),
             // librdkafka's own default, which fits Kafka's default limit.
             ("batch.size", "1000000"),
@@ -128,7 +128,8 @@ impl TopicSink {
         Ok(name)
     }
 
-    /// Makes sure that the topic exists, and that batches fit it. Without a `source`, it takes every source topic.
+    /// Ensures that the topic exists and that batches fit its limit. Without `source`, the topic receives every source
+    /// topic.
     async fn prepare(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
         let is_prepared = || self.prepared.lock().contains(name);
         if is_prepared() {
@@ -196,8 +197,8 @@ impl TopicSink {
         Ok(())
     }
 
-    /// A broker refuses a whole batch for its size, so each of its records gets another attempt alone. Returns whether
-    /// any of them arrived.
+    /// Resends each record alone, after the broker refused a whole batch as too large. Returns whether any of them
+    /// arrived.
     async fn resend_singly(
         &self,
         topic: &str,
@@ -214,7 +215,7 @@ impl TopicSink {
         self.send_chosen(topic, partition, records, &refused, outcomes)
             .await;
 
-        // A record that overtook one of its key is sent again, so that the key ends with its newest value.
+        // Resend a record that overtook an earlier one with the same key, so that the key ends with its newest value.
         let (mut late_keys, mut overtaken_keys, mut any_arrived) =
             (BTreeSet::new(), BTreeSet::new(), false);
         let mut again = Vec::new();
@@ -312,7 +313,7 @@ impl Sink for TopicSink {
                 self.batches.limit_batches(batch_bytes / 2);
             }
             if self.may_repeat {
-                // What overtook a record that is sent again must follow it again.
+                // Records that overtook a failed record must be resent after it, to keep the order.
                 let is_final = |outcome: &&mut Outcome| {
                     !outcome
                         .as_ref()

@@ -47,7 +47,7 @@ const FUNCTIONS: [(&str, usize, &str); 34] = [
     ("format_date", 2, "format_time(timestamp(#0), @1)"),
 ];
 
-/// The functions that test a field, and what the field must hold.
+/// The functions that test a field, and the kind of value that each needs.
 const TESTS: [(&str, Kind); 8] = [
     ("is_empty", Kind::Sized),
     ("is_not_empty", Kind::Sized),
@@ -59,7 +59,7 @@ const TESTS: [(&str, Kind); 8] = [
     ("array_contains", Kind::List),
 ];
 
-/// Words of an old expression, and how its translation behaves where StreamForge may not.
+/// Markers in an old expression, and how the translation may behave differently from StreamForge.
 const DIFFERENCES: [(&[&str], &str); 4] = [
     (
         &["ARITHMETIC:", "add(", "sub(", "mul(", "div("],
@@ -79,7 +79,7 @@ const DIFFERENCES: [(&[&str], &str); 4] = [
     ),
 ];
 
-/// What a user must know about the translation of this expression.
+/// The differences in behaviour that a user must know for this expression.
 pub(super) fn differences(text: &str) -> impl Iterator<Item = &'static str> {
     let found = DIFFERENCES
         .into_iter()
@@ -312,7 +312,7 @@ fn is_number(text: &str) -> bool {
     serde_json::from_str::<serde_json::Number>(text).is_ok()
 }
 
-/// What a field must hold to be compared with this constant.
+/// The kind of value that a field must hold to be compared with this constant.
 fn compared(operator: &str, constant: &str) -> Kind {
     match operator {
         "==" | "!=" => Kind::Any,

@@ -6,7 +6,7 @@ use crate::expression::json::field_path;
 /// How many names a pointer may have.
 const NAMES_MAX: usize = 32;
 
-/// What a field must hold before a test can be applied to it.
+/// The kind of value that a field must hold before a test can be applied to it.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     /// Anything, null included.

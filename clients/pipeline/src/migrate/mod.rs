@@ -45,7 +45,7 @@ const BOOLEANS: &[&str] = &["true", "false"];
 pub struct Migrated {
     /// The pipeline file.
     pub yaml: String,
-    /// What changed or was left out.
+    /// Notes on the settings that changed or were left out.
     pub notes: Vec<String>,
     /// Whether the pipeline file is valid as it is.
     pub is_complete: bool,
@@ -54,7 +54,7 @@ pub struct Migrated {
 struct Migration {
     old: Value,
     new: Migrated,
-    /// Settings whose value is none of their choices, with that value.
+    /// Settings with an invalid value, and that value.
     unknown: Vec<(String, String)>,
 }
 
@@ -469,7 +469,7 @@ impl Migration {
         take_scalar(self.old.pointer_mut(pointer)?)
     }
 
-    /// Takes a setting that has fixed choices. Any other value keeps the new file from running.
+    /// Takes a setting that has fixed choices. Any other value makes the new file invalid.
     fn choice(&mut self, pointer: &str, choices: &[&str]) -> Option<String> {
         let value = self.take(pointer)?;
         let choice = choices
@@ -532,7 +532,7 @@ fn dotted(pointer: &str) -> String {
     pointer.trim_start_matches('/').replace('/', ".")
 }
 
-/// A string literal of JSON, which is one of YAML and of CEL too.
+/// Quotes text as a JSON string, which is also valid in YAML and CEL.
 fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }

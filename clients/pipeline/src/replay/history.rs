@@ -14,19 +14,19 @@ pub(super) struct History {
     letters: BTreeMap<Partition, BTreeMap<u64, Letter>>,
     /// The oldest timestamp among the letters of each partition.
     oldest_ms: BTreeMap<Partition, Option<i64>>,
-    /// By the keys that the letters would write.
+    /// Later writes, by the keys that the letters would write.
     by_key: BTreeMap<Bytes, Writes>,
-    /// By the letters' keys in the source. It holds the records whose key at the destination is unknown.
+    /// Later writes, by the letters' source keys. It holds the records whose key at the destination is unknown.
     by_source_key: BTreeMap<Bytes, Writes>,
 }
 
 struct Letter {
     digest: String,
-    /// The source still has its record, and so has the later ones too.
+    /// Whether the source still has the letter's record, and therefore the later records too.
     is_in_source: bool,
 }
 
-/// For each partition, the last offset that wrote a key and the greatest timestamp that did.
+/// For each partition, the highest offset and timestamp of the records that wrote a key.
 #[derive(Default)]
 struct Writes(BTreeMap<Partition, (u64, i64)>);
 
@@ -53,7 +53,7 @@ impl History {
         self.by_key.keys()
     }
 
-    /// Where to read a partition: from its first letter, and from the time of the other partitions' first.
+    /// The places to read a partition from: its first letter, and the time of the oldest letter in other partitions.
     pub(super) fn seeks(&self, partition: &Partition) -> Vec<Seek> {
         let own = self.letters.get(partition);
         let own = own.and_then(|letters| letters.keys().next().copied());
@@ -70,7 +70,7 @@ impl History {
         }
     }
 
-    /// Takes a record of the source. The letters themselves count only once they are replayed.
+    /// Notes a record that was read from the source. A letter's own record counts as a write only once it is replayed.
     pub(super) fn add_read(
         &mut self,
         partition: &Partition,

@@ -1,8 +1,8 @@
 //! Runs dead letters through their destination again, without overwriting newer data.
 //!
 //! A cache or a compacted topic holds one value for each key, and forgets deleted keys. So only the source can show
-//! whether a key was written since a letter failed. A replay therefore notes its letters, reads what followed them in
-//! the source, and then writes. Writes to a cache also require the version that the key had before that reading.
+//! whether a key was written after a letter failed. A replay therefore collects its letters, reads the later records in
+//! the source, and then writes. A write to a cache also requires the version that the key had before that read.
 
 mod history;
 
@@ -36,14 +36,14 @@ pub(crate) struct Replay<'a> {
     guards: BTreeMap<GuardName, Option<Guard>>,
 }
 
-/// A destination, with the source topic if each has a topic of its own there.
+/// A destination's name, and the source topic if the destination has a separate topic for each.
 type GuardName = (String, Option<Arc<str>>);
 
 #[derive(Default)]
 struct Guard {
     history: History,
     cache: Option<CacheSink>,
-    /// Of the cache's keys that have an entry.
+    /// The version of each cache key that has an entry.
     versions: BTreeMap<Bytes, u64>,
 }
 
@@ -64,7 +64,7 @@ impl<'a> Replay<'a> {
 
     /// Keeps the replay of this letter from overwriting newer data. [`read_source`](Self::read_source) must follow.
     pub(crate) async fn guard(&mut self, letter: &DeadLetter) -> Outcome {
-        // The replay reports a letter that fails.
+        // Ignore errors here: the replay reports them later.
         let Ok(destination) = self.destination(&letter.destination) else {
             return Ok(());
         };
@@ -107,7 +107,7 @@ impl<'a> Replay<'a> {
         Ok(is_compacted.unwrap_or(true).then(Guard::default))
     }
 
-    /// Reads what followed the guarded letters in the source.
+    /// Reads the source records that follow the guarded letters.
     pub(crate) async fn read_source(&mut self) -> Outcome {
         // Standard input cannot be read again.
         if run_of(self.plan).is_some() {
@@ -159,7 +159,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// A record that fails or is filtered out now may have passed before the file changed, so its key counts too.
+    /// Computes a record's key without its other steps. A record that now fails or is filtered out may have passed
+    /// before the file changed, so its key counts too.
     fn key_of(
         &self,
         destination: &Destination,
@@ -177,7 +178,7 @@ impl<'a> Replay<'a> {
                     .0
                     .ok()?
             }
-            // Decoding can make one key of different bytes.
+            // Different source bytes can decode to the same key.
             None if decoded.key != record.key => decoded.key.clone(),
             None => return None,
         };
@@ -223,7 +224,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// The letter's source record, and what the destination makes of it.
+    /// The letter's source record, and the destination's output for it.
     async fn outputs(
         &self,
         destination: &Destination,

@@ -86,7 +86,7 @@ impl KeyOrValue {
 }
 
 impl<'a> Schemas<'a> {
-    /// Fails only for an outage of the registry that is to be waited out.
+    /// Fetches a batch's schemas. Fails only if the registry is down and `on_outage` is `wait`.
     pub(crate) async fn fetch(
         decoder: Option<&'a Decoder>,
         batch: &[Record],
@@ -159,7 +159,7 @@ impl<'a> Schemas<'a> {
         Ok(Cow::Owned(decoded))
     }
 
-    /// Encodes the `output` that a destination made of `decoded`, which is the JSON form of `source`.
+    /// Encodes a destination's `output`. `decoded` is the JSON form of `source`.
     pub(crate) fn encode(
         &self,
         encoders: &[Encoder],
@@ -218,7 +218,7 @@ fn ids_of<'a>(record: &'a Record, parts: &'a [KeyOrValue]) -> impl Iterator<Item
         .filter_map(|part| Some(split(part.of(record)?)?.0))
 }
 
-/// A registry's ids are signed and never negative.
+/// Splits framed data into its schema id and the rest. Ids are signed integers and never negative.
 fn split(framed: &[u8]) -> Option<(u32, &[u8])> {
     let ([0, id @ ..], data) = framed.split_first_chunk::<5>()? else {
         return None;

@@ -14,7 +14,7 @@ const BASE: &str = "schema://registry/schema.json";
 /// Reading does not need the compiled schema, so only writing fails if the schema cannot be compiled.
 pub(super) struct JsonSchema(Outcome<(Schemas, SchemaIndex)>);
 
-/// Replaces the library's loader, which would read any file that a schema names.
+/// Resolves a schema's references. It replaces the library's loader, which would read any file that a schema names.
 struct References(Vec<Reference>);
 
 impl JsonSchema {
@@ -42,7 +42,7 @@ impl JsonSchema {
             while let Some(deeper) = cause.causes.first() {
                 cause = deeper;
             }
-            // The library's other messages quote values.
+            // The library's other messages can quote record contents.
             let why = match (&cause.kind, cause.kind.keyword_path()) {
                 (
                     ErrorKind::Type { .. }

@@ -49,7 +49,7 @@ enum Parsed {
 pub type Reference = (String, String);
 
 impl Schema {
-    /// Each reference must follow those that it refers to.
+    /// Parses a schema. Each reference must come after those that it refers to.
     pub fn parse(language: Language, text: &str, references: &[Reference]) -> Outcome<Self> {
         let parsed = catch_unwind(|| match language {
             Language::Avro => Avro::parse(text, references).map(Parsed::Avro),
@@ -61,7 +61,7 @@ impl Schema {
             .map(Self)
     }
 
-    /// Fails for a schema that can be read with, but not written with.
+    /// Fails for a schema that can decode but cannot encode.
     pub(crate) fn check_writable(&self) -> Outcome {
         match &self.0 {
             Parsed::Json(schema) => schema.compiled().map(drop),

@@ -1,4 +1,4 @@
-//! Decides which addresses a webhook may have, by the rule for identity providers.
+//! Decides which addresses a webhook may have, using the same rule as for identity providers.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -69,7 +69,7 @@ impl Targets {
 #[error("{0}")]
 pub(super) struct RefusedAddress(&'static str);
 
-/// The client connects to the very addresses that were checked, so a name cannot change in between.
+/// The client connects to the same addresses that were checked, so DNS cannot change them in between.
 impl Resolve for Targets {
     fn resolve(&self, name: Name) -> Resolving {
         let targets = *self;

@@ -54,8 +54,8 @@ impl Webhook {
         })
     }
 
-    /// Sends one request. The receiver can recognise repeats by `id`. It fails without a request while the receiver's
-    /// `Retry-After` lasts, and always once the receiver has answered 410.
+    /// Sends one request. The receiver can detect duplicates by `id`. It fails without sending during the receiver's
+    /// `Retry-After`, and always after the receiver has answered 410.
     pub async fn post(&self, id: &str, content_type: Option<&str>, body: Bytes) -> Outcome {
         let mut headers = HeaderMap::new();
         if let Some(Ok(content_type)) = content_type.map(str::parse) {
@@ -94,7 +94,7 @@ impl Webhook {
                 self.pause.begin(failure.clone(), None);
                 return Err(failure);
             }
-            // These say nothing about the record, and would hit every record alike.
+            // These statuses would affect every record, so they are not this record's fault.
             300..=399 | 401 | 403..=405 | 429 | 503 => Class::Unavailable,
             502 | 504 => Class::Unknown,
             408 | 500.. => Class::Transient,

@@ -1,4 +1,4 @@
-//! Holds requests back after a receiver has asked for that, with `Retry-After` or with 410 Gone.
+//! Pauses requests when a receiver answers with `Retry-After` or 410 Gone.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::failure::{Failure, Outcome};
 use crate::limits::{ALARM_AFTER, RETRY_AFTER_MAX};
 
-/// Shared by every request to one webhook. It holds the answer that began the pause, and its end if it has one.
+/// A pause shared by all requests to one webhook. It holds the response that caused it, and its end time if it has one.
 #[derive(Default)]
 pub(super) struct Pause(Mutex<Option<(Failure, Option<Instant>)>>);
 
@@ -27,7 +27,7 @@ pub fn retry_after(header: &str, now: Timestamp) -> Option<Duration> {
 }
 
 impl Pause {
-    /// Pauses for `wait`, or for good without one. A pause is never shortened.
+    /// Pauses for `wait`, or permanently if it is `None`. A pause is never shortened.
     pub(super) fn begin(&self, failure: Failure, wait: Option<Duration>) {
         let end = wait.map(|wait| Instant::now() + wait);
         let mut pause = self.0.lock();
@@ -41,7 +41,7 @@ impl Pause {
         }
     }
 
-    /// Waits for the end of the pause. A long one fails with its cause, which the status then shows.
+    /// Waits for the pause to end. A long pause fails with its cause instead, so that the status shows it.
     pub(super) async fn wait(&self) -> Outcome {
         let patience = Instant::now() + ALARM_AFTER / 2;
         loop {

@@ -21,16 +21,16 @@ const RESERVED: [&str; 5] = [
     "webhook-timestamp",
 ];
 
-/// What a pipeline adds to each request.
+/// The ids and headers that a pipeline adds to each request.
 #[derive(Default)]
 pub(super) struct Additions {
     ids: EventIds,
-    /// The record's headers that are sent, by their names in the record and in the request. Its others stay private.
+    /// The record headers to send, by their names in the record and in the request. Other headers are not sent.
     forwarded: Vec<(String, HeaderName)>,
     secrets: HeaderMap,
 }
 
-/// The name of a header that a pipeline file may set, or why it may not.
+/// Parses a header name, and refuses one that a pipeline file may not set.
 pub(crate) fn header_name(name: &str) -> Result<HeaderName, String> {
     match HeaderName::try_from(name) {
         Ok(parsed) if RESERVED.contains(&parsed.as_str()) => {

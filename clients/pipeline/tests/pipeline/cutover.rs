@@ -1,4 +1,4 @@
-//! The translation of a group's offset, and the files that can promise one.
+//! Tests the translation of a group's offset, and which pipeline files allow a cutover.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ proptest! {
     #![proptest_config(seeded(2000))]
 
     #[test]
-    fn a_group_moves_forward_past_exactly_the_leading_records_that_it_has_read(
+    fn a_group_moves_past_only_the_leading_records_that_it_has_read(
         copy in prop::collection::vec((1..4_u64, header()), 0..20),
         committed in 0..45_u64,
         from in 0..10_u64,

@@ -144,7 +144,7 @@ fn a_loop_over_a_map_follows_the_order_of_its_keys() {
 }
 
 #[test]
-fn check_reports_a_step_that_cannot_do_what_it_says() {
+fn check_reports_a_step_that_cannot_work_as_written() {
     let cases = [
         ("filter: value.?a == 1", 3, "orValue"),
         ("filter: value.l.first().id == value.id", 3, "orValue"),

@@ -26,7 +26,7 @@ fn cases(share: u32) -> Config {
     crate::parsers::seeded(cases / share)
 }
 
-/// Replaces some stretches with drawn bytes, with characters that mean something, or with another stretch.
+/// Replaces some ranges with random bytes, with syntax characters, or with another range.
 fn damaged(whole: impl Into<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let whole = whole.into();
     let byte = prop_oneof![

@@ -1,4 +1,4 @@
-//! Feeds drawn and damaged JSON to the steps that read and edit it, and compares them with `serde_json`.
+//! Feeds random and damaged JSON to the steps that read and edit it, and compares the results with `serde_json`.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -31,7 +31,7 @@ fn document() -> impl Strategy<Value = String> {
     object(value.boxed())
 }
 
-/// Two in three are whole. The others have one byte replaced or lose their end.
+/// Two in three lines are intact. The others have one byte replaced or are truncated.
 fn line() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop::sample::select(b"\"\\{}[],:0-e.\xff\0".to_vec());
     (document(), 0..6, any::<prop::sample::Index>(), byte).prop_map(|(text, damage, at, byte)| {
@@ -52,7 +52,7 @@ fn draw<T>(strategy: &impl Strategy<Value = T>) -> Vec<T> {
         .collect()
 }
 
-/// Runs the steps on every drawn line. `model` gives the result for valid JSON, or `None` where they must fail.
+/// Runs the steps on every generated line. `model` gives the result for valid JSON, or `None` where they must fail.
 fn assert_agrees(steps: &str, model: fn(Value) -> Option<Value>) {
     let lines = draw(&line());
     let folder = Folder::with(&format!(
@@ -134,12 +134,12 @@ fn remove_takes_out_every_copy_of_its_field_and_nothing_else() {
 }
 
 #[test]
-fn a_value_survives_the_way_through_cel() {
+fn a_value_survives_a_round_trip_through_cel() {
     assert_agrees("value: dyn(value)", Some);
 }
 
 #[test]
-fn a_number_keeps_its_significant_digits_on_the_way_through_cel() {
+fn a_number_keeps_its_significant_digits_through_cel() {
     let numbers = draw(&prop::string::string_regex(NUMBER).unwrap());
     let run = Folder::with(&format!("{PIPE}    value: dyn(value)"))
         .run(&["run"], numbers.join("\n").as_bytes());

@@ -19,7 +19,7 @@ pub(crate) fn seeded(cases: u32) -> Config {
     }
 }
 
-/// The text with some stretches replaced by characters that mean something.
+/// Replaces some ranges of the text with syntax characters.
 fn damaged(text: &'static str) -> impl Strategy<Value = String> {
     let edit = (
         0..text.len(),

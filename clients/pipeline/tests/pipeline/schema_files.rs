@@ -120,7 +120,7 @@ fn a_dead_letter_is_decoded_again_for_a_filter_and_a_replay() {
 }
 
 #[test]
-fn a_test_works_on_json_and_fails_what_a_schema_file_cannot_hold() {
+fn a_test_uses_json_and_fails_on_output_that_the_schema_cannot_hold() {
     let folder = folder(&format!(
         "{DECODES}  name: out\n  encode: {{value: {{id: 1}}}}\ntests:\n\
          - {{name: fits, input: {{json: {{a: 1, b: x}}}}, expect: {{out: {{json: {{a: 1, b: x}}}}}}}}\n\

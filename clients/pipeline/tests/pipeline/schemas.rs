@@ -262,7 +262,7 @@ fn a_string_field_is_escaped_and_checked_like_any_string() {
 }
 
 #[test]
-fn a_few_bytes_that_announce_much_are_refused() {
+fn short_data_that_declares_a_huge_size_is_refused() {
     let nulls = avro(r#"{"type":"array","items":"null"}"#);
     for count in [&[0x80, 0x80, 0x40][..], &[0x80, 0x80, 0x80, 0x80, 0x04]] {
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What `check` says about loops and clusters without asking a broker.
+//! Tests how `check` reports loops and clusters without asking a broker.
 
 use std::path::Path;
 

@@ -35,7 +35,7 @@ struct DurationFields {
     milliseconds: u32,
 }
 
-/// `json` is valid.
+/// Converts `json`, which must be valid JSON.
 pub(super) fn read<'a>(json: &str, schema: &'a Schema, names: &Names<'a>) -> Outcome<Value> {
     let mut reader = Reader {
         names,
@@ -116,7 +116,7 @@ impl<'a> Reader<'_, 'a> {
             Schema::Union(union) => union.variants().first().unwrap_or(&field.schema),
             schema => schema,
         };
-        // A default spells each byte as one character, and the library would take its UTF-8.
+        // A default encodes each byte as one character, but the library would read it as UTF-8.
         let value = match (self.names.resolve(first), default.as_str()) {
             (Schema::Bytes | Schema::Fixed(_), Some(text)) => {
                 Value::Bytes(text.chars().map(|char| char as u8).collect())

@@ -1,4 +1,4 @@
-//! Lets the library take the schemas that registries hold, and keeps it from changing their values.
+//! Adapts the schemas that registries hold, so that the library accepts them and does not change their values.
 
 use apache_avro::AvroResult;
 use apache_avro::error::Details;
@@ -8,10 +8,11 @@ use serde_json::Value;
 use crate::failure::Outcome;
 use crate::schema::invalid_schema;
 
-/// Holds a field's default. The library refuses a schema with a wrong one, although only writing needs it.
+/// The attribute that holds a field's default. The library would refuse a schema with an invalid default, although only
+/// writing needs it.
 pub(super) const DEFAULT: &str = "felix.default";
 
-/// Debezium puts a topic's prefix, which may have hyphens, into its namespaces.
+/// Accepts any name. Debezium puts a topic's prefix, which may have hyphens, into its namespaces.
 struct AnyName;
 
 impl SchemaNameValidator for AnyName {

@@ -45,8 +45,8 @@ struct Prepared<'a> {
 
 enum Reader<'a> {
     Whole(GenericDatumReader<'a>),
-    /// The library copies every name and string of a record, which takes half of a pipeline's time. So the outermost
-    /// record is read field by field, and its strings, which have no reader here, are taken from the data.
+    /// Reads the outermost record field by field, and borrows its strings from the data, so string fields have no
+    /// reader. The library would copy every name and string, which takes half of a pipeline's time.
     Fields(Vec<(&'a RecordField, Option<GenericDatumReader<'a>>)>),
 }
 
@@ -99,7 +99,8 @@ impl Avro {
                     out.text(":")
                 };
                 for (RecordField { name, schema, .. }, reader) in fields {
-                    // Only strings are left out. For other types, the size of the JSON is what bounds the work.
+                    // Skip only unwanted strings. Other types are written, because the JSON's size limit bounds their
+                    // work.
                     if let Some(reader) = reader {
                         begin(name, out)?;
                         to_json::write(&read_value(reader, &mut data)?, schema, names, out)?;
@@ -168,7 +169,7 @@ fn prepare((root, references): &Schemas) -> AvroResult<Prepared<'_>> {
 }
 
 fn read_value(reader: &GenericDatumReader<'_>, data: &mut &[u8]) -> Outcome<Value> {
-    // The library's messages quote values.
+    // Replace the library's messages, which can quote record contents.
     reader
         .read_value(data)
         .map_err(|error| match error.details() {

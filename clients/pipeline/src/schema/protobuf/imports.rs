@@ -49,7 +49,7 @@ const BUILT_IN: [(&str, &str); 7] = [
     ),
 ];
 
-/// Never reads the disk.
+/// Resolves imports from the references and the built-in files. It never reads the disk.
 pub(super) struct Imports(pub(super) Vec<Reference>);
 
 impl FileResolver for Imports {

@@ -74,7 +74,7 @@ impl Protobuf {
             check_required(message)?;
             check_integers(message, &digits)
         })?;
-        // The first message is written as no indexes.
+        // The first message is encoded as an empty list of indexes.
         let indexes = if indexes == [0] { &[] } else { indexes };
         for number in [indexes.len()].iter().chain(indexes) {
             encode_varint((*number as u64) << 1, out);
@@ -181,7 +181,7 @@ fn values(message: &DynamicMessage) -> impl Iterator<Item = &Value> {
     })
 }
 
-/// Refuses what the JSON form would leave out or change.
+/// Refuses data that the JSON form would drop or change.
 fn check_convertible(message: &DynamicMessage) -> Outcome {
     let descriptor = message.descriptor();
     let name = descriptor.full_name();
@@ -210,7 +210,8 @@ fn check_required(message: &DynamicMessage) -> Outcome {
     })
 }
 
-/// The library reads some integers through a double. One that changed on the way is not among the digits of the JSON.
+/// Refuses an integer that lost precision. The library reads some integers through a double, and a changed one no
+/// longer appears in the JSON text.
 fn check_integers<'a>(
     message: &DynamicMessage,
     digits: &LazyCell<HashSet<&'a str>, impl FnOnce() -> HashSet<&'a str>>,
@@ -232,7 +233,7 @@ fn check_integers<'a>(
     Ok(())
 }
 
-/// Most of the library's messages quote values.
+/// Converts the library's error. Most of its messages can quote record contents, so they are replaced.
 fn explain(error: &serde_json::Error, path: &str) -> Failure {
     let text = error.to_string();
     let names_only_fields =

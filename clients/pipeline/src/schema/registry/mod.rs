@@ -84,7 +84,8 @@ impl Registry {
         Ok(schema)
     }
 
-    /// Asks for each schema as often as `retry` allows. Fails only for an outage that is to be waited out.
+    /// Fetches schemas, with as many attempts as `retry` allows. Fails only if the registry is down and `on_outage` is
+    /// `wait`.
     pub(super) async fn get_all(&self, mut ids: BTreeSet<u32>, retry: &Retry) -> Outcome<ById> {
         let mut schemas = ById::new();
         for attempt in 1..=retry.attempts {

@@ -1,4 +1,4 @@
-//! Judges what a simulated run wrote and committed against a delivery profile.
+//! Checks a simulated run's writes and commits against a delivery profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,7 +115,7 @@ impl History {
 
     /// The first copies of records are in the source's order.
     fn order(&self, profile: &str) -> Verdict {
-        // A stale instance writes what it committed before its pause, and nobody else writes those records.
+        // A stale instance writes what it committed before its pause, and no other instance writes those records.
         if profile == "at_most_once" && self.fault == Fault::Pause {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Simulated brokers. They share one state, and every call takes a random while and may fail.
+//! Simulated brokers. They share one state, and every call takes a random time and may fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
