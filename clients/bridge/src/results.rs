@@ -1,10 +1,8 @@
 //! Queues the outcomes of calls until the host language takes them.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::failure::{Failure, Outcome};
 use crate::value::Value;
@@ -51,10 +49,10 @@ impl Results {
     /// Blocks until there is an answer or `timeout` passes. Returns whether there is one. Only for a queue without
     /// `wake`.
     pub fn wait(&self, timeout: Duration) -> bool {
-        let mut answers = self.lock();
-        self.filled
-            .wait_while_for(&mut answers, |answers| answers.is_empty(), timeout);
-        !answers.is_empty()
+        let waited = self
+            .filled
+            .wait_timeout_while(self.lock(), timeout, |answers| answers.is_empty());
+        !waited.unwrap_or_else(PoisonError::into_inner).0.is_empty()
     }
 
     fn push(&self, answer: Answer) {
@@ -65,12 +63,12 @@ impl Results {
         match &self.wake {
             Some(wake) if first => wake(),
             Some(_) => {}
-            None => _ = self.filled.notify_all(),
+            None => self.filled.notify_all(),
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Answer>> {
-        self.answers.lock()
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
