@@ -1,6 +1,6 @@
 """Nodes of the tests' own, and the little that the tests need of the control plane's HTTP API.
 
-A node is `felixctl dev`, or a control plane and a broker as two processes, set up as docs/operating.md says.
+A node is `felixctl dev`, or a control plane and a broker as two processes, set up as docs/guides/separate-programs.md says.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 // The console's API from memory, for work on the page and for its tests without a node: `node fake/server.mjs [port]`.
-// The shapes are those of docs/console.md; nothing is kept, and everybody may do everything.
+// The shapes are those of docs/reference/console-api.md; nothing is kept, and everybody may do everything.
 
 import { createServer } from "node:http";
 import { readFile } from "node:fs/promises";

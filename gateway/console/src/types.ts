@@ -1,4 +1,4 @@
-/** Shapes of `/console/api`, as docs/console.md describes them. Bytes come as base64. */
+/** Shapes of `/console/api`, as docs/reference/console-api.md describes them. Bytes come as base64. */
 
 /** Bytes of a record or an entry; `text` is base64 of at most the bytes that were asked for. */
 export interface Bytes {

@@ -1,7 +1,7 @@
 //! Serves the console, which calls the brokers and the control plane with its user's token.
 //!
 //! The console makes no access decisions. It bounds each request, forwards it as the caller, and returns the
-//! answer as JSON; `docs/console.md` lists the formats. Every change passes [`caller::guard`] first.
+//! answer as JSON; `docs/reference/console-api.md` lists the formats. Every change passes [`caller::guard`] first.
 
 mod accounts;
 mod brokers;
