@@ -1,4 +1,4 @@
-//! Streams over a connection in memory, on a paused clock.
+//! Streams over a connection in memory, on a paused clock. A sleep takes no time, and ends once all tasks are idle.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_tcp::{
-    Accepted, Client, Liveness, RecvStream, SendStream, Server, ServerLimits, StreamLost,
+    Accepted, Client, Liveness, ReadAhead, RecvStream, SendStream, Server, ServerLimits, StreamLost,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -86,6 +86,64 @@ async fn more_than_a_window_arrives_in_order_in_both_directions() {
     let (client, server) = pair().await;
     let bytes: Vec<u8> = (0..3 * WINDOW).map(|n| (n % 251) as u8).collect();
     echo(&client, &server, &bytes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_frames_of_several_streams_leave_in_one_write() {
+    let (near, far) = duplex(1 << 20);
+    let client = client(near).await;
+    let server = Server::start(far, LIMITS, LIVENESS, SPAWN).await.unwrap();
+    let mut streams: Vec<_> = (0..4).map(|_| client.open().unwrap()).collect();
+    sleep(Duration::from_millis(10)).await;
+    let before = client.connection.traffic().sent;
+    for (send, _) in &mut streams {
+        write(send, &[7; 10_000]).await.unwrap();
+    }
+    sleep(Duration::from_millis(10)).await;
+    assert_eq!(client.connection.traffic().sent - before, 1);
+    drop(server);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_waits_for_a_stop_hears_of_it_after_a_write() {
+    let (client, server) = pair().await;
+    let mut events = server.open().unwrap();
+    let recv = client.accept().await.unwrap();
+    let writer = tokio::spawn(async move {
+        let stopped = events.stopped();
+        let write_and_wait = async {
+            write(&mut events, b"event").await.unwrap();
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = stopped => {}
+            () = write_and_wait => {}
+        }
+    });
+    sleep(Duration::from_millis(10)).await;
+    drop(recv);
+    timeout(FOR_EVER, writer).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_ahead_keeps_every_byte_whatever_the_sizes() {
+    let bytes: Vec<u8> = (0..300_000).map(|n| (n % 251) as u8).collect();
+    for (written, read) in [(100, 4096), (4096, 4096), (5000, 4096), (200_000, 7)] {
+        let (mut near, far) = duplex(written);
+        let write = async {
+            near.write_all(&bytes).await.unwrap();
+            near.shutdown().await.unwrap();
+        };
+        let (mut far, mut buffer, mut all) = (ReadAhead::new(far), vec![0; read], Vec::new());
+        let read_all = async {
+            while let count @ 1.. = far.read(&mut buffer).await.unwrap() {
+                all.extend_from_slice(&buffer[..count]);
+            }
+        };
+        tokio::join!(write, read_all);
+        assert!(all == bytes, "writes of {written} and reads of {read}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

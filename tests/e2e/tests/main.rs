@@ -18,6 +18,7 @@ mod groups;
 mod handshakes;
 mod holding;
 mod issuers;
+mod joined;
 mod kafka_answers;
 mod kafka_logins;
 mod kafka_outage;

@@ -143,3 +143,64 @@ impl quinn::Runtime for Runtime {
         TokioRuntime.now()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    /// Spawns a driver that sends back what it gets, and waits until it has run.
+    async fn echo() -> (mpsc::UnboundedSender<u8>, mpsc::UnboundedReceiver<u8>) {
+        let (input, mut received) = mpsc::unbounded_channel();
+        let (echo, mut output) = mpsc::unbounded_channel();
+        spawn(Box::pin(async move {
+            while let Some(byte) = received.recv().await {
+                echo.send(byte).unwrap();
+            }
+        }));
+        input.send(0).unwrap();
+        assert_eq!(output.recv().await, Some(0));
+        (input, output)
+    }
+
+    #[tokio::test]
+    async fn the_only_woken_driver_runs_in_place_and_later_on_its_own_task() {
+        let (input, mut output) = echo().await;
+        run_woken(async { input.send(1).unwrap() }).await;
+        assert_eq!(output.try_recv(), Ok(1));
+        input.send(2).unwrap();
+        assert_eq!(output.recv().await, Some(2));
+    }
+
+    #[tokio::test]
+    async fn several_woken_drivers_run_on_their_own_tasks() {
+        let mut drivers = [echo().await, echo().await, echo().await];
+        run_woken(async { drivers.iter().for_each(|it| it.0.send(1).unwrap()) }).await;
+        assert!(drivers.iter().all(|(_, output)| output.is_empty()));
+        for (_, output) in &mut drivers {
+            assert_eq!(output.recv().await, Some(1));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_driver_that_ends_in_place_ends_its_task() {
+        let (input, mut output) = echo().await;
+        run_woken(async { drop(input) }).await;
+        assert_eq!(output.recv().await, None);
+        tokio::task::yield_now().await;
+        let runtime = tokio::runtime::Handle::current();
+        assert_eq!(runtime.metrics().num_alive_tasks(), 0);
+    }
+
+    #[test]
+    fn a_waiting_driver_is_dropped_with_the_runtime() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let (sender, receiver) = oneshot::channel::<()>();
+        runtime.unwrap().block_on(async {
+            spawn(Box::pin(async { drop(receiver.await) }));
+            tokio::task::yield_now().await;
+        });
+        assert!(sender.is_closed());
+    }
+}

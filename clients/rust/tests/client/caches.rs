@@ -5,6 +5,8 @@
     reason = "a test that meets anything else has failed"
 )]
 
+use std::time::Duration;
+
 use felix_client::{CacheFailed, CommitFailed, Condition, ListOptions, Retry};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
@@ -34,6 +36,30 @@ fn key_of(ask: &Ask) -> &str {
         Ask::CacheGet(ask) => ask.key.as_str(),
         other => panic!("not a get: {other:?}"),
     }
+}
+
+#[tokio::test]
+async fn each_unanswered_call_times_out_and_the_stream_goes_on() {
+    let broker = FakeBroker::start();
+    let builder = broker.builder().request_timeout(Duration::from_secs(2));
+    let (client, conn, _pipe) = broker.calling(builder).await;
+    let cache = client.cache("c").unwrap();
+    let patient = async {
+        let ask = wire::CacheGet { key: "p".into() };
+        client.raw().group(ask, Duration::from_secs(600)).await
+    };
+    let others = async {
+        let mut line = conn.line().await;
+        let (patient, _) = line.call().await;
+        for _ in 0..2 {
+            let (put, _) = tokio::join!(cache.put("k", "v"), line.call());
+            assert_eq!(put.unwrap_err().code(), "unanswered");
+        }
+        line.reply(patient, got("late")).await;
+        line
+    };
+    let (answer, _line) = tokio::join!(patient, others);
+    assert_eq!(answer.unwrap().entry.unwrap().value, "late");
 }
 
 #[tokio::test]
