@@ -13,18 +13,18 @@ use super::answers::AnswerSlot;
 use crate::errors::NotPublished;
 use crate::operations::publish::{Outcome, Respond};
 
-/// In which form a publish is answered.
+/// The encoding of the answer to a publish.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reply {
-    /// By a binary ack.
+    /// A binary ack.
     Binary { request_id: u64 },
-    /// By `publish_ok`, `publish_error` or `publish_refused`.
+    /// A `publish_ok`, `publish_error` or `publish_refused` message.
     Json { request_id: u64 },
-    /// By a frame of the `records` extension.
+    /// A frame of the `records` extension.
     Extension { correlation: u64 },
 }
 
-/// Encodes the outcome of one publish into its place among the stream's answers.
+/// Encodes the outcome of one publish into its answer slot.
 pub(crate) struct Responder {
     /// `None` if the client wants no answer.
     pub(super) slot: Option<(AnswerSlot, Reply)>,
@@ -42,7 +42,7 @@ impl Respond for Responder {
     }
 }
 
-/// What the client is told, and where it should send its next publish for this shard.
+/// Returns the result for the client and, for a forwarded publish, the leader that should get the next one.
 fn explain(
     outcome: Outcome,
     is_idempotent: bool,

@@ -1,7 +1,7 @@
-//! The answers of one stream on their way out.
+//! Queues the outgoing answers of one stream.
 //!
-//! A publish takes its place when it is read and fills it when it is done, from whatever thread finished it
-//! (often a journal thread). What may leave is gathered and goes out in one write.
+//! A publish reserves a slot when it is read. The thread that completes the publish, often a journal thread, fills the
+//! slot. All answers that are ready go out in one write.
 
 use std::sync::Arc;
 
@@ -25,21 +25,22 @@ pub(crate) struct Answers {
 struct State {
     window: Window<Bytes>,
     ready: Vec<Bytes>,
-    /// Replies to calls, one behind the other.
+    /// Encoded replies to calls, concatenated.
     replies: BytesMut,
-    /// Calls whose replies were not taken yet. A client that does not read keeps them here, and is not read.
+    /// Calls whose replies are not yet taken. If a client stops reading, this reaches its limit and the broker stops
+    /// reading the client's requests.
     calls: usize,
     /// How many replies there are in `replies` and `ready`.
     replied: usize,
-    /// Bytes of replies in pieces that are in `ready`.
+    /// Bytes of chunked replies in `ready`.
     unsent: usize,
     abandoned: bool,
-    /// What calls are told that are dropped without an answer.
+    /// The error for calls that are dropped without an answer.
     ending: Option<Failure>,
 }
 
-/// A place among the answers. Dropped unfilled, it marks the stream as broken: everything behind it could never
-/// leave.
+/// A reserved position in the order of answers. Dropping it unfilled marks the stream as broken, because later answers
+/// would wait for it for ever.
 #[derive(Debug)]
 pub(crate) struct AnswerSlot {
     answers: Arc<Answers>,
@@ -69,7 +70,7 @@ impl Answers {
         })
     }
 
-    /// Takes the next place.
+    /// Reserves the next slot.
     pub(crate) fn reserve(self: &Arc<Self>) -> AnswerSlot {
         let slot = self.lock().window.take();
         AnswerSlot {
@@ -78,18 +79,18 @@ impl Answers {
         }
     }
 
-    /// Sends an answer that belongs to no publish, in the order of these calls.
+    /// Queues an answer that needs no slot. Such answers are sent in the order they are pushed.
     pub(crate) fn push(&self, answer: Bytes) {
         self.lock().ready.push(answer);
         self.ready.notify_one();
     }
 
-    /// From here on, calls that are dropped without an answer are told this.
+    /// Sets the error for calls that are dropped without an answer from now on.
     pub(crate) fn ends_with(&self, failure: Failure) {
         self.lock().ending = Some(failure);
     }
 
-    /// What a call that is dropped is told instead of that its outcome is unknown.
+    /// The error for a dropped call, if one is set. It replaces the usual "outcome unknown".
     pub(crate) fn ending(&self) -> Option<Failure> {
         self.lock().ending.clone()
     }
@@ -111,7 +112,7 @@ impl Answers {
         }
     }
 
-    /// Writes the reply to a call in pieces that are not copied.
+    /// Queues the reply to a call as separate chunks, without copying them.
     pub(crate) fn call_ends_with(&self, head: Bytes, behind: Vec<Bytes>) {
         let mut state = self.lock();
         state.unsent += head.len() + behind.iter().map(Bytes::len).sum::<usize>();
@@ -122,7 +123,7 @@ impl Answers {
         self.ready.notify_one();
     }
 
-    /// Counts a call of this process, whose answer went to whoever asked.
+    /// Counts an in-process call as done. Its answer went through its own channel.
     pub(crate) fn call_ends_in_process(&self) {
         let mut state = self.lock();
         state.calls = state.calls.saturating_sub(1);
@@ -130,12 +131,12 @@ impl Answers {
         self.ready.notify_one();
     }
 
-    /// Bytes of replies in pieces that were not taken yet.
+    /// Bytes of chunked replies that are not yet taken.
     pub(crate) fn unsent(&self) -> usize {
         self.lock().unsent
     }
 
-    /// Whether the stream has to wait until an answer has left.
+    /// Whether the stream must send an answer before it reads more requests.
     pub(crate) fn is_full(&self) -> bool {
         let state = self.lock();
         state.window.is_full() || state.calls >= CALLS_UNANSWERED_MAX
@@ -147,10 +148,10 @@ impl Answers {
         state.window.is_empty() && state.calls == 0 && state.ready.is_empty()
     }
 
-    /// Takes what may leave now.
+    /// Moves the answers that are ready into `out`.
     ///
     /// # Errors
-    /// [`Abandoned`] once a place was dropped unfilled.
+    /// [`Abandoned`] once a slot has been dropped unfilled.
     pub(crate) fn take(&self, out: &mut Vec<Bytes>) -> Result<(), Abandoned> {
         let mut state = self.lock();
         state.unsent = 0;
@@ -168,7 +169,7 @@ impl Answers {
         }
     }
 
-    /// Waits until something may leave. Cancel-safe.
+    /// Waits until an answer may be ready. Cancel-safe.
     pub(crate) async fn ready(&self) {
         self.ready.notified().await;
     }
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_answered_in_any_order_and_in_one_piece() {
+    fn replies_are_joined_into_one_chunk_in_completion_order() {
         let answers = ordered();
         answers.call_begins();
         answers.call_begins();
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_whose_replies_are_not_taken_is_not_read() {
+    fn a_stream_stays_full_until_its_replies_are_taken() {
         let answers = ordered();
         for _ in 0..CALLS_UNANSWERED_MAX {
             answers.call_begins();

@@ -10,17 +10,16 @@ use sha2::{Digest, Sha256};
 
 use super::client_certificate;
 use super::connection::Conn;
-use super::login::{Login, Over};
+use super::login::{Login, LoginEnded};
 use crate::clock::now;
 use crate::operations::catalogue::{Holder, Token};
 use crate::operations::quotas::TenantUse;
 
-/// Judges the token of a stream.
+/// Authenticates a stream. Reuses the login if the connection has already presented this token.
 ///
 /// # Errors
-/// `unauthenticated` with what is wrong with the token, `revoked` when it is good and does not count any more, or
-/// `draining` while the broker shuts down. What is said of a tenant that does not exist is what is said of one whose keys
-/// did not sign the token.
+/// `unauthenticated` for an invalid token, `revoked` for a revoked one, `quota_exceeded` for too many connections, or
+/// `draining` while the broker shuts down. An unknown tenant gets the same error as an unknown signing key.
 pub(crate) async fn authenticate(
     conn: &Arc<Conn>,
     auth: &Auth,
@@ -35,33 +34,33 @@ pub(crate) async fn authenticate(
                 let used = admit(conn, &login.holder())?;
                 return Ok((login, used));
             }
-            Some(over @ Over::Revoked(_)) => return Err(over.failure()),
-            Some(Over::Expired) => conn.forget(&digest),
+            Some(over @ LoginEnded::Revoked(_)) => return Err(over.failure()),
+            Some(LoginEnded::Expired) => conn.forget(&digest),
         }
     }
-    let holder = judge(conn, digest, &auth.tenant_id, &auth.token).await?;
+    let holder = verify_token(conn, digest, &auth.tenant_id, &auth.token).await?;
     let used = admit(conn, &holder)?;
     let login = conn
         .service
         .logins
         .begin(Arc::downgrade(conn), holder, now());
-    // Only from here on does it end with a change of the catalogue; whatever changed before is looked at here.
+    // Catalogue changes end the login only now that it is registered, so check for an earlier revocation.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
         conn.service.revoke(&login, revoked);
-        return Err(Over::Revoked(revoked).failure());
+        return Err(LoginEnded::Revoked(revoked).failure());
     }
     conn.remember(digest, &login);
     Ok((login, used))
 }
 
-/// Counts the connection for whoever speaks on it.
+/// Counts the connection against the quotas of the token's tenant and principal.
 fn admit(conn: &Conn, holder: &Holder) -> Result<Arc<TenantUse>, Failure> {
     let admitted = conn.admit(&holder.principal);
     admitted.map_err(|exceeded| conn.shared.exceeded(exceeded))
 }
 
-/// Judges a token that is presented on a connection.
-pub(crate) async fn judge(
+/// Verifies a token, and checks that it may be used on this connection.
+pub(crate) async fn verify_token(
     conn: &Conn,
     digest: [u8; 32],
     tenant: &str,
@@ -73,16 +72,18 @@ pub(crate) async fn judge(
     let Ok(tenant) = tenant.parse::<TenantId>() else {
         return Err(refused(&TokenRefused::UnknownKey));
     };
-    let judge = || {
+    let verify_token = || {
         let keys = conn.shared.names.lookups.keys(&tenant);
         verify(token, &tenant, Audience::Broker, &keys, now())
     };
-    let judged = match judge() {
-        // The tenant or its key may be newer than the catalogue held here.
-        Err(TokenRefused::UnknownKey) if conn.shared.names.lookups.catch_up().await => judge(),
-        judged => judged,
+    let verified = match verify_token() {
+        // The tenant or its key may be newer than this broker's catalogue.
+        Err(TokenRefused::UnknownKey) if conn.shared.names.lookups.catch_up().await => {
+            verify_token()
+        }
+        verified => verified,
     };
-    let principal = judged.map_err(|error| refused(&error))?;
+    let principal = verified.map_err(|error| refused(&error))?;
     let key = claimed_key(token).map_err(|error| refused(&error))?;
     let principal = conn.service.principals.share(digest, principal);
     if principal.loopback_only && !conn.remote.ip().to_canonical().is_loopback() {
@@ -100,7 +101,7 @@ pub(crate) async fn judge(
     })
 }
 
-/// What a token is remembered by, so that its text is not kept.
+/// Hashes a token, so that lookup tables do not store its text.
 pub(crate) fn token_digest(tenant: &str, token: &str) -> [u8; 32] {
     let mut hash = Sha256::new();
     hash.update((tenant.len() as u64).to_be_bytes());

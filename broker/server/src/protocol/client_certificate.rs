@@ -3,7 +3,7 @@
 use felix_auth::{CertificateNames, Principal};
 use felix_wire::error::{Code, Failure};
 
-/// Whether a certificate, if there is one, names the principal of a token or the actor who acts for him.
+/// Checks that the client's certificate, if there is one, names the token's principal or its actor.
 pub(crate) fn check(
     names: Option<&CertificateNames>,
     principal: &Principal,

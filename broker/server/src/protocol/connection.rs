@@ -32,35 +32,35 @@ pub(crate) enum Transport {
     InProcess,
 }
 
-/// What the streams of one connection share.
+/// The state that the streams of one connection share.
 pub(crate) struct Conn {
     pub(crate) id: u64,
     pub(crate) remote: SocketAddr,
     pub(super) transport: Transport,
     pub(crate) shared: Arc<Shared>,
     pub(crate) service: Arc<Service>,
-    /// The names in the certificate that the client presented, where tokens are bound to it.
+    /// The names in the client's certificate, if the broker binds tokens to certificates.
     pub(crate) certificate: Option<CertificateNames>,
     pub(crate) tasks: TaskTracker,
     authenticated: AtomicBool,
     /// Whether a task waits to send the notice of the `goaway` extension.
     will_warn: AtomicBool,
-    /// Streams that may be read before they authenticated.
+    /// Limits how many unauthenticated streams are read at once.
     pub(crate) unknown: Arc<Semaphore>,
     subscriptions: AtomicUsize,
     identities: Mutex<Identities>,
 }
 
-/// Who speaks on a connection.
+/// The logins and principals of a connection.
 #[derive(Debug, Default)]
 struct Identities {
-    /// What tokens that verified stand for, so that forty streams cost one signature check.
+    /// Logins by token digest, so that streams with the same token cost one signature check.
     tokens: HashMap<[u8; 32], Arc<Login>>,
-    /// Everything that was opened, for renewals.
+    /// All logins of the connection, so that a renewal can find one by its id.
     logins: Vec<Weak<Login>>,
-    /// Streams that are told of tokens that run out.
-    told: Vec<(Weak<Answers>, Arc<Principal>)>,
-    /// What the connection counts for.
+    /// Streams that get a warning before a token of their principal expires.
+    listeners: Vec<(Weak<Answers>, Arc<Principal>)>,
+    /// The connection's entries in the connection quotas, one per tenant.
     present: Vec<Present>,
 }
 
@@ -104,12 +104,12 @@ impl Conn {
         }
     }
 
-    /// The address on this side, where it is known.
+    /// The broker's own address on this connection, if known.
     pub(crate) fn local_ip(&self) -> Option<IpAddr> {
         self.link()?.local_ip()
     }
 
-    /// Opens a stream to the client; `None` when the connection is lost, or is none that has streams.
+    /// Opens a stream to the client. Returns `None` if the connection is lost, or is a tunnel or in-process.
     pub(crate) async fn open_uni(&self) -> Option<Box<dyn SendStream>> {
         self.link()?.open_uni().await
     }
@@ -137,7 +137,7 @@ impl Conn {
                 () = leaving.cancelled() => {}
             }
             let notice = Failure::new(Code::Draining, "the broker is shutting down");
-            // A client that does not hear it sees the connection close.
+            // A client that misses the notice still sees the connection close.
             if let Some(mut stream) = link.open_uni().await {
                 let _ = stream
                     .write_all(&mut [Message::Error(notice).encode()])
@@ -150,10 +150,10 @@ impl Conn {
         self.authenticated.load(Ordering::Relaxed)
     }
 
-    /// Counts the connection for whoever speaks on it, and gives what his tenant uses.
+    /// Counts the connection against the quotas of the principal and its tenant, and returns the tenant's usage.
     ///
     /// # Errors
-    /// [`Exceeded`]: he has as many connections as he may.
+    /// [`Exceeded`] if the principal or the tenant has reached its connection quota.
     pub(crate) fn admit(&self, principal: &Principal) -> Result<Arc<TenantUse>, Exceeded> {
         let mut identities = self.identities();
         let present = &mut identities.present;
@@ -166,14 +166,14 @@ impl Conn {
         };
         let spoken = entered.speaks_for(&principal.subject);
         let used = Arc::clone(entered.used());
-        // A tenant for which nobody speaks here counts for nothing.
+        // If the tenant's first principal on this connection is refused, do not count the connection for the tenant.
         if spoken.is_ok() || known.is_some() {
             present.push(entered);
         }
         spoken.map(|()| used)
     }
 
-    /// Remembers what a good token of a stream of this connection stands for.
+    /// Remembers the login of a verified token, and marks the connection as authenticated.
     pub(crate) fn remember(&self, token: [u8; 32], login: &Arc<Login>) {
         self.authenticated.store(true, Ordering::Relaxed);
         let mut identities = self.identities();
@@ -186,18 +186,18 @@ impl Conn {
         logins.push(Arc::downgrade(login));
     }
 
-    /// What a token that verified on this connection before stands for.
+    /// Returns the login of a token that was already verified on this connection.
     pub(crate) fn remembered(&self, token: &[u8; 32]) -> Option<Arc<Login>> {
         self.identities().tokens.get(token).cloned()
     }
 
-    /// Forgets a token, so that it is verified anew.
+    /// Forgets a token, so that its next use verifies it again.
     pub(crate) fn forget(&self, token: &[u8; 32]) {
         let forgotten = self.identities().tokens.remove(token);
         drop(forgotten);
     }
 
-    /// A token took the place of whatever token stood for this before, which is verified anew when it comes again.
+    /// Remembers the login under its new token. The old token is verified again if the client reuses it.
     pub(super) fn replace(&self, token: [u8; 32], login: &Arc<Login>) {
         let mut identities = self.identities();
         let tokens = &mut identities.tokens;
@@ -205,26 +205,32 @@ impl Conn {
         tokens.entry(token).or_insert_with(|| Arc::clone(login));
     }
 
-    /// What a number stands for here.
+    /// Finds a login of this connection by its id.
     pub(super) fn login(&self, id: u64) -> Option<Arc<Login>> {
         let identities = self.identities();
         let mut logins = identities.logins.iter().filter_map(Weak::upgrade);
         logins.find(|login| login.id == id)
     }
 
-    /// Has a stream told of every token of its principal that runs out, those that do so already included.
-    pub(crate) fn keep_told(&self, answers: &Arc<Answers>, principal: &Arc<Principal>) {
+    /// Registers a stream for expiry warnings about its principal's tokens. Repeats the warnings already given.
+    pub(crate) fn register_for_expiry_warnings(
+        &self,
+        answers: &Arc<Answers>,
+        principal: &Arc<Principal>,
+    ) {
         let logins: Vec<_> = {
             let mut identities = self.identities();
-            identities.told.retain(|(told, _)| told.strong_count() > 0);
-            let told = (Arc::downgrade(answers), Arc::clone(principal));
-            identities.told.push(told);
+            identities
+                .listeners
+                .retain(|(listener, _)| listener.strong_count() > 0);
+            let listener = (Arc::downgrade(answers), Arc::clone(principal));
+            identities.listeners.push(listener);
             let logins = identities.logins.iter().filter_map(Weak::upgrade);
             logins.collect()
         };
         for login in logins {
             if login.is_expiring() {
-                self.tell_expiring(&login, crate::clock::now());
+                self.warn_expiring(&login, crate::clock::now());
             }
         }
     }
@@ -237,8 +243,8 @@ impl Conn {
         Arc::strong_count(login) > 1 + usize::from(remembered)
     }
 
-    /// Tells the client that the token behind something that is open runs out.
-    pub(crate) fn tell_expiring(&self, login: &Arc<Login>, now: TimeMs) {
+    /// Warns the client that the login's token is about to expire, if the login is still in use.
+    pub(crate) fn warn_expiring(&self, login: &Arc<Login>, now: TimeMs) {
         let holder = login.holder().principal;
         let frame = Expiring {
             left_ms: login.left_ms(now),
@@ -247,7 +253,7 @@ impl Conn {
         if !self.is_in_use(login) {
             return;
         }
-        for (answers, principal) in &self.identities().told {
+        for (answers, principal) in &self.identities().listeners {
             if is_same(principal, &holder)
                 && let Some(answers) = answers.upgrade()
             {
@@ -260,10 +266,10 @@ impl Conn {
         self.identities.lock()
     }
 
-    /// Takes one of the connection's subscriptions, and one of those that quotas allow.
+    /// Counts a new subscription against the connection's limit and the quotas.
     ///
     /// # Errors
-    /// The connection has as many as it may, or `quota_exceeded`.
+    /// `limit_exceeded` if the connection has too many subscriptions, or `quota_exceeded`.
     pub(crate) fn open_subscription(
         self: &Arc<Self>,
         used: &Arc<TenantUse>,
@@ -278,7 +284,7 @@ impl Conn {
             .map_err(|_| {
                 Failure::new(
                     Code::LimitExceeded,
-                    "this connection has as many subscriptions as it may",
+                    "this connection has too many subscriptions; close some or open another connection",
                 )
                 .with_reason("subscriptions")
             })?;
@@ -290,7 +296,7 @@ impl Conn {
     }
 }
 
-/// Counts while a subscription is open.
+/// Counts a subscription as open until it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenSubscription {
     conn: Arc<Conn>,

@@ -24,7 +24,7 @@ pub(crate) async fn handle_frame(
     }
     match heard {
         Heard::Publish(binary) => publish::binary(state, binary).await,
-        // Boxed, so that a stream that waits for its next frame does not hold room for the largest request.
+        // Boxed, so that an idle stream does not hold memory for the largest request's future.
         Heard::Request(message) => Box::pin(published::answer(state, message)).await,
         Heard::Extension {
             correlation,
@@ -42,7 +42,7 @@ pub(crate) async fn handle_frame(
         },
         Heard::Refused(refusal) => {
             let ends = refusal.ends;
-            state.answers_refusal(refusal);
+            state.send_refusal(refusal);
             if ends {
                 return ControlFlow::Break(());
             }
@@ -68,7 +68,7 @@ async fn submit_publishes(state: &mut StreamState) {
     }
 }
 
-/// Submits the calls of one turn. Returns when they are on their way, not when they are answered.
+/// Submits the calls of one turn, without waiting for their answers.
 pub(crate) async fn submit_calls(state: &StreamState, calls: Gathered) {
     for (family, turn) in calls.0 {
         match family {

@@ -10,13 +10,14 @@ use felix_wire::message::ShardMoved;
 use felix_wire::negotiate::Ending;
 
 use super::link::{ClientGone, SendStream};
-use super::login::{Login, LoginState, Over};
+use super::login::{Login, LoginEnded, LoginState};
 use super::stream::StreamState;
 use crate::limits::{ENDING_WAIT, SMALL_FRAME_BYTES};
 use crate::logs::cluster::{Cluster, ShardKey};
 use crate::operations::shared::Shared;
 
-/// Sends a reader to the shard's leader. If that is this broker, the client keeps the address at which it reached it.
+/// Redirects a reader to the shard's leader. If this broker is the leader, the address is left out, so that the client
+/// keeps using the one it has.
 pub(crate) fn moved(
     shared: &Shared,
     key: &ShardKey,
@@ -42,29 +43,29 @@ pub(crate) fn moved(
     })
 }
 
-/// What a reader needs to be allowed, asked again whenever a token takes the place of another.
+/// A reader's permission check. It runs again whenever the token is renewed.
 type Needs = Box<dyn Fn(&Principal) -> Result<(), Failure> + Send + Sync>;
 
-/// What a reader rests on.
+/// Tracks whether a reader's login still allows it to read.
 pub(crate) struct ReadAccess {
     login: Arc<Login>,
-    /// How it was at the last look.
+    /// The login's serial at the last check.
     seen: u64,
     needs: Needs,
 }
 
-/// Why a reader may not go on.
+/// Why a reader must stop.
 #[derive(Debug)]
 pub(crate) enum Barred {
-    /// The token ran out: a fresh one may go on where this one stopped.
+    /// The token expired. The client can resume with a new one.
     Expired,
-    /// It was revoked, or the rights are gone.
+    /// The token was revoked, or the renewed token lacks the permission.
     Refused(Failure),
 }
 
 impl ReadAccess {
-    /// On what the stream rests that asked, for as long as the principal is allowed what `needs` asks for. It was allowed
-    /// at the stream's last look.
+    /// Ties a reader to the login of the requesting stream. The caller must have checked that the stream's current
+    /// principal passes `needs`.
     pub(crate) fn on(
         state: &StreamState,
         needs: impl Fn(&Principal) -> Result<(), Failure> + Send + Sync + 'static,
@@ -80,16 +81,17 @@ impl ReadAccess {
         &self.login
     }
 
-    /// As [`Self::look`], for a reader that stops only where it can be resumed: the next look says the same.
-    pub(crate) fn look_ahead(&mut self) -> Result<(), Barred> {
+    /// Like [`Self::check`], but the next check reports the same result again. A reader uses it when it must reach a
+    /// resumable position before it stops.
+    pub(crate) fn peek(&mut self) -> Result<(), Barred> {
         let seen = self.seen;
-        let looked = self.look();
+        let checked = self.check();
         self.seen = seen;
-        looked
+        checked
     }
 
-    /// Looks at it again if it moved. One comparison if it did not.
-    pub(crate) fn look(&mut self) -> Result<(), Barred> {
+    /// Checks the login again if it has changed. Otherwise this costs one comparison.
+    pub(crate) fn check(&mut self) -> Result<(), Barred> {
         let serial = self.login.serial();
         if serial == self.seen {
             return Ok(());
@@ -97,13 +99,15 @@ impl ReadAccess {
         self.seen = serial;
         match self.login.now() {
             LoginState::For(principal) => (self.needs)(&principal).map_err(Barred::Refused),
-            LoginState::Over(Over::Expired) => Err(Barred::Expired),
-            LoginState::Over(over @ Over::Revoked(_)) => Err(Barred::Refused(over.failure())),
+            LoginState::Ended(LoginEnded::Expired) => Err(Barred::Expired),
+            LoginState::Ended(over @ LoginEnded::Revoked(_)) => {
+                Err(Barred::Refused(over.failure()))
+            }
         }
     }
 }
 
-/// Writes whole frames. Once the login is revoked, a client that does not take them soon has its stream cut.
+/// Writes whole frames. After a revocation, the client has `ENDING_WAIT` to read them before the stream is reset.
 pub(crate) async fn write_until_revoked(
     send: &mut (dyn SendStream + 'static),
     login: &Login,
@@ -126,8 +130,8 @@ pub(crate) async fn write_until_revoked(
     })
 }
 
-/// Says the last thing on an event stream, for as long as a client may take to hear it.
-pub(crate) async fn last_words(send: &mut (dyn SendStream + 'static), mut last: Option<Bytes>) {
+/// Writes the last frame and finishes the event stream. Resets the stream if the client does not read in time.
+pub(crate) async fn write_ending(send: &mut (dyn SendStream + 'static), mut last: Option<Bytes>) {
     // A client that is gone needs no ending.
     match tokio::time::timeout(ENDING_WAIT, send.write_all(last.as_mut_slice())).await {
         Ok(_) => send.finish(),
@@ -135,15 +139,15 @@ pub(crate) async fn last_words(send: &mut (dyn SendStream + 'static), mut last: 
     }
 }
 
-/// Resolves once a login was revoked. A token that runs out ends nothing that is on its way.
+/// Resolves when the login is revoked. Expiry does not interrupt a write.
 async fn revoked(login: &Login) {
     match login.is_over().await {
-        Over::Revoked(_) => {}
-        Over::Expired => std::future::pending().await,
+        LoginEnded::Revoked(_) => {}
+        LoginEnded::Expired => std::future::pending().await,
     }
 }
 
-/// Copies runs of small frames together: the transport looks through its list of chunks for every datagram.
+/// Joins consecutive small frames into one chunk, because the transport scans its list of chunks for every datagram.
 pub(crate) fn gather_small(frames: &mut Vec<Bytes>) {
     if frames.len() < 2 {
         return;
@@ -171,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_frames_go_together_and_order_stays() {
+    fn small_frames_are_joined_in_order() {
         let large = Bytes::from(vec![7; SMALL_FRAME_BYTES + 1]);
         let mut frames = vec![
             Bytes::from_static(b"a"),

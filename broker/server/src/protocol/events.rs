@@ -1,4 +1,4 @@
-//! From batches to the frames of an event stream. What every subscriber reads alike is encoded once per batch and
+//! Encodes batches as the frames of an event stream. A frame that is the same for all subscribers is encoded once and
 //! shared.
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use felix_wire::negotiate::{EventForm, Peer};
 
 use crate::logs::mailbox::Delivery;
 
-/// In which form a subscription gets its events.
+/// The encoding of a subscription's events.
 #[derive(Clone, Debug)]
 pub(crate) enum Form {
     /// Binary batches, the same bytes for every subscriber of this form.
@@ -47,7 +47,7 @@ pub(crate) enum NotDeliverable {
     Build(#[from] BuildRefused),
 }
 
-/// What a delivery came to.
+/// The totals of one encoded delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delivered {
     pub(crate) records: u64,
@@ -86,7 +86,7 @@ impl Form {
 /// Appends the frames of one delivery.
 ///
 /// # Errors
-/// When a stored batch does not hold what a batch holds; frames of the batches before it may have been appended.
+/// Fails if a stored batch is malformed. The frames of earlier batches may already be in `out`.
 pub(crate) fn frames(
     form: &Form,
     delivery: &Delivery,
@@ -107,7 +107,7 @@ pub(crate) fn frames(
         } else if let Some(frame) = shared(form, batch, &mut progress)? {
             out.push(frame);
         } else {
-            own(form, batch, &mut progress, out)?;
+            unshared(form, batch, &mut progress, out)?;
         }
     }
     let bytes = out
@@ -122,25 +122,26 @@ pub(crate) fn frames(
     })
 }
 
-/// Where a delivery has come to.
+/// Tracks the position while a delivery is encoded.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// The first offset not dealt with yet.
+    /// The first offset that is not yet encoded or skipped.
     next: Offset,
-    /// Offsets directly below `next` that held nothing.
+    /// How many offsets directly below `next` hold no record.
     skipped: u64,
     records: u64,
 }
 
 impl Progress {
-    /// Passes over offsets that compaction took.
+    /// Skips the offsets below `base`, which compaction removed.
     fn pass(&mut self, base: Offset) {
         self.skipped += base.since(self.next);
         self.next = self.next.max(base);
     }
 }
 
-/// The frame that every subscriber of this form reads alike, when the batch goes out whole and on its own.
+/// Returns the frame that all subscribers of this form share. Returns `None` unless the batch is sent whole, in one
+/// frame, with no gap before it.
 fn shared(
     form: &Form,
     batch: &Batch,
@@ -173,7 +174,7 @@ fn shared(
             if run.base != batch.base || run.end() != batch.end {
                 return Ok(None);
             }
-            // A list of payloads stands for records of one time.
+            // A cached payload list has no timestamps, so cache it only if all records have the same one.
             if matches!(run.times, Times::Same(_)) {
                 batch.native_or(|| run.payloads.clone());
             }
@@ -189,8 +190,8 @@ fn shared(
     Ok(frame.cloned())
 }
 
-/// Frames for one subscriber: of a batch that is cut at the front, has holes, or is sent in an older form.
-fn own(
+/// Encodes frames for one subscriber, when the delivery starts inside the batch, has gaps or uses an older form.
+fn unshared(
     form: &Form,
     batch: &Batch,
     progress: &mut Progress,
@@ -198,7 +199,7 @@ fn own(
 ) -> Result<(), NotDeliverable> {
     let from = progress.next.max(batch.base);
     for run in payloads_from_records(&log(batch)?, from)? {
-        for run in parts(run?)? {
+        for run in split_run(run?)? {
             progress.skipped += run.base.since(progress.next);
             out.push(match form {
                 Form::Shared { offsets, stamps } => {
@@ -228,7 +229,7 @@ fn own(
     Ok(())
 }
 
-/// Whether a list goes into one frame that every client reads, with whatever stands before it.
+/// Whether the payloads, their timestamps and the leading fields fit one frame that every client accepts.
 fn fits(payloads: &Payloads, stamps: bool) -> bool {
     const FIELDS_MAX: usize = 3 * 8;
     let stamps = if stamps {
@@ -239,9 +240,9 @@ fn fits(payloads: &Payloads, stamps: bool) -> bool {
     payloads.bytes.len() + stamps + FIELDS_MAX <= PAYLOAD_BYTES_MAX
 }
 
-/// A run in pieces that fit a frame in every form: JSON takes a third more than the bytes, and a stamp is the most
-/// that is added to a payload. Nearly always it is one piece.
-fn parts(run: Run) -> Result<Vec<Run>, NotDeliverable> {
+/// Splits a run into pieces that fit a frame in every form. JSON adds a third to the size, and a timestamp adds 8 bytes
+/// to each payload. Most runs stay in one piece.
+fn split_run(run: Run) -> Result<Vec<Run>, NotDeliverable> {
     let mut whole = vec![];
     let mut open = vec![run];
     while let Some(run) = open.pop() {
@@ -320,7 +321,7 @@ fn records(
     lost: u64,
 ) -> Result<Bytes, NotDeliverable> {
     let from = progress.next.max(batch.base);
-    // What the broker keeps beside the records (state, idempotency keys, sequences) is no reader's.
+    // Hide the broker's internal data (state, idempotency keys, sequences) from readers.
     let log = match batch.shown() {
         Some(log) => log,
         None => {
@@ -331,14 +332,14 @@ fn records(
     let mut frame = Deliver::head(subscription_id, from.0, progress.skipped, lost, log.len());
     frame.extend_from_slice(log);
     progress.skipped = 0;
-    // As many as there are offsets, unless the batch was compacted.
+    // Every offset holds a record, unless the batch was compacted.
     let held = BatchHeader::parse(log).map_or(0, |header| u64::from(header.records()));
     progress.records += batch.end.since(from).min(held);
     progress.next = batch.end;
     Ok(frame.freeze())
 }
 
-/// The record batch of a batch; of an in-memory stream it is made when the first reader wants it.
+/// Returns the batch in its log format. For an in-memory stream, this is built on first use.
 pub(crate) fn log(batch: &Batch) -> Result<Bytes, NotDeliverable> {
     if let Some(log) = batch.log() {
         return Ok(log.clone());
@@ -356,7 +357,7 @@ pub(crate) fn log(batch: &Batch) -> Result<Bytes, NotDeliverable> {
     Ok(batch.log_or(|| made.freeze()).clone())
 }
 
-/// Milliseconds as they stand in a batch, as microseconds on the wire.
+/// Converts a batch's timestamp in milliseconds to the microseconds that the protocol uses.
 pub(crate) fn micros(timestamp_ms: i64) -> u64 {
     u64::try_from(timestamp_ms)
         .unwrap_or(0)
@@ -385,7 +386,7 @@ mod tests {
         }
     }
 
-    /// A batch of ten records at `base` of which some stay.
+    /// A batch of ten records at `base`, compacted down to the positions in `stay`.
     fn thinned(base: u64, stay: &[u64]) -> Arc<Batch> {
         let payloads: Vec<String> = (base..base + 10).map(|offset| offset.to_string()).collect();
         let list = Payloads::build(payloads.iter().map(String::as_bytes)).unwrap();
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn what_compaction_took_before_between_and_in_batches_is_said_as_skipped() {
+    fn compacted_offsets_before_between_and_inside_batches_are_reported_as_skipped() {
         let delivery = Delivery {
             from: Offset(12),
             batches: vec![
@@ -427,7 +428,7 @@ mod tests {
         for frame in out {
             let mut bytes = BytesMut::from(&frame[..]);
             let Some(Incoming::Published(frame)) = split(&mut bytes, accepts).unwrap() else {
-                panic!("a whole frame");
+                panic!("expected a whole frame");
             };
             let batch = EventBatch::decode(frame.flags, frame.payload).unwrap();
             for (place, event) in batch.events().enumerate() {
@@ -449,13 +450,13 @@ mod tests {
     #[test]
     fn a_run_of_ordinary_size_stays_whole() {
         let small = run(100, 100);
-        assert_eq!(parts(small.clone()).unwrap(), [small]);
+        assert_eq!(split_run(small.clone()).unwrap(), [small]);
     }
 
     #[test]
-    fn a_run_too_large_for_a_frame_is_cut_without_hole_or_repeat() {
+    fn a_run_too_large_for_a_frame_is_split_without_gaps_or_repeats() {
         let large = run(1 << 17, 100);
-        let pieces = parts(large.clone()).unwrap();
+        let pieces = split_run(large.clone()).unwrap();
         assert!(pieces.len() > 1);
         let mut next = large.base;
         let mut times: Vec<i64> = Vec::new();
@@ -467,7 +468,7 @@ mod tests {
             next = piece.end();
             match &piece.times {
                 Times::Each(each) => times.extend(each),
-                Times::Same(_) => unreachable!("the run had times of their own"),
+                Times::Same(_) => unreachable!("each record had its own timestamp"),
             }
         }
         assert_eq!(next, large.end());

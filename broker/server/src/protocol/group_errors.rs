@@ -1,9 +1,9 @@
-//! Gives the refusals of consumer groups their error codes.
+//! Maps the refusals of consumer groups to error codes.
 
 use felix_engine::groups::{GroupRefused, SettleRefused};
 use felix_wire::error::{Code, Failure, Retry};
 
-/// A question that was refused.
+/// The error for a refused group request.
 pub(crate) fn refused(why: GroupRefused) -> Failure {
     let message = why.to_string();
     let invalid = |message| Failure::new(Code::InvalidRequest, message);
@@ -42,7 +42,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
     }
 }
 
-/// A record that was not settled.
+/// The error for a record that could not be settled.
 pub(crate) fn unsettled(why: SettleRefused) -> Failure {
     let message = why.to_string();
     match why {

@@ -11,7 +11,7 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A connection on which the broker can open streams to the client.
 pub(crate) trait Link: Send + Sync {
-    /// The address on this side, where it is known.
+    /// The broker's own address on this connection, if known.
     fn local_ip(&self) -> Option<IpAddr>;
     /// `None` when the connection is lost.
     fn open_uni(&self) -> BoxFuture<'_, Option<Box<dyn SendStream>>>;
@@ -19,25 +19,25 @@ pub(crate) trait Link: Send + Sync {
     fn closed(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The broker's direction of a stream. Dropping it ends the stream after what was written.
+/// The broker's sending half of a stream. Dropping it ends the stream after the data already written.
 pub(crate) trait SendStream: Send + Sync {
-    /// Takes some of the bytes. Returns how many chunks it took whole, and cuts what it took off the next one.
+    /// Writes some of the bytes. Returns how many chunks were written whole, and advances a partly written chunk.
     fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         chunks: &mut [Bytes],
     ) -> Poll<Result<usize, ClientGone>>;
-    /// Ends the stream after what was written.
+    /// Ends the stream after the data already written.
     fn finish(&mut self);
-    /// Ends the stream of a revoked login, and drops what is still on its way.
+    /// Resets the stream of a revoked login, dropping any data that is not yet delivered.
     fn cut(&mut self);
-    /// Resolves when the client has everything, wants no more, or is gone.
+    /// Resolves when the client has received everything, has stopped the stream or has disconnected.
     fn stopped(&self) -> BoxFuture<'static, ()>;
 }
 
 /// The stream cannot be written to any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the client is gone, or takes nothing")]
+#[error("the client has disconnected or stopped reading")]
 pub(crate) struct ClientGone;
 
 impl dyn SendStream {

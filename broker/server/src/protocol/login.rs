@@ -1,8 +1,8 @@
 //! Tracks which token each connection uses, and ends its work when the token expires or is revoked.
 //!
-//! Everything that one connection opened with one token shares a login. It ends when the token runs out or what it
-//! rests on is revoked, and then everything it stands behind ends by itself; a fresh token of the same principal keeps
-//! it. Whoever depends on one compares a number per turn and is woken when it moves.
+//! All streams and subscriptions that one connection opens with one token share a login. When the token expires or is
+//! revoked, the login ends and each of them stops. A new token for the same principal renews the login. Each task
+//! compares the login's serial once per turn, and is woken when it changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,14 +19,14 @@ use super::connection::Conn;
 use crate::limits::{EXPIRY_WARNING_MS_MAX, EXPIRY_WARNING_PAUSE_MS};
 use crate::operations::catalogue::{Holder, Revoked};
 
-/// What one connection opened with one token rests on.
+/// The state of one token on one connection.
 #[derive(Debug)]
 pub(crate) struct Login {
-    /// Its number on the whole broker; never 0.
+    /// Unique on this broker, and never 0.
     pub(crate) id: u64,
     conn: Weak<Conn>,
     registry: Arc<Logins>,
-    /// Moves with every change.
+    /// Increases with every renewal, and when the login ends.
     serial: AtomicU64,
     changed: Notify,
     state: Mutex<State>,
@@ -35,51 +35,49 @@ pub(crate) struct Login {
 #[derive(Debug)]
 struct State {
     holder: Holder,
-    over: Option<Over>,
-    /// Its client was told that the token runs out.
+    over: Option<LoginEnded>,
+    /// Whether the client was warned that the token is about to expire.
     warned: bool,
-    /// When to look at it next, as it is entered among those that are due.
+    /// The login's key in `Inner::due`: the time of its next check, and its id.
     due: Option<(u64, u64)>,
 }
 
 /// Why a login ended. It stays ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Over {
-    /// The token ran out.
+pub(crate) enum LoginEnded {
+    /// The token expired.
     Expired,
-    /// What it rests on was revoked.
+    /// The token was revoked, directly or through its tenant, key or principal.
     Revoked(Revoked),
 }
 
-/// How a login is at one moment.
+/// A snapshot of a login.
 #[derive(Clone, Debug)]
 pub(crate) enum LoginState {
-    /// In force, for this principal.
+    /// Valid for this principal.
     For(Arc<Principal>),
-    /// Ended.
-    Over(Over),
+    Ended(LoginEnded),
 }
 
-impl Over {
-    /// What a client is told.
+impl LoginEnded {
+    /// The error to send to the client.
     pub(crate) fn failure(self) -> Failure {
         match self {
             Self::Expired => Failure::new(
                 Code::Unauthenticated,
-                "the token this stream was opened with has run out",
+                "the token has expired; get a new token",
             )
             .with_reason("token_expired"),
-            Self::Revoked(what) => Failure::new(
-                Code::Revoked,
-                "the token, or what it rests on, was revoked; a token minted later may be welcome",
-            )
-            .with_reason(what.word()),
+            Self::Revoked(what) => {
+                Failure::new(Code::Revoked, "the token was revoked; get a new token")
+                    .with_reason(what.word())
+            }
         }
     }
 }
 
 impl Login {
-    /// Moves whenever anything about it changes.
+    /// A number that increases when the login is renewed or ends.
     pub(crate) fn serial(&self) -> u64 {
         self.serial.load(Ordering::Acquire)
     }
@@ -89,8 +87,8 @@ impl Login {
         self.changed.notified()
     }
 
-    /// Resolves once it has ended. Cancel-safe.
-    pub(crate) async fn is_over(&self) -> Over {
+    /// Resolves once the login has ended. Cancel-safe.
+    pub(crate) async fn is_over(&self) -> LoginEnded {
         loop {
             let changed = self.changed();
             if let Some(over) = self.over() {
@@ -100,48 +98,48 @@ impl Login {
         }
     }
 
-    /// Why it ended, if it did.
-    pub(crate) fn over(&self) -> Option<Over> {
+    /// Why the login ended, if it has.
+    pub(crate) fn over(&self) -> Option<LoginEnded> {
         self.lock().over
     }
 
-    /// How it is now.
+    /// Returns the login's current state.
     pub(crate) fn now(&self) -> LoginState {
         let state = self.lock();
         match state.over {
-            Some(over) => LoginState::Over(over),
+            Some(over) => LoginState::Ended(over),
             None => LoginState::For(Arc::clone(&state.holder.principal)),
         }
     }
 
-    /// Who holds it, or held it last.
+    /// The principal and signing key of the login's latest token.
     pub(crate) fn holder(&self) -> Holder {
         self.lock().holder.clone()
     }
 
-    /// Whether its client knows that it runs out, and has not renewed it.
+    /// Whether the client was warned of the expiry and has not yet renewed the token.
     pub(crate) fn is_expiring(&self) -> bool {
         let state = self.lock();
         state.warned && state.over.is_none()
     }
 
-    /// For how much longer it stands.
+    /// Milliseconds until the login expires.
     pub(crate) fn left_ms(&self, now: TimeMs) -> u64 {
         ends_at(&self.lock().holder.principal).saturating_sub(now.0)
     }
 
-    fn end(&self, over: Over) -> bool {
+    fn end(&self, over: LoginEnded) -> bool {
         let mut state = self.lock();
         if state.over.is_some() {
             return false;
         }
         state.over = Some(over);
         drop(state);
-        self.tell();
+        self.notify();
         true
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         self.serial.fetch_add(1, Ordering::Release);
         self.changed.notify_waiters();
     }
@@ -151,18 +149,19 @@ impl Login {
     }
 }
 
-/// When a token stops being good here, with the leeway that every verifier gives it.
+/// The token's expiry time plus the leeway that every verifier allows.
 fn ends_at(principal: &Principal) -> u64 {
     let leeway = LEEWAY_SECONDS.saturating_mul(1000);
     principal.expires_at_ms.0.saturating_add(leeway)
 }
 
-/// When the client is told: while a third of what is left now is left, and no sooner than it takes to fetch a token.
+/// When to warn the client: with a third of the token's remaining life left, but at most `EXPIRY_WARNING_MS_MAX` before
+/// it expires.
 fn warns_at(principal: &Principal, now: TimeMs) -> u64 {
     let left = principal.expires_at_ms.0.saturating_sub(now.0);
     let ahead = (left / 3).min(EXPIRY_WARNING_MS_MAX);
     let at = principal.expires_at_ms.0.saturating_sub(ahead);
-    // A client that keeps bringing a token that is almost over is not told so at every look.
+    // A client that keeps renewing with an almost expired token must not be warned on every tick.
     at.max(now.0.saturating_add(EXPIRY_WARNING_PAUSE_MS))
 }
 
@@ -176,12 +175,12 @@ pub(crate) struct Logins {
 #[derive(Debug, Default)]
 struct Inner {
     by_tenant: HashMap<TenantId, BTreeMap<u64, Weak<Login>>>,
-    /// By the time at which they are looked at next, in Unix milliseconds, and their numbers.
+    /// Logins by the time of their next check, in Unix milliseconds, and their id.
     due: BTreeMap<(u64, u64), Weak<Login>>,
 }
 
 impl Logins {
-    /// Begins a login of a token that was found good.
+    /// Registers a login for a verified token.
     pub(crate) fn begin(
         self: &Arc<Self>,
         conn: Weak<Conn>,
@@ -211,16 +210,16 @@ impl Logins {
         login
     }
 
-    /// A fresh token of the same principal takes the place of the one before.
+    /// Replaces the login's token with a new one for the same principal.
     ///
     /// # Errors
-    /// Why it ended; it does not begin again.
+    /// Fails if the login has ended. An ended login cannot be renewed.
     pub(crate) fn renew(
         &self,
         login: &Arc<Login>,
         holder: Holder,
         now: TimeMs,
-    ) -> Result<(), Over> {
+    ) -> Result<(), LoginEnded> {
         let at = (warns_at(&holder.principal, now), login.id);
         let mut inner = self.lock();
         let mut state = login.lock();
@@ -235,12 +234,12 @@ impl Logins {
         inner.due.insert(at, Arc::downgrade(login));
         drop(state);
         drop(inner);
-        login.tell();
+        login.notify();
         Ok(())
     }
 
-    /// Ends a login. `false` when it had ended.
-    pub(crate) fn end(&self, login: &Login, over: Over) -> bool {
+    /// Ends a login. Returns `false` if it had already ended.
+    pub(crate) fn end(&self, login: &Login, over: LoginEnded) -> bool {
         self.forget(login);
         login.end(over)
     }
@@ -254,12 +253,12 @@ impl Logins {
         })
     }
 
-    /// Tenants that somebody stands for here.
+    /// The tenants that have a login on this broker.
     pub(crate) fn tenants(&self) -> Vec<TenantId> {
         self.lock().by_tenant.keys().cloned().collect()
     }
 
-    /// Warns clients whose tokens run out, and ends what has run out. Cheap when nothing is due.
+    /// Warns clients whose tokens are about to expire, and ends expired logins. Cheap when nothing is due.
     pub(crate) fn tick(&self, now: TimeMs) {
         for login in self.take_due(now) {
             let (ends, warned) = {
@@ -269,18 +268,18 @@ impl Logins {
             if now.0 >= ends {
                 // Clients are not asked to renew a token that they no longer use.
                 let user = login.conn.upgrade().filter(|conn| conn.is_in_use(&login));
-                if self.end(&login, Over::Expired)
+                if self.end(&login, LoginEnded::Expired)
                     && let Some(conn) = user
                 {
                     conn.shared.metrics.standings_expired.increment(1);
                 }
                 continue;
             }
-            self.enter(&login, ends);
+            self.schedule_check(&login, ends);
             if !warned {
                 login.lock().warned = true;
                 if let Some(conn) = login.conn.upgrade() {
-                    conn.tell_expiring(&login, now);
+                    conn.warn_expiring(&login, now);
                 }
             }
         }
@@ -298,11 +297,11 @@ impl Logins {
         due
     }
 
-    fn enter(&self, login: &Arc<Login>, at_ms: u64) {
+    fn schedule_check(&self, login: &Arc<Login>, at_ms: u64) {
         let at = (at_ms, login.id);
         let mut inner = self.lock();
         let mut state = login.lock();
-        // Renewed meanwhile, it is entered already.
+        // If the login was renewed meanwhile, its next check is already scheduled.
         if state.over.is_none() && state.due.is_none_or(|due| !inner.due.contains_key(&due)) {
             state.due = Some(at);
             inner.due.insert(at, Arc::downgrade(login));
@@ -335,7 +334,7 @@ impl Drop for Login {
     }
 }
 
-/// Whether two tokens speak for the same principal through the same actor.
+/// Whether two tokens have the same principal and the same actor.
 pub(crate) fn is_same(one: &Principal, other: &Principal) -> bool {
     one.tenant == other.tenant && one.subject == other.subject && one.actor == other.actor
 }
@@ -366,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_third_of_what_is_left_before_the_end_it_is_told_and_after_the_leeway_it_is_over() {
+    fn a_login_is_warned_with_a_third_of_its_life_left_and_ends_after_the_leeway() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 90_000);
         logins.tick(TimeMs(59_999));
@@ -377,13 +376,13 @@ mod tests {
         logins.tick(TimeMs(94_999));
         assert_eq!((login.over(), login.serial()), (None, serial));
         logins.tick(TimeMs(95_000));
-        assert_eq!(login.over(), Some(Over::Expired));
+        assert_eq!(login.over(), Some(LoginEnded::Expired));
         assert_ne!(login.serial(), serial);
         assert!(logins.tenants().is_empty());
     }
 
     #[test]
-    fn no_token_is_told_of_more_than_a_minute_before_it_runs_out() {
+    fn the_warning_comes_at_most_a_minute_before_expiry() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 3_600_000);
         logins.tick(TimeMs(3_539_999));
@@ -393,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_standing_has_the_life_of_its_next_token_and_moves() {
+    fn renewal_extends_a_login_and_changes_its_serial() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 90_000);
         logins.tick(TimeMs(60_000));
@@ -407,16 +406,16 @@ mod tests {
         assert_eq!(login.over(), None);
         assert_eq!(login.left_ms(TimeMs(95_000)), 71_000);
         logins.tick(TimeMs(166_000));
-        assert_eq!(login.over(), Some(Over::Expired));
+        assert_eq!(login.over(), Some(LoginEnded::Expired));
     }
 
     #[test]
-    fn what_has_ended_stays_ended() {
+    fn an_ended_login_cannot_be_renewed_or_ended_again() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 90_000);
-        let revoked = Over::Revoked(Revoked::Key);
+        let revoked = LoginEnded::Revoked(Revoked::Key);
         assert!(logins.end(&login, revoked));
-        assert!(!logins.end(&login, Over::Expired));
+        assert!(!logins.end(&login, LoginEnded::Expired));
         let renewed = logins.renew(&login, holder(0, 900_000), TimeMs(1));
         assert_eq!(renewed, Err(revoked));
         logins.tick(TimeMs(95_000));
@@ -425,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_holds_is_forgotten() {
+    fn a_dropped_login_leaves_the_registry() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 90_000);
         let tenant: TenantId = "t".parse().unwrap();
@@ -436,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_woken_by_the_end() {
+    async fn ending_a_login_wakes_a_waiting_task() {
         let logins = Arc::new(Logins::default());
         let login = begun(&logins, 0, 90_000);
         let waiting = tokio::spawn({
@@ -444,7 +443,7 @@ mod tests {
             async move { login.is_over().await }
         });
         tokio::task::yield_now().await;
-        logins.end(&login, Over::Revoked(Revoked::Tenant));
-        assert_eq!(waiting.await.unwrap(), Over::Revoked(Revoked::Tenant));
+        logins.end(&login, LoginEnded::Revoked(Revoked::Tenant));
+        assert_eq!(waiting.await.unwrap(), LoginEnded::Revoked(Revoked::Tenant));
     }
 }

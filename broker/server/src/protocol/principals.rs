@@ -1,4 +1,4 @@
-//! Principals that several connections speak for: a fleet that shares a token costs its permissions once.
+//! Shares one principal among the connections that use the same token, so that its permissions are stored once.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -8,15 +8,14 @@ use parking_lot::Mutex;
 
 use crate::limits::PRINCIPALS_SHARED_MAX;
 
-/// Principals of tokens that verified, by what their tokens are remembered by, while somebody holds them. It spares
-/// memory, never a verification: whoever asks has verified his token himself.
+/// The principals in use, by token digest. This saves only memory: every caller must still verify its token.
 #[derive(Debug, Default)]
 pub(crate) struct Principals {
     known: Mutex<HashMap<[u8; 32], Weak<Principal>>>,
 }
 
 impl Principals {
-    /// The principal as others hold it already, if they do.
+    /// Returns the shared principal for this token, or starts sharing this one.
     pub(crate) fn share(&self, token: [u8; 32], principal: Principal) -> Arc<Principal> {
         let mut known = self.known.lock();
         if let Some(held) = known.get(&token).and_then(Weak::upgrade) {
@@ -49,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn one_token_is_one_principal_while_somebody_holds_it() {
+    fn a_token_shares_one_principal_while_it_is_in_use() {
         let principals = Principals::default();
         let first = principals.share([1; 32], principal("a"));
         let second = principals.share([1; 32], principal("a"));

@@ -42,10 +42,10 @@ pub(super) async fn records(state: &mut StreamState, correlation: u64, frame: Pu
     publish(state, StreamName::Binary(&frame.names), request, form).await;
 }
 
-/// The reply of a JSON publish.
+/// Chooses how to answer a JSON publish. Returns `None` if it asks for no ack.
 ///
 /// # Errors
-/// An ack was asked for without a request id to answer under.
+/// Fails if the publish asks for an ack but has no request id.
 pub(crate) fn json_reply(
     ack: Option<AckMode>,
     request_id: Option<u64>,
@@ -60,7 +60,7 @@ pub(crate) fn json_reply(
     }
 }
 
-/// Submits a publish. Its answer, if it has a `form`, leaves through the stream's answers.
+/// Submits a publish. If `form` is set, the answer is queued on the stream in that form.
 pub(super) async fn publish(
     state: &mut StreamState,
     name: StreamName<'_>,

@@ -7,7 +7,7 @@ use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::negotiate::{Features, Served};
 
-use super::login::{Login, Logins, Over};
+use super::login::{Login, LoginEnded, Logins};
 use super::principals::Principals;
 use super::tunnels::Dialer;
 use crate::limits::PUBLISH_WINDOW;
@@ -36,9 +36,9 @@ impl Service {
         })
     }
 
-    /// Ends everything that a login stands behind.
+    /// Revokes a login, which ends its streams, subscriptions and group memberships.
     pub(crate) fn revoke(&self, login: &Login, revoked: Revoked) {
-        if !self.logins.end(login, Over::Revoked(revoked)) {
+        if !self.logins.end(login, LoginEnded::Revoked(revoked)) {
             return;
         }
         self.shared.metrics.standings_revoked.increment(1);
@@ -48,11 +48,11 @@ impl Service {
             tenant = %holder.tenant,
             principal = %holder.subject,
             what = revoked.word(),
-            "revoked; what was open ends"
+            "a token was revoked; closing its streams and subscriptions"
         );
     }
 
-    /// Ends whatever rests on what a change of the catalogue took away.
+    /// Revokes the logins whose tokens a catalogue change has made invalid.
     pub(crate) fn enforce(&self, before: &Catalogue, after: &Catalogue) {
         for tenant in self.logins.tenants() {
             let (was, is) = (
@@ -61,7 +61,7 @@ impl Service {
             );
             let same = was
                 .zip(is)
-                .is_some_and(|(was, is)| Arc::ptr_eq(was, is) || is_as_good(was, is));
+                .is_some_and(|(was, is)| Arc::ptr_eq(was, is) || keeps_tokens_valid(was, is));
             if same {
                 continue;
             }
@@ -74,12 +74,12 @@ impl Service {
     }
 }
 
-/// Whether every token that rested on a tenant's entry rests on another one as well.
-fn is_as_good(was: &TenantEntry, is: &TenantEntry) -> bool {
+/// Whether the tenant's keys and revocations are unchanged, so that its tokens stay valid.
+fn keeps_tokens_valid(was: &TenantEntry, is: &TenantEntry) -> bool {
     was.keys == is.keys && was.revocations == is.revocations
 }
 
-/// What this build serves, and so advertises.
+/// The flags, features and extensions that this build supports and advertises.
 fn served() -> Served {
     Served {
         flags: Flags::ALL.without(Flags::EVENT_PUBLISHER),

@@ -12,32 +12,32 @@ use super::acks::Responder;
 use super::answers::Answers;
 use super::connection::{Conn, Transport};
 use super::extensions::calls::Gathered;
-use super::login::{Login, LoginState, Over};
+use super::login::{Login, LoginEnded, LoginState};
 use super::tunnels::ClientTunnels;
 use crate::operations::client::Client;
 use crate::operations::publish;
 use crate::operations::quotas::TenantUse;
 use crate::operations::submit::Router;
 
-/// What one authenticated stream knows.
+/// The state of one authenticated stream.
 pub(crate) struct StreamState {
     pub(crate) conn: Arc<Conn>,
     pub(crate) client: Arc<Client>,
     pub(crate) login: Arc<Login>,
-    /// The login's serial at the last look.
+    /// The login's serial at the last check.
     seen: u64,
-    over: Option<Over>,
+    over: Option<LoginEnded>,
     /// A request was refused because the login has ended.
     refused: bool,
     pub(crate) peer: Peer,
     pub(crate) answers: Arc<Answers>,
     /// The width that the client computes its shards with.
     pub(super) width: Option<PublishWidth>,
-    /// Fetches that wait end with this stream.
+    /// Cancelled when the stream ends, which stops its waiting fetches.
     pub(crate) gone: CancellationToken,
     /// Calls that were read in this turn and are not submitted yet.
     pub(crate) calls: Gathered,
-    /// The same for publishes.
+    /// Publishes that were read in this turn and are not submitted yet.
     pub(super) publishes: publish::Gathered<Responder>,
 }
 
@@ -62,7 +62,7 @@ impl StreamState {
             conn: Arc::clone(conn),
             client: Client::new(&conn.shared, login.holder().principal, used, router),
             login,
-            // Looked at before the first frame is carried out.
+            // Forces a check of the login before the first frame is handled.
             seen: u64::MAX,
             over: None,
             refused: false,
@@ -76,14 +76,14 @@ impl StreamState {
     }
 
     /// Reloads the login, and returns why it has ended, if it has.
-    pub(crate) fn check_login(&mut self) -> Option<Over> {
+    pub(crate) fn check_login(&mut self) -> Option<LoginEnded> {
         self.seen = self.login.serial();
         match self.login.now() {
             LoginState::For(principal) if Arc::ptr_eq(&principal, &self.client.principal) => {}
             LoginState::For(principal) => self.client = self.client.renewed(principal),
-            LoginState::Over(over) => self.over = Some(over),
+            LoginState::Ended(over) => self.over = Some(over),
         }
-        if let Some(over @ Over::Revoked(_)) = self.over {
+        if let Some(over @ LoginEnded::Revoked(_)) = self.over {
             self.client.router.revoke(over.failure());
         }
         self.over
@@ -93,7 +93,7 @@ impl StreamState {
         self.seen
     }
 
-    /// What requests are answered with instead of being carried out.
+    /// Returns the error for a new request if the login has ended, and notes that a request was refused.
     pub(crate) fn refusal(&mut self) -> Option<Failure> {
         let over = self.over?;
         self.refused = true;
@@ -104,7 +104,7 @@ impl StreamState {
         self.refused
     }
 
-    pub(crate) fn answers_refusal(&self, refusal: Refusal) {
+    pub(crate) fn send_refusal(&self, refusal: Refusal) {
         let Some(answer) = refusal.answer else { return };
         if refusal.publish {
             self.answers.reserve().fill(answer);

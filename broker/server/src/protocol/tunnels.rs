@@ -17,7 +17,7 @@ use crate::operations::forward::{Opening, Tunnel, Tunnels, extensions};
 
 /// Connects to other brokers. The transport implements it.
 pub(crate) trait Dialer: Debug + Send + Sync {
-    /// Connects and sends `auth`. The token is cancelled when the tunnel has closed.
+    /// Connects and sends `auth`. The cancellation token fires when the tunnel has closed.
     fn dial(&self, broker: BrokerId, auth: Bytes) -> Opening<'_, (Tunnel, CancellationToken)>;
 }
 
@@ -31,7 +31,7 @@ pub(super) struct ClientTunnels {
 struct Open {
     tunnel: Tunnel,
     closed: CancellationToken,
-    /// Of the login, when the tunnel was opened.
+    /// The login's serial when the tunnel was opened.
     serial: u64,
 }
 

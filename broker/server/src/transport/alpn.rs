@@ -1,9 +1,8 @@
 //! Chooses the TLS configuration from the ClientHello.
 //!
-//! A QUIC stack fails the handshake when only one side lists protocols (RFC 9001, section 8.1), and clients of
-//! this protocol come both ways: with `felix/1` and with no list at all. So the choice of a configuration
-//! waits until the ClientHello is complete: it may arrive in several CRYPTO frames, since post-quantum key
-//! shares do not fit one datagram.
+//! A QUIC stack fails the handshake when only one side lists protocols (RFC 9001, section 8.1). Some clients offer
+//! `felix/1` and others send no list, so the broker chooses a configuration only once it has the whole ClientHello.
+//! That may take several CRYPTO frames, because post-quantum key shares do not fit one datagram.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ pub(crate) const CLIENT_PROTOCOL: &[u8] = b"felix/1";
 pub(crate) struct EitherAlpn {
     /// For clients that send no protocol list.
     pub(crate) without: Arc<dyn ServerConfig>,
-    /// For clients that do; lists [`CLIENT_PROTOCOL`] and refuses everything else (alert 120).
+    /// For clients that send one. It accepts only [`CLIENT_PROTOCOL`], and refuses other protocols with alert 120.
     pub(crate) with: Arc<dyn ServerConfig>,
 }
 
@@ -56,7 +55,7 @@ impl ServerConfig for EitherAlpn {
     }
 }
 
-/// A session that has not seen a whole ClientHello yet, and afterwards the one that was chosen.
+/// Buffers the ClientHello until it is complete, then delegates to a session with the chosen configuration.
 struct Undecided {
     config: Arc<EitherAlpn>,
     version: u32,
@@ -77,7 +76,7 @@ impl Undecided {
                 });
             }
             Hello::Protocols => true,
-            // What is no ClientHello is for the TLS library to refuse, with the right alert.
+            // The TLS library refuses a malformed ClientHello with the right alert.
             Hello::NoProtocols | Hello::Other => false,
         };
         let config = if offers {
@@ -172,7 +171,7 @@ impl Session for Undecided {
     }
 }
 
-/// What the bytes so far say about the client's protocol list.
+/// Whether the ClientHello received so far has a protocol list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hello {
     Incomplete,
@@ -185,7 +184,7 @@ enum Hello {
 /// TLS extension number of the protocol list (RFC 7301).
 const EXTENSION_ALPN: u16 = 16;
 
-/// Walks a ClientHello (RFC 8446, section 4.1.2) to its extensions.
+/// Parses a ClientHello (RFC 8446, section 4.1.2) and looks for the ALPN extension.
 fn client_hello_offers_protocols(bytes: &[u8]) -> Hello {
     let mut outer = Cursor(bytes);
     let (Some(kind), Some(length)) = (outer.u8(), outer.u24()) else {
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_protocol_list_is_seen_wherever_it_stands() {
+    fn a_protocol_list_is_found_among_other_extensions() {
         let other = [0, 43, 0, 3, 2, 3, 4];
         let list = [
             0, 16, 0, 10, 0, 8, 7, b'f', b'e', b'l', b'i', b'x', b'/', b'1',

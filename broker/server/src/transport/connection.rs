@@ -14,7 +14,7 @@ use crate::open_connections::Connection;
 use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::service::Service;
 
-/// Close code of a connection on which nobody authenticated in time.
+/// Close code for a connection whose client did not authenticate in time.
 const CLOSE_AUTHENTICATION_TIMEOUT: u32 = 1;
 
 /// Runs `accept_streams` until either side closes the connection, and then waits for its streams.
@@ -89,14 +89,15 @@ async fn accept_streams(conn: &Arc<Conn>, quic: &quinn::Connection) {
     }
 }
 
-/// How many streams of one kind the client may have open. The transport keeps room for each, used or not, so it begins
-/// low and doubles.
+/// How many streams of one kind the client may have open. The transport reserves memory for each allowed stream, so the
+/// allowance starts low and doubles.
 #[derive(Debug)]
 pub(crate) struct Allowance(u32);
 
 impl Allowance {
-    /// The next allowance, once a quarter of this one is in use, so that a burst of requests finds room: a published
-    /// client that runs out opens another connection. `open` may count more than the streams of this kind.
+    /// Doubles the allowance once a quarter of it is in use, and returns the new value. It grows early because a
+    /// published client that runs out of streams opens another connection. `open` may include streams of the other
+    /// kind.
     fn grow(&mut self, open: usize) -> Option<VarInt> {
         if self.0 >= CLIENT_STREAMS_MAX || open < self.0 as usize / 4 {
             return None;
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allowance_doubles_while_a_quarter_of_it_is_used_and_ends_at_the_limit() {
+    fn the_stream_allowance_doubles_at_a_quarter_full_up_to_the_limit() {
         let mut allowance = Allowance(CLIENT_STREAMS_FIRST);
         assert_eq!(allowance.grow(2), None);
         assert_eq!(allowance.grow(3), Some(VarInt::from_u32(24)));

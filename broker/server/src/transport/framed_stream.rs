@@ -1,4 +1,4 @@
-//! Both directions of a client's stream, as frames.
+//! Reads and writes frames on a client's stream.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ impl FramedStream {
         written
     }
 
-    /// The same for as long as the login lasts.
+    /// Like [`Self::write`], but resets the stream if the login is revoked and the client does not read in time.
     pub(super) async fn write_while(&mut self, login: &Login, frames: &mut Vec<Bytes>) -> bool {
         let Some(send) = &mut self.send else {
             frames.clear();
@@ -41,14 +41,14 @@ impl FramedStream {
         inline::run_woken(written).await.is_ok()
     }
 
-    /// Says no more, also not what is on its way.
+    /// Resets the stream, dropping any data that is not yet delivered.
     pub(super) fn cut(&mut self) {
         if let Some(mut send) = self.send.take() {
             send.cut();
         }
     }
 
-    /// Resolves when the client does not want answers any more, or is gone.
+    /// Resolves when the client stops the stream or disconnects.
     pub(super) fn gone(&self) -> impl Future<Output = ()> + Send + use<> {
         let stopped = self.send.as_ref().map(|send| send.stopped());
         async move {
@@ -62,8 +62,8 @@ impl FramedStream {
     pub(super) async fn finish(&mut self) {
         if let Some(mut send) = self.send.take() {
             send.finish();
-            // Dropping the handle before everything is acknowledged would not lose it; waiting here keeps the
-            // connection's task count honest. The connection's end resolves it, too.
+            // Wait until the client has everything, so that the connection's task count includes this stream until
+            // then. Dropping the handle earlier would lose no data. The wait also ends when the connection closes.
             send.stopped().await;
         }
     }

@@ -8,7 +8,7 @@ use felix_wire::frame::{Accepts, FrameRefused, Incoming, split};
 /// Chunks taken from the transport at once: a busy stream has many datagrams waiting.
 const CHUNKS_PER_READ: usize = 16;
 
-/// The client's direction of a stream.
+/// The receiving half of a client's stream.
 #[derive(Debug)]
 pub(crate) enum RecvStream {
     Quic(quinn::RecvStream),
@@ -26,7 +26,7 @@ impl RecvStream {
     }
 }
 
-/// Reads frames; what arrived of the next one stays buffered.
+/// Reads frames, and buffers an incomplete frame until the rest arrives.
 #[derive(Debug)]
 pub(crate) struct Frames {
     recv: RecvStream,
@@ -38,7 +38,7 @@ pub(crate) struct Frames {
 /// Why no further frame comes from a stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FramesEnded {
-    /// The bytes are no frame that is accepted here.
+    /// The bytes are not a frame that this stream accepts.
     #[error(transparent)]
     Refused(#[from] FrameRefused),
     /// The stream ended inside a frame.
@@ -59,24 +59,24 @@ impl Frames {
         }
     }
 
-    /// Changes what is accepted from the next frame on.
+    /// Sets which frames are accepted, starting with the next one.
     pub(crate) fn accept(&mut self, accepts: Accepts) {
         self.accepts = accepts;
     }
 
-    /// A frame that is here already.
+    /// Returns the next frame if it is already buffered.
     pub(crate) fn buffered(&mut self) -> Result<Option<Incoming>, FramesEnded> {
         Ok(split(&mut self.buffer, self.accepts)?)
     }
 
-    /// Waits for more bytes. `false` once the client has finished its side. Cancel-safe: bytes are taken only
-    /// when there is no further wait.
+    /// Waits for more bytes. Returns `false` once the client has finished its side. Cancel-safe: it never awaits after
+    /// taking bytes from the transport.
     pub(crate) async fn fill(&mut self) -> Result<bool, FramesEnded> {
         if self.ended {
             return std::future::pending().await;
         }
         if self.buffer.is_empty() {
-            // A stream that waits keeps no room from what it heard before.
+            // Free the buffer, so that an idle stream holds no memory.
             self.buffer = BytesMut::new();
         }
         let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
@@ -87,7 +87,7 @@ impl Frames {
                 }
                 Ok(true)
             }
-            // A stream that ends before or inside a header has ended cleanly, as published clients read it too.
+            // Ending before or inside a header counts as a clean end. Published clients treat it the same way.
             None if self.buffer.len() <= felix_wire::frame::HEADER_BYTES => {
                 self.ended = true;
                 Ok(false)
@@ -96,7 +96,7 @@ impl Frames {
         }
     }
 
-    /// The next frame, waiting for it. `None` when the client has finished.
+    /// Waits for the next frame. Returns `None` when the client has finished.
     pub(crate) async fn next(&mut self) -> Result<Option<Incoming>, FramesEnded> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -108,7 +108,7 @@ impl Frames {
         }
     }
 
-    /// Tells the client that nothing more is read. Over TCP, dropping both directions does that.
+    /// Tells the client that the broker has stopped reading. Over TCP, dropping both halves does that.
     pub(crate) fn stop(&mut self) {
         if let RecvStream::Quic(quic) = &mut self.recv {
             // A stream that is finished already has nothing to stop.

@@ -16,20 +16,20 @@ use crate::protocol::authenticate;
 use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::dispatch::submit_calls;
 use crate::protocol::extensions::calls::{Caller, Gathered, Outcome};
-use crate::protocol::login::Over;
+use crate::protocol::login::LoginEnded;
 use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
 
-/// A call, and where its answer goes. A sender that is dropped says that the outcome is unknown.
+/// A call and the channel for its answer. If the sender is dropped, the outcome is unknown.
 pub type InProcessCall = (Call, oneshot::Sender<Outcome>);
 
 type Opening<'a> =
     Pin<Box<dyn Future<Output = Result<mpsc::Sender<InProcessCall>, Failure>> + Send + 'a>>;
 
-/// Calls carried out before it is looked at what they rest on.
+/// The most calls that are submitted between two checks of the login.
 const CALLS_PER_TURN: usize = 64;
 
-/// The way into a broker for who lives in its process. The token decides what he may do, as for everybody.
+/// Lets code in the broker's process make calls. A token authorises them, as it does for remote clients.
 #[derive(Clone, Debug)]
 pub struct InProcess {
     service: Arc<Service>,
@@ -40,11 +40,11 @@ impl InProcess {
         Self { service }
     }
 
-    /// Opens a way for calls in the name of a token. Calls are carried out in the order in which they are sent, and
-    /// answered in any. It ends when what the token rests on is revoked.
+    /// Authenticates the token and opens a channel for calls. Calls run in the order they are sent, but may be answered
+    /// in any order. The channel closes when the token is revoked.
     ///
     /// # Errors
-    /// What is wrong with the token, as on any other stream.
+    /// Fails if the token is refused, with the same errors as a network stream.
     pub async fn open(
         &self,
         tenant: &str,
@@ -89,14 +89,14 @@ fn offer() -> Offer {
 
 async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
     let login = Arc::clone(&state.login);
-    let moved = login.changed();
-    tokio::pin!(moved);
-    let mut heard = Vec::with_capacity(CALLS_PER_TURN);
+    let login_changed = login.changed();
+    tokio::pin!(login_changed);
+    let mut received = Vec::with_capacity(CALLS_PER_TURN);
     loop {
         if login.serial() != state.seen() {
-            moved.set(login.changed());
-            if let Some(over @ Over::Revoked(_)) = state.check_login() {
-                // Whoever waits is told so when what he asked is dropped.
+            login_changed.set(login.changed());
+            if let Some(over @ LoginEnded::Revoked(_)) = state.check_login() {
+                // Pending calls fail with this error when they are dropped.
                 state.answers.ends_with(over.failure());
                 return;
             }
@@ -104,27 +104,27 @@ async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
         let full = state.answers.is_full();
         tokio::select! {
             biased;
-            () = &mut moved => {}
+            () = &mut login_changed => {}
             () = state.answers.ready(), if full => {}
-            count = calls.recv_many(&mut heard, CALLS_PER_TURN), if !full => {
+            count = calls.recv_many(&mut received, CALLS_PER_TURN), if !full => {
                 if count == 0 {
                     return;
                 }
             }
         }
-        if heard.is_empty() {
+        if received.is_empty() {
             continue;
         }
-        let gathered = state.gather(heard.drain(..));
+        let gathered = state.gather(received.drain(..));
         Box::pin(submit_calls(&state, gathered)).await;
     }
 }
 
 impl StreamState {
-    /// What was heard, but for what is refused because of the token.
-    fn gather(&mut self, heard: impl Iterator<Item = InProcessCall>) -> Gathered {
+    /// Groups the calls for submission, or fails them if the login has ended.
+    fn gather(&mut self, received: impl Iterator<Item = InProcessCall>) -> Gathered {
         let mut gathered = Gathered::default();
-        for (call, answer) in heard {
+        for (call, answer) in received {
             let caller = Caller::in_process(&self.answers, answer);
             match self.refusal() {
                 Some(failure) => caller.fail(failure),

@@ -23,7 +23,7 @@ struct Task {
     owner: Waker,
 }
 
-/// Whether this thread keeps a driver that it wakes, to run it.
+/// Whether this thread catches a driver that it wakes, in order to run it in place.
 #[derive(Default)]
 enum Catch {
     #[default]
@@ -74,7 +74,7 @@ impl Task {
         Poll::Ready(())
     }
 
-    /// The tokio task is woken if the driver is running elsewhere, and when it has ended.
+    /// Polls the driver on this thread. Wakes its tokio task if the driver is running elsewhere or has ended.
     fn run_here(self: &Arc<Self>) {
         let poll = self.driver.try_lock().map(|mut it| self.poll(&mut it));
         if poll != Some(Poll::Pending) {
@@ -85,7 +85,7 @@ impl Task {
 
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
-        // A thread that is exiting has lost its local variables.
+        // An exiting thread may have destroyed its thread-local variables.
         match CATCH.try_with(RefCell::take).unwrap_or_default() {
             Catch::Off => self.owner.wake_by_ref(),
             Catch::On => CATCH.set(Catch::Caught(self)),
@@ -119,7 +119,8 @@ impl Drop for Owned {
     }
 }
 
-/// Tokio for `quinn`, with its drivers spawned here. The endpoint's driver runs that of the connection it has read for.
+/// A tokio runtime for `quinn` that spawns drivers through this module. When the endpoint's driver reads data for a
+/// connection, it runs that connection's driver in place.
 #[derive(Debug)]
 pub(super) struct Runtime;
 

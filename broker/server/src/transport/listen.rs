@@ -17,14 +17,14 @@ use super::{connection, tcp, tls};
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::protocol::service::Service;
 
-/// What the kernel is asked to buffer per direction; it grants at most its own maximum.
+/// The socket buffer size to request in each direction. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// Handshakes at a time with peers whose address may be forged. Further peers first answer a Retry (RFC 9000 section 8.1), which
-/// costs them a round trip and us no state.
+/// The most concurrent handshakes with peers whose address may be forged. Further peers must first answer a Retry (RFC
+/// 9000, section 8.1), which costs them a round trip and costs the broker no state.
 const UNVALIDATED_HANDSHAKES_MAX: usize = 64;
 
-/// How many free UDP ports are tried for one whose TCP port is free too.
+/// How many free UDP ports to try when looking for a port that is also free for TCP.
 const FREE_PORT_TRIES: usize = 20;
 
 /// Decides which connections are served. QUIC and TCP share its limits.
@@ -55,7 +55,7 @@ impl Admission {
     /// Returns the id of a new connection and its slot, or counts a refusal.
     pub(super) fn admit(&self, remote: SocketAddr) -> Option<(u64, Slot<IpAddr>)> {
         let (shared, config) = (&self.service.shared, &self.service.shared.config);
-        // A mapped address counts as the address it maps.
+        // An IPv4-mapped IPv6 address counts as its IPv4 address.
         let ip = remote.ip().to_canonical();
         let slot = self
             .slots
@@ -68,10 +68,10 @@ impl Admission {
     }
 }
 
-/// Opens the QUIC endpoint. For port 0, it finds one whose TCP port is free too, and returns that listener.
+/// Opens the QUIC endpoint. For port 0, it picks a port that is also free for TCP, and returns the TCP listener too.
 ///
 /// # Errors
-/// When the address is taken or not ours.
+/// Fails if the address is in use or does not belong to this host.
 pub(crate) fn open(
     listen: SocketAddr,
     configs: &ServerConfigs,
@@ -106,7 +106,7 @@ fn open_quic(listen: SocketAddr, configs: &ServerConfigs) -> io::Result<Endpoint
     )
 }
 
-/// Takes QUIC connections until the endpoint is closed.
+/// Accepts QUIC connections until the endpoint is closed.
 pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
     let shared = &admission.service.shared;
     let limit = shared
@@ -129,13 +129,13 @@ pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
         let config = admission.configs.for_peer(remote.ip());
         let service = Arc::clone(&admission.service);
         admission.tasks.spawn(async move {
-            shake_hands(incoming, config, id, service, permit).await;
+            run_handshake(incoming, config, id, service, permit).await;
             drop(slot);
         });
     }
 }
 
-async fn shake_hands(
+async fn run_handshake(
     incoming: Incoming,
     config: Arc<quinn::ServerConfig>,
     id: u64,

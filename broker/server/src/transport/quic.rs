@@ -51,7 +51,7 @@ impl SendStream for quinn::SendStream {
     }
 }
 
-/// The names in the certificate that a client presented, which the handshake found good. `None` when it presented none.
+/// Returns the names in the client's verified certificate, or `None` if it presented no certificate.
 pub(super) fn presented(quic: &Connection) -> Option<CertificateNames> {
     let identity = quic.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
@@ -98,7 +98,7 @@ mod tests {
         }
     }
 
-    /// A listener that trusts one authority for clients, and what connects to it.
+    /// A listener that trusts one authority for client certificates.
     struct World {
         endpoint: Endpoint,
         address: SocketAddr,
@@ -123,7 +123,7 @@ mod tests {
         }
 
         /// Connects with this certificate. Returns the names that the server sees, or the handshake error.
-        async fn meet(
+        async fn connect(
             &self,
             client: Option<&Identity>,
         ) -> Result<Option<CertificateNames>, ConnectionError> {
@@ -148,9 +148,9 @@ mod tests {
                 .unwrap();
             let client = tokio::spawn(connecting);
             let accepted = self.endpoint.accept().await.unwrap().await;
-            let met = accepted.map(|connection| presented(&connection));
+            let names = accepted.map(|connection| presented(&connection));
             drop(client.await.unwrap());
-            met
+            names
         }
     }
 
@@ -166,34 +166,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_counts_only_where_the_certificate_names_its_principal_or_actor() {
+    async fn a_token_is_accepted_only_if_the_certificate_names_its_principal_or_actor() {
         let (authority, roots) = Authority::new();
         let world = World::new(&roots, false);
         let gateway = authority.issue("felix:principal:p:gateway");
-        let names = world.meet(Some(&gateway)).await.unwrap();
+        let names = world.connect(Some(&gateway)).await.unwrap();
         check(names.as_ref(), &principal("p:gateway", None)).unwrap();
         check(names.as_ref(), &principal("p:alice", Some("p:gateway"))).unwrap();
         let stolen = check(names.as_ref(), &principal("p:alice", None)).unwrap_err();
         assert_eq!(stolen.code(), Some(Code::Unauthenticated));
         assert_eq!(stolen.reason(), Some("token_not_of_certificate"));
-        // Without a certificate nothing is bound to it.
-        let nameless = world.meet(None).await.unwrap();
+        // Without a certificate, any token passes the check.
+        let nameless = world.connect(None).await.unwrap();
         assert_eq!(nameless, None);
         check(nameless.as_ref(), &principal("p:alice", None)).unwrap();
     }
 
     #[tokio::test]
-    async fn a_certificate_that_is_demanded_must_be_there_and_of_the_right_authority() {
+    async fn a_required_certificate_must_come_from_the_trusted_authority() {
         let (authority, roots) = Authority::new();
         let world = World::new(&roots, true);
-        assert!(world.meet(None).await.is_err());
+        assert!(world.connect(None).await.is_err());
         let (stranger, _) = Authority::new();
         let strange = stranger.issue("felix:principal:p:gateway");
-        assert!(world.meet(Some(&strange)).await.is_err());
+        assert!(world.connect(Some(&strange)).await.is_err());
         let right = authority.issue("felix:principal:p:gateway");
-        assert!(world.meet(Some(&right)).await.unwrap().is_some());
-        // Where one may be left out, one of another authority is refused all the same.
+        assert!(world.connect(Some(&right)).await.unwrap().is_some());
+        // An untrusted certificate is refused even when certificates are optional.
         let lenient = World::new(&roots, false);
-        assert!(lenient.meet(Some(&strange)).await.is_err());
+        assert!(lenient.connect(Some(&strange)).await.is_err());
     }
 }

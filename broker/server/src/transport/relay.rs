@@ -1,6 +1,6 @@
-//! Connects a client to another broker, for clients that reach only this one.
+//! Relays a client's connection to another broker, for clients that can reach only this one.
 //!
-//! The client does TLS with that broker and logs in there, so this one sees and decides nothing.
+//! The client runs TLS with the other broker and logs in there, so this broker cannot read or authorise its requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ pub(super) async fn serve(
     };
     let relayed = async {
         let mut broker = timeout(AUTHENTICATION_TIMEOUT, TcpStream::connect(&address)).await??;
-        // Some tokens count only on loopback, so a client elsewhere must not appear to be there.
+        // Some tokens are valid only over loopback, so a remote client must not appear to be local.
         if is_loopback(broker.local_addr()?) && !is_loopback(conn.remote) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }

@@ -12,10 +12,10 @@ use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
 use crate::protocol::dispatch::{end_turn, handle_frame};
 use crate::protocol::link::SendStream;
-use crate::protocol::login::Over;
+use crate::protocol::login::LoginEnded;
 use crate::protocol::stream::StreamState;
 
-/// Serves one stream. `send` is absent on a stream that only the client may write.
+/// Serves one stream. `send` is `None` for a unidirectional stream.
 pub(crate) async fn serve(conn: Arc<Conn>, send: Option<Box<dyn SendStream>>, recv: RecvStream) {
     let Ok(permit) = Arc::clone(&conn.unknown).acquire_owned().await else {
         return;
@@ -33,11 +33,11 @@ pub(crate) async fn serve(conn: Arc<Conn>, send: Option<Box<dyn SendStream>>, re
     );
     let opened = opened.await;
     drop(permit);
-    // Otherwise it was refused, is gone, or was silent for too long.
+    // Otherwise the client was refused, has disconnected or has timed out.
     if let Ok(Some(mut state)) = opened {
         wire.frames.accept(session.accepts());
-        let ran = run(&mut state, &session, &mut wire).await;
-        if ran == Ran::Revoked {
+        let exit = run(&mut state, &session, &mut wire).await;
+        if exit == Exit::Revoked {
             let last = end_revoked(&mut state, &mut wire);
             if tokio::time::timeout(ENDING_WAIT, last).await.is_err() {
                 wire.cut();
@@ -68,7 +68,7 @@ async fn open(
                 }
                 let state = StreamState::new(conn, login, used, grant.peer);
                 if grant.peer.extensions.contains(Extension::Reauth) {
-                    conn.keep_told(&state.answers, &state.client.principal);
+                    conn.register_for_expiry_warnings(&state.answers, &state.client.principal);
                 }
                 if grant.peer.extensions.contains(Extension::Goaway) {
                     conn.warn_before_exit();
@@ -81,51 +81,51 @@ async fn open(
             }
         },
         Heard::Refused(Refusal { answer, .. }) => answer,
-        // Before `auth` a session hears nothing else.
+        // A session yields no requests before `auth`.
         Heard::Publish(_) | Heard::Request(_) | Heard::Extension { .. } => None,
     };
     wire.write(&mut answer.into_iter().collect()).await;
     None
 }
 
-/// How a stream came to its end.
+/// Why a stream ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ran {
-    /// Everything is said, or nobody is there any more.
-    Out,
-    /// What it rests on was revoked.
+enum Exit {
+    /// All answers were sent, or the stream broke.
+    Closed,
+    /// The stream's token was revoked.
     Revoked,
 }
 
-async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream) -> Ran {
+async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream) -> Exit {
     let mut out = Vec::new();
     let mut finished = false;
     let mut ending = false;
-    // Nobody reads a stream any more that has said all it will, but its client may still go away.
+    // After the client finishes its side, the broker stops reading. This future then notices if the client leaves.
     let gone = wire.gone();
     tokio::pin!(gone);
     let login = Arc::clone(&state.login);
-    let moved = login.changed();
-    tokio::pin!(moved);
+    let login_changed = login.changed();
+    tokio::pin!(login_changed);
     loop {
-        // One comparison a turn, however many requests it holds.
+        // Check the login once per turn, not once per request.
         if login.serial() != state.seen() {
-            moved.set(login.changed());
-            if let Some(Over::Revoked(_)) = state.check_login() {
-                return Ran::Revoked;
+            login_changed.set(login.changed());
+            if let Some(LoginEnded::Revoked(_)) = state.check_login() {
+                return Exit::Revoked;
             }
         }
         while !ending && !state.answers.is_full() {
             match wire.frames.buffered() {
                 Ok(Some(frame)) => ending = handle_frame(state, session, frame).await.is_break(),
                 Ok(None) => {
-                    // What came with the request that was refused is refused as well.
+                    // End only now, so that the requests buffered with a refused one get a refusal too.
                     ending = state.has_refused();
                     break;
                 }
                 Err(error) => {
                     if let FramesEnded::Refused(why) = error {
-                        state.answers_refusal(session.unreadable(why));
+                        state.send_refusal(session.unreadable(why));
                     }
                     ending = true;
                 }
@@ -134,36 +134,36 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
         end_turn(state).await;
         let taken = state.answers.take(&mut out);
         if !out.is_empty() && !wire.write_while(&login, &mut out).await {
-            return Ran::Out;
+            return Exit::Closed;
         }
         if taken.is_err() || ((ending || finished) && state.answers.is_idle()) {
             // A client takes the end of the stream to mean that its unacknowledged publishes have reached their shards.
             state.client.router.settle().await;
-            return Ran::Out;
+            return Exit::Closed;
         }
         tokio::select! {
             biased;
             () = state.answers.ready() => {}
-            () = &mut moved => {}
-            () = &mut gone, if finished => return Ran::Out,
+            () = &mut login_changed => {}
+            () = &mut gone, if finished => return Exit::Closed,
             more = wire.frames.fill(), if !ending && !finished && !state.answers.is_full() => {
                 match more {
                     Ok(true) => {}
                     Ok(false) => finished = true,
-                    Err(_) => return Ran::Out,
+                    Err(_) => return Exit::Closed,
                 }
             }
         }
     }
 }
 
-/// Says why the stream ends, once what was accepted on it is answered.
+/// Sends the answers to accepted requests, then the revocation error.
 async fn end_revoked(state: &mut StreamState, wire: &mut FramedStream) {
     let Some(over) = state.login.over() else {
         return;
     };
     state.answers.ends_with(over.failure());
-    // Polls and fetches that wait are taken back.
+    // Cancel waiting polls and fetches.
     state.client.polls.end();
     state.gone.cancel();
     let mut out = Vec::new();
@@ -182,11 +182,11 @@ async fn end_revoked(state: &mut StreamState, wire: &mut FramedStream) {
             state.answers.ready().await;
         }
     };
-    // What waits for records may wait for long: the last word is said without it.
+    // A request may wait a long time for records. After the timeout, send the error without its answer.
     match tokio::time::timeout(ENDING_WAIT / 2, settled).await {
         Ok(true) => {}
         Ok(false) => return,
-        // Behind a part of a frame nothing can be said.
+        // A frame may be half written, so no other frame can follow it.
         Err(_) if !written => return wire.cut(),
         Err(_) => out.clear(),
     }

@@ -30,7 +30,7 @@ use crate::protocol::link::{BoxFuture, ClientGone, Link, SendStream};
 const BACKLOG: i32 = 1024;
 /// Accepting fails while the process has no file descriptor left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// What a client may send before it reads that its handshake failed.
+/// The most bytes to read and discard after a failed handshake, while the client has yet to see the alert.
 const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 const LIMITS: ServerLimits = ServerLimits {
@@ -57,9 +57,10 @@ pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Takes connections for ever. Each needs a file descriptor, so at most `sockets` are open.
+/// Accepts connections for ever. Each needs a file descriptor, so at most `sockets` are open at once.
 pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, sockets: usize) {
-    // Other brokers count relays as connections from this machine, and its adapters need some of those too.
+    // Other brokers count relays against their limit for this machine's address. The adapters on this machine share
+    // that limit, so relays get only half of it.
     let relays = admission.service.shared.config.connections_per_ip / 2;
     let relays = Arc::new(Semaphore::new(relays.min(sockets / 4)));
     let sockets = Arc::new(Semaphore::new(sockets));
@@ -101,7 +102,7 @@ async fn serve(
     relays: Arc<Semaphore>,
 ) {
     let (service, shared) = (&admission.service, &admission.service.shared);
-    let handshake = Box::pin(shake_hands(socket, admission.configs.for_tcp()));
+    let handshake = Box::pin(run_handshake(socket, admission.configs.for_tcp()));
     let handshake = timeout(AUTHENTICATION_TIMEOUT, handshake);
     let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
         Some(Ok(Ok(accepted))) => accepted,
@@ -136,7 +137,7 @@ async fn serve(
     serve_until_closed(id, &conn, connection, accept_streams).await;
 }
 
-async fn shake_hands(
+async fn run_handshake(
     socket: TcpStream,
     config: Arc<rustls::ServerConfig>,
 ) -> io::Result<(TcpLink, Option<CertificateNames>)> {

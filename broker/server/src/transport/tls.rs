@@ -32,7 +32,7 @@ impl ClientRoots {
 #[derive(Debug)]
 pub(crate) struct ServerConfigs(Reloading<Configs>);
 
-/// The configurations for one certificate. Over QUIC, loopback peers get large datagrams at once.
+/// The configurations for one certificate. Over QUIC, loopback peers get large datagrams from the start.
 #[derive(Clone, Debug)]
 struct Configs {
     loopback: Arc<ServerConfig>,
@@ -116,7 +116,7 @@ impl Configs {
     }
 }
 
-/// Largest datagram on loopback: ten of them fit the 64 KiB of one segmented send, which quinn fixes at ten.
+/// The largest datagram on loopback. `quinn` puts up to ten datagrams in one segmented send, which must fit 64 KiB.
 const LOOPBACK_MTU: u16 = 4096;
 
 fn transport(loopback: bool, send_window: u64) -> TransportConfig {
@@ -133,8 +133,8 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
     if loopback {
         config.initial_mtu(LOOPBACK_MTU);
     }
-    // Ordinary loss must not be read as a black hole for long (a bulk transfer would go on in 1200-byte
-    // datagrams): probing starts again after a short pause.
+    // Ordinary packet loss can look like a black hole, which drops a bulk transfer to 1200-byte datagrams. Probe for
+    // the MTU again after a short pause.
     let mut discovery = MtuDiscoveryConfig::default();
     discovery
         .upper_bound(LOOPBACK_MTU)
@@ -146,8 +146,8 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
 /// Endpoint settings: accept larger datagrams than the default of 1472 bytes.
 pub(crate) fn endpoint_config() -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    // Twice what this side ever sends; the receive buffers grow with it. The value is within 1200..=65527, so it
-    // is always accepted.
+    // This is twice the largest datagram that the broker sends, and the receive buffers scale with it. The call cannot
+    // fail, because the value is within 1200..=65527.
     let _ = config.max_udp_payload_size(8192);
     config
 }

@@ -34,10 +34,10 @@ use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
 use crate::protocol::tunnels::Dialer;
 
-/// Tunnels that one broker keeps open. Each takes a socket.
+/// The most tunnels that one broker keeps open. Each uses a socket.
 const TUNNELS_MAX: usize = 8192;
 
-/// Requests that wait for one tunnel's socket. Each may be as large as a frame.
+/// The most requests queued for one tunnel. Each may be as large as a frame.
 const QUEUED_MAX: usize = 16;
 
 /// Bytes that are read or gathered for writing at a time.
@@ -46,7 +46,7 @@ const BUFFER_BYTES: usize = 32 * 1024;
 /// How often a tunnel checks that its peer is still there. A paused or cut-off peer closes nothing.
 const PEER_CHECK: Duration = Duration::from_millis(250);
 
-/// A tunnel without requests is closed by its dialler after this long, and by the other end after twice as long.
+/// The dialling broker closes an idle tunnel after this long. The other broker waits twice as long.
 const IDLE: Duration = Duration::from_secs(60);
 
 const ACCEPTS: Accepts = Accepts {

@@ -1,4 +1,4 @@
-//! Caches and counters as the `requests` extension asks for them: many calls in a turn, answered in any order.
+//! Serves the `requests` extension's calls for caches and counters. A turn has many calls, answered in any order.
 
 use std::sync::Arc;
 
@@ -22,17 +22,17 @@ use crate::operations::cache::{Of, shard_of};
 use crate::operations::client::Client;
 use crate::operations::permissions::check_cache;
 
-/// Bytes of values in one page of a list or of many keys: well below a frame.
+/// The most bytes of values in one page of a list or a multi-key get. This is well below the frame limit.
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
 
-/// What the values of many keys may take before it is known that they fit a page.
+/// The most bytes that a multi-key get reads at once, before it checks whether they fit the page.
 const AHEAD_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What was asked, as far as the answer must know.
+/// The kind of a call, which decides the form of its reply.
 #[derive(Debug)]
 enum Kind {
     Get,
-    /// With the key, which a refusal names.
+    /// Keeps the key for the version mismatch error.
     Put(Text),
     Delete(Text),
     Add,
@@ -42,10 +42,10 @@ enum Kind {
     ListCounters,
 }
 
-/// A call as the cache takes it.
+/// A decoded cache call.
 enum Call {
     One(CacheOp, Kind),
-    /// With its shard, unless it spans all.
+    /// Lists one shard, or all shards for `None`.
     List(CacheOp, Kind, Option<u32>),
     GetMany(CacheGetMany),
 }
@@ -53,7 +53,7 @@ enum Call {
 /// Carries out a turn's calls on one cache.
 pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
     let id = client.cache_id(names.tenant(), names.namespace(), names.stream());
-    // Looked up for the first call that is allowed, so that others do not learn whether it exists.
+    // Look the cache up only for an authorised call, so that an unauthorised client cannot learn whether it exists.
     let mut found = None;
     let mut batch = Vec::with_capacity(requests.len());
     for (ask, caller) in requests {
@@ -112,7 +112,7 @@ fn allow(client: &Client, id: &CacheId, call: Call) -> Result<Call, Failure> {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "calls of other families are never handed over here"
+    reason = "dispatch sends only this family's calls here"
 )]
 fn decode(ask: Ask) -> Result<Call, Failure> {
     Ok(match ask {
@@ -179,7 +179,12 @@ fn decode(ask: Ask) -> Result<Call, Failure> {
             };
             Call::List(op, Kind::ListCounters, list.shard)
         }
-        _ => return Err(Failure::new(Code::InvalidRequest, "not a call of a cache")),
+        _ => {
+            return Err(Failure::new(
+                Code::InvalidRequest,
+                "the call is not a cache call",
+            ));
+        }
     })
 }
 
@@ -259,11 +264,11 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
             | CacheAnswer::Deleted(_)
             | CacheAnswer::Unmet { .. }
             | CacheAnswer::Sum { .. },
-        ) => return Err(out_of_turn().into()),
+        ) => return Err(mismatched_answer().into()),
     })
 }
 
-/// The values of many keys, a few at a time, so that a page of large values is not read many times over.
+/// Reads many keys, a few at a time, so that it does not read far more large values than fit a page.
 async fn get_many(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
@@ -314,7 +319,7 @@ async fn get_some(
             | CacheAnswer::Put { .. }
             | CacheAnswer::Deleted(_)
             | CacheAnswer::Unmet { .. }
-            | CacheAnswer::Sum { .. } => return Err(out_of_turn().into()),
+            | CacheAnswer::Sum { .. } => return Err(mismatched_answer().into()),
         }
     }
     Ok(found)
@@ -325,9 +330,12 @@ fn got(slots: Vec<Slot>) -> Result<Reply, Refused> {
     Ok(Reply::CacheGetMany(CacheGotMany { slots }))
 }
 
-/// An answer that belongs to another op.
-fn out_of_turn() -> Failure {
-    Failure::new(Code::Internal, "the cache answered out of turn")
+/// The error for an answer that does not match the operation.
+fn mismatched_answer() -> Failure {
+    Failure::new(
+        Code::Internal,
+        "the cache's answer does not match the request",
+    )
 }
 
 fn too_long(error: &dyn std::fmt::Display) -> Failure {

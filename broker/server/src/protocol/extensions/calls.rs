@@ -1,6 +1,6 @@
-//! Calls of the `requests` extension: gathered for one turn, handed over object by object, answered in any order.
+//! Gathers one turn's calls of the `requests` extension by stream or cache. Calls are answered in any order.
 //!
-//! A call costs no task. Whoever carries it out keeps its [`Caller`] and answers from wherever it is done.
+//! A call needs no task of its own. Its [`Caller`] travels with it, and the thread that completes the call answers it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::protocol::answers::Answers;
 
-/// Where the answer to one call goes. A caller that is dropped tells the client that the outcome is unknown.
+/// Answers one call. Dropping it unanswered tells the client that the outcome is unknown.
 #[derive(Debug)]
 pub(crate) struct Caller {
     answers: Arc<Answers>,
@@ -24,13 +24,13 @@ pub(crate) struct Caller {
 
 #[derive(Debug)]
 enum To {
-    /// Into the frame with this number.
+    /// A reply frame with this correlation id.
     Stream(u64),
-    /// To somebody in this process.
+    /// A channel to a caller in this process.
     InProcess(Option<oneshot::Sender<Outcome>>),
 }
 
-/// What became of a call.
+/// The result of a call.
 pub(crate) type Outcome = Result<Reply, Refused>;
 
 impl Caller {
@@ -43,7 +43,7 @@ impl Caller {
         }
     }
 
-    /// One in this process.
+    /// Creates the caller for an in-process call.
     pub(crate) fn in_process(answers: &Arc<Answers>, answer: oneshot::Sender<Outcome>) -> Self {
         answers.call_begins();
         Self {
@@ -63,7 +63,7 @@ impl Caller {
         self.answer(Err(failure.into()));
     }
 
-    /// Answers a fetch: the batches leave from where they are.
+    /// Answers a fetch without copying the batches.
     pub(crate) fn answer_fetch(mut self, head: FetchHead, batches: Vec<Bytes>) {
         let To::Stream(correlation) = self.to else {
             return self.answer(Ok(head.with(batches)));
@@ -88,7 +88,7 @@ impl Caller {
             To::Stream(correlation) => *correlation,
             To::InProcess(answer) => {
                 if let Some(answer) = answer.take() {
-                    // Whoever does not wait any more needs no answer.
+                    // Sending fails only if the caller has stopped waiting.
                     let _ = answer.send(outcome);
                 }
                 return self.answers.call_ends_in_process();
@@ -98,7 +98,7 @@ impl Caller {
             let refused = match outcome {
                 Ok(reply) => match reply.encode_into(correlation, replies) {
                     Ok(()) => return,
-                    // Pages are cut well below a frame, so this is one value that no frame can carry.
+                    // Pages stay well below the frame limit, so this is a single value that is too large for a frame.
                     Err(error) => Failure::new(Code::LimitExceeded, error.to_string()).into(),
                 },
                 Err(refused) => refused,
@@ -111,19 +111,24 @@ impl Caller {
 impl Drop for Caller {
     fn drop(&mut self) {
         if !self.answered {
-            let unknown = || Failure::new(Code::Unacknowledged, "the broker stopped waiting");
+            let unknown = || {
+                Failure::new(
+                    Code::Unacknowledged,
+                    "the broker stopped waiting; the outcome is unknown",
+                )
+            };
             let failure = self.answers.ending().unwrap_or_else(unknown);
             self.send(Err(failure.into()));
         }
     }
 }
 
-/// Calls on one object, in the order in which they came.
+/// The calls on one stream or cache, in the order they arrived.
 #[derive(Debug)]
 pub(crate) struct Turn {
     /// Tenant, namespace, and the stream or cache.
     pub(crate) names: Names,
-    /// What is asked, and by whom.
+    /// Each request, with the caller that answers it.
     pub(crate) requests: Vec<(Ask, Caller)>,
 }
 
@@ -208,11 +213,11 @@ impl Family {
 pub(crate) struct Gathered(pub(crate) Vec<(Family, Turn)>);
 
 impl Gathered {
-    /// Adds a call behind those that came before it.
+    /// Adds a call after the earlier calls of its family on the same stream or cache.
     pub(crate) fn push(&mut self, call: Call, caller: Caller) {
         let Call { names, ask } = call;
         let family = Family::of(&ask);
-        // A stream talks to few objects at a time, most often to the one of the call before.
+        // Search from the end: a client uses few objects at a time, most often that of its previous call.
         let same = self
             .0
             .iter_mut()
@@ -227,7 +232,6 @@ impl Gathered {
         }
     }
 
-    /// Whether there is nothing to hand over.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -254,7 +258,7 @@ mod tests {
         })
     }
 
-    /// What was answered, by correlation.
+    /// Takes the queued answers, with their correlation ids.
     fn taken(answers: &Answers) -> Vec<(u64, Answer)> {
         let mut out = Vec::new();
         answers.take(&mut out).unwrap();

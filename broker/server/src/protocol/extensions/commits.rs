@@ -1,4 +1,4 @@
-//! The binary calls `commit`, `state get` and `state list`.
+//! Serves the binary calls `commit`, `state get` and `state list`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::calls::{Caller, Turn};
 use crate::operations::client::Client;
 use crate::operations::commit::{self, Answer, Op, Refused, Value, call};
 
-/// Carries out the calls on one stream that came in one turn. Commits are on their way when it returns, in their order.
+/// Runs one turn's calls on one stream. When it returns, the commits have been submitted in order.
 pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
     let Turn { names, requests } = turn;
     let id = client.stream_id(names.tenant(), names.namespace(), names.stream());
@@ -29,7 +29,7 @@ pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "calls of other families are never handed over here"
+    reason = "dispatch sends only this family's calls here"
 )]
 async fn one(client: &Arc<Client>, id: &StreamId, ask: Ask, caller: Caller) {
     match ask {
@@ -65,7 +65,7 @@ async fn commit(client: &Arc<Client>, id: &StreamId, ask: Commit, caller: Caller
         Ok(op) => op,
         Err(failure) => return caller.fail(failure),
     };
-    // A mismatch is told by the key's name.
+    // Keep the keys, because a version mismatch error names its key.
     let keys: Vec<_> = op
         .preconditions
         .iter()
@@ -80,7 +80,7 @@ async fn commit(client: &Arc<Client>, id: &StreamId, ask: Commit, caller: Caller
 
 fn op(ask: Commit) -> Result<CommitOp, Failure> {
     let conditions = ask.preconditions.unwrap_or_default();
-    // Before memory is taken for each of them.
+    // Check the counts before allocating memory for each item.
     if ask.changes.len() > CHANGES_MAX || conditions.len() > PRECONDITIONS_MAX {
         let message = format!(
             "{} changes and {} preconditions are over the limits of {CHANGES_MAX} and {PRECONDITIONS_MAX}",
@@ -114,7 +114,7 @@ fn op(ask: Commit) -> Result<CommitOp, Failure> {
     })
 }
 
-/// Reads may have to go to the disk, so they do not hold up the calls behind them.
+/// Runs a read on its own task, so that disk access does not delay later calls.
 fn read(client: &Arc<Client>, id: &StreamId, op: Op, caller: Caller) {
     let (client, id) = (Arc::clone(client), id.clone());
     tokio::spawn(async move {
@@ -158,7 +158,7 @@ fn reply(answer: Answer) -> Result<Reply, WireRefused> {
     })
 }
 
-/// Every way in takes text for a state key.
+/// Converts a state key to text. Every protocol accepts only text keys, so this should not fail.
 fn text(key: &[u8]) -> Result<Text, WireRefused> {
     let text = std::str::from_utf8(key).map_err(|_| {
         Failure::new(Code::Internal, "a state key is not text").with_retry(Retry::Fatal)

@@ -16,7 +16,7 @@ use felix_wire::extension::requests::{
 
 use crate::protocol::group_errors::{refused, unsettled};
 
-/// In which form a call is answered, with what the answer repeats of it.
+/// The kind of reply that a call gets, with the request fields that the reply repeats.
 pub(crate) enum Form {
     Polled,
     Claimed,
@@ -42,14 +42,14 @@ pub(crate) enum Form {
         reply: fn(Scheduled) -> Reply,
     },
     Cancelled,
-    /// The shard after this one, if the listing goes on there.
+    /// `next` is the shard in which the listing continues after this one, if any.
     Schedules {
         shard: u32,
         next: Option<u32>,
     },
 }
 
-/// Which call settled.
+/// The call that settled the claims.
 #[derive(Clone, Copy)]
 pub(crate) enum Settles {
     Ack,
@@ -59,14 +59,14 @@ pub(crate) enum Settles {
     SetAside,
 }
 
-/// Which call moved dead letters.
+/// The call that moved the dead letters.
 #[derive(Clone, Copy)]
 pub(crate) enum Moves {
     Redrive,
     Discard,
 }
 
-/// The answer as a reply of the form that was asked for.
+/// Converts a group's answer to a reply of the given form.
 pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
     let too_long = |error: felix_wire::publish::PublishTooLong| {
         Failure::new(Code::LimitExceeded, error.to_string())
@@ -158,7 +158,7 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
         ) => {
             return Err(Failure::new(
                 Code::Internal,
-                "an answer to another question",
+                "the group's answer does not match the request",
             ));
         }
     })
@@ -255,7 +255,7 @@ fn of(record: Option<&Record>) -> List<Header> {
     record.map_or_else(List::default, headers)
 }
 
-/// Headers that came in one frame fit another.
+/// Returns the record's user headers. They arrived in one frame, so they fit in a reply.
 fn headers(record: &Record) -> List<Header> {
     if record.headers.is_empty() && record.internal.is_empty() {
         return List::default();
@@ -275,8 +275,8 @@ fn standing(group: &Description) -> GroupStanding {
     }
 }
 
-/// Where a page of schedules ended: the shard, and in it the time and place of the last one, or nothing when the shard
-/// begins.
+/// Encodes the end of a page of schedules: the shard, then the due time and order of the last schedule. A cursor with
+/// only a shard points to that shard's start.
 fn cursor(shard: u32, after: Option<(TimeMs, u64)>) -> Bytes {
     let mut cursor = BytesMut::with_capacity(20);
     cursor.put_u32(shard);

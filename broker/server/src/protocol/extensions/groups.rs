@@ -1,5 +1,4 @@
-//! Groups and schedules through the `requests` extension: from the frames' fields to what is asked of a shard's groups,
-//! and back.
+//! Translates the `requests` extension's calls for groups and schedules into shard requests, and answers them.
 
 use std::sync::Arc;
 
@@ -31,10 +30,10 @@ use crate::protocol::stream::StreamState;
 /// The largest record that fits a frame beside its fields.
 const RECORD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64 * 1024;
 
-/// Ids that the broker makes have this many random bytes.
+/// The number of random bytes in a schedule id that the broker generates.
 const ID_BYTES: usize = 16;
 
-/// One call as it is asked, and in which form it is answered.
+/// A decoded call: its shard, its request and the form of its reply.
 struct Question {
     shard: u32,
     ask: GroupRequest,
@@ -119,7 +118,7 @@ async fn cancel_anywhere(
     Ok(answers)
 }
 
-/// Answers a cancellation once all its shards have.
+/// Answers a cancellation once all its shards have answered.
 async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, caller: Caller) {
     let mut existed = false;
     for answer in answers {
@@ -135,7 +134,7 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "only calls on groups and schedules are handed in"
+    reason = "dispatch sends only group and schedule calls here"
 )]
 fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
     let question = |shard, ask, form| Ok(Question { shard, ask, form });
@@ -143,7 +142,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
         Wire::GroupPoll(poll) => {
             let ask = GroupRequest::Poll(Poll {
                 group: name(&poll.group)?,
-                holder: who(state, poll.consumer.as_ref())?,
+                holder: holder_of(state, poll.consumer.as_ref())?,
                 max_records: poll.max_records,
                 wait_ms: poll.wait_ms.into(),
                 visibility_ms: poll.visibility_ms.into(),
@@ -156,7 +155,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
         Wire::GroupClaim(claim) => {
             let poll = Poll {
                 group: name(&claim.group)?,
-                holder: who(state, Some(&claim.consumer))?,
+                holder: holder_of(state, Some(&claim.consumer))?,
                 max_records: claim.max_records,
                 wait_ms: 0,
                 visibility_ms: claim.visibility_ms.into(),
@@ -195,7 +194,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
         Wire::GroupWait(wait) => {
             let ask = GroupRequest::Wait(Poll {
                 group: name(&wait.group)?,
-                holder: who(state, None)?,
+                holder: holder_of(state, None)?,
                 max_records: 1,
                 wait_ms: wait.wait_ms.into(),
                 visibility_ms: 0,
@@ -219,7 +218,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 group: name(&fail.group)?,
                 verb: Verb::Fail { delay_ms, reason },
                 items: vec![Item { offset, attempts }],
-                holder: Some(who(state, fail.consumer.as_ref())?),
+                holder: Some(holder_of(state, fail.consumer.as_ref())?),
             });
             question(fail.shard, ask, Form::Failed)
         }
@@ -332,7 +331,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
         }
         Wire::ScheduleList(list) => {
             let (shard, after) = match &list.cursor {
-                Some(cursor) => place(cursor)?,
+                Some(cursor) => decode_cursor(cursor)?,
                 None => (list.shard.unwrap_or(0), None),
             };
             let next = (list.shard.is_none() && shard + 1 < spec.shards).then_some(shard + 1);
@@ -347,7 +346,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
     }
 }
 
-/// What calls that settle have in common.
+/// The fields shared by the calls that settle claims.
 struct Settling {
     group: GroupName,
     items: Vec<Item>,
@@ -379,7 +378,7 @@ impl Settling {
         Ok(Self {
             group: name(group)?,
             items,
-            holder: who(state, consumer)?,
+            holder: holder_of(state, consumer)?,
         })
     }
 
@@ -397,12 +396,12 @@ impl Settling {
 
 fn name(group: &Text) -> Result<GroupName, Failure> {
     GroupName::new(group.as_str()).map_err(|error| {
-        let message = format!("the group's name: {error}");
+        let message = format!("invalid group name: {error}");
         Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
     })
 }
 
-fn who(state: &StreamState, consumer: Option<&Text>) -> Result<Holder, Failure> {
+fn holder_of(state: &StreamState, consumer: Option<&Text>) -> Result<Holder, Failure> {
     holder(
         consumer.map(Text::as_str),
         state.conn.id,
@@ -416,14 +415,14 @@ fn which(offsets: Option<&List<u64>>) -> Which {
     })
 }
 
-/// 0 asks for as many as a page holds, and whatever is asked is bounded there.
+/// A limit of 0 asks for a full page. The shard caps every limit at its page size.
 fn page(limit: u32) -> u32 {
     if limit == 0 { u32::MAX } else { limit }
 }
 
 fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
     ScheduleId::new(id.as_str().as_bytes()).map_err(|error| {
-        let message = format!("the schedule's id: {error}");
+        let message = format!("invalid schedule id: {error}");
         Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
     })
 }
@@ -505,8 +504,8 @@ fn random_id() -> Result<Text, Failure> {
     Ok(hex.into())
 }
 
-/// What [`Form::Schedules`] made of the end of a page.
-fn place(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
+/// Decodes the cursor that a [`Form::Schedules`] reply returned.
+fn decode_cursor(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
     let mut cursor = cursor.clone();
     match cursor.len() {
         4 => Ok((cursor.get_u32(), None)),
@@ -516,7 +515,7 @@ fn place(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
         )),
         _ => Err(Failure::new(
             Code::InvalidRequest,
-            "the cursor is none of this broker's",
+            "invalid cursor; use the one returned with the previous page",
         )),
     }
 }

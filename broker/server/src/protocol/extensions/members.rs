@@ -42,7 +42,7 @@ pub(crate) fn turn(state: &StreamState, turn: Turn) {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "calls of other families are never handed over here"
+    reason = "dispatch sends only this family's calls here"
 )]
 async fn one(
     shared: &Arc<Shared>,

@@ -1,4 +1,4 @@
-//! A fresh token in place of one that runs out: the `reauth` extension.
+//! Serves the `reauth` extension, which replaces an expiring token with a new one.
 
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::{Refused, Renew, Renewed};
@@ -8,7 +8,7 @@ use crate::protocol::authenticate;
 use crate::protocol::login::is_same;
 use crate::protocol::stream::StreamState;
 
-/// Takes the next token for an identity, and answers.
+/// Renews a login with a new token, and answers the request.
 pub(crate) async fn renew(state: &StreamState, correlation: u64, ask: Renew) {
     let answer = match take(state, ask).await {
         Ok(renewed) => {
@@ -28,23 +28,23 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
     let gone = || {
         Failure::new(
             Code::NotFound,
-            "nothing of this connection is open under this identity",
+            "this connection has no login with this identity",
         )
         .with_reason("identity")
     };
     let login = conn.login(ask.identity).ok_or_else(gone)?;
     let before = login.holder().principal;
-    // Of whom it is, only its own principal is told.
+    // Do not reveal that another principal's login exists.
     if !is_same(&before, &state.client.principal) {
         return Err(gone());
     }
     let tenant = before.tenant.as_str();
     let digest = authenticate::token_digest(tenant, &ask.token);
-    let holder = authenticate::judge(conn, digest, tenant, &ask.token).await?;
+    let holder = authenticate::verify_token(conn, digest, tenant, &ask.token).await?;
     if !is_same(&before, &holder.principal) {
         return Err(Failure::new(
             Code::Unauthenticated,
-            "the token is of another principal than what it is to keep open",
+            "the new token must have the same principal and actor as the token it replaces",
         )
         .with_reason("token_other_principal"));
     }
@@ -53,10 +53,10 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
         .renew(&login, holder, now())
         .map_err(|over| over.failure())?;
     conn.replace(digest, &login);
-    // What was revoked while the token was judged has been missed by whoever looked for it.
+    // A catalogue change during verification was checked only against the old token, so check the new one now.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
         conn.service.revoke(&login, revoked);
-        return Err(crate::protocol::login::Over::Revoked(revoked).failure());
+        return Err(crate::protocol::login::LoginEnded::Revoked(revoked).failure());
     }
     Ok(Renewed {
         left_ms: login.left_ms(now()),

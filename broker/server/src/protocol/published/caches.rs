@@ -1,4 +1,4 @@
-//! Caches and counters as the published protocol asks for them: one request, one answer, in JSON.
+//! Serves the published protocol's JSON requests for caches and counters, one at a time.
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, Tell};
@@ -16,10 +16,10 @@ use crate::protocol::stream::StreamState;
 
 type Answered = Result<Message, Failure>;
 
-/// The three names of a cache as a request has them.
+/// A cache's tenant, namespace and name, as given in a request.
 type Names<'a> = (&'a str, &'a str, &'a str);
 
-/// Carries one op out and waits for its outcome, which keeps the answers of a stream in the order of its requests.
+/// Runs one operation and waits for its outcome, so that the stream's answers keep the order of its requests.
 async fn one(
     state: &StreamState,
     (tenant, namespace, cache): Names<'_>,
@@ -33,9 +33,12 @@ async fn one(
     cache::one(client, &handle, op).await
 }
 
-/// An answer that belongs to another op.
-fn out_of_turn() -> Failure {
-    Failure::new(Code::Internal, "the cache answered out of turn")
+/// The error for an answer that does not match the operation.
+fn mismatched_answer() -> Failure {
+    Failure::new(
+        Code::Internal,
+        "the cache's answer does not match the request",
+    )
 }
 
 fn bytes(text: String) -> Bytes {
@@ -60,7 +63,7 @@ pub(super) async fn get(state: &StreamState, ask: CacheGet) -> Answered {
     };
     let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
     let CacheAnswer::Value(found) = one(state, names, op).await? else {
-        return Err(out_of_turn());
+        return Err(mismatched_answer());
     };
     let tells_version = state.peer.features.contains(Features::CACHE_CONDITIONAL);
     let version = found.as_ref().filter(|_| tells_version);
@@ -84,7 +87,7 @@ pub(super) async fn delete(state: &StreamState, ask: CacheDelete) -> Answered {
     };
     let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
     let CacheAnswer::Deleted(found) = one(state, names, op).await? else {
-        return Err(out_of_turn());
+        return Err(mismatched_answer());
     };
     Ok(CacheValue {
         version: None,
@@ -136,7 +139,7 @@ fn conditional(answer: &CacheAnswer, request_id: u64) -> Answered {
         | CacheAnswer::Page { .. }
         | CacheAnswer::Counters { .. }
         | CacheAnswer::Sum { .. } => {
-            return Err(out_of_turn());
+            return Err(mismatched_answer());
         }
     };
     Ok(CacheConditionResult {
@@ -167,7 +170,7 @@ pub(super) async fn counter_get(state: &StreamState, ask: CounterGet) -> Answere
 
 fn sum(answer: &CacheAnswer, request_id: u64) -> Answered {
     let CacheAnswer::Sum { sum, .. } = answer else {
-        return Err(out_of_turn());
+        return Err(mismatched_answer());
     };
     Ok(CounterValue {
         value: *sum,

@@ -1,4 +1,4 @@
-//! The messages `commit` and `state_get`.
+//! Answers the `commit` and `state_get` messages.
 
 use bytes::Bytes;
 use felix_engine::state::CommitOp;
@@ -83,7 +83,7 @@ pub(crate) async fn state_get(state: &StreamState, ask: StateGet) -> Result<Mess
     }
 }
 
-/// The failure of a call that did not go well.
+/// Converts a refusal or a mismatched answer to an error.
 fn unexpected(outcome: Result<Answer, Refused>) -> Failure {
     match outcome {
         Err(Refused::Failed(failure)) => failure,
@@ -91,6 +91,9 @@ fn unexpected(outcome: Result<Answer, Refused>) -> Failure {
             Code::InvalidRequest,
             "a condition of the commit does not hold",
         ),
-        Ok(_) => Failure::new(Code::Internal, "the answer is to something else"),
+        Ok(_) => Failure::new(
+            Code::Internal,
+            "the shard's answer does not match the request",
+        ),
     }
 }

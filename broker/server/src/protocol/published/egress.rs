@@ -1,6 +1,6 @@
 //! Follows a shard's log for a subscription or a watch, and writes its events.
 //!
-//! The next delivery is pulled only after the last was written, so a slow reader delays nobody else.
+//! The next delivery is pulled only after the previous one is written, so a slow reader delays no other reader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::logs::driver::Driver;
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::readers::Readable;
 use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved, write_until_revoked};
+use crate::protocol::event_stream::{Barred, ReadAccess, moved, write_ending, write_until_revoked};
 use crate::protocol::link::{ClientGone, SendStream};
 
-/// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
+/// How long to wait for the client to allow another stream. Published clients allow a thousand in advance.
 const EVENT_STREAM_WAIT: Duration = Duration::from_secs(5);
 
 /// Why a subscription or a watch did not start.
@@ -38,7 +38,7 @@ impl From<Failure> for NotStarted {
 }
 
 impl NotStarted {
-    /// `closed` words the failure of a shard that has closed.
+    /// Converts a shard's refusal. `closed` builds the error for a shard that has closed.
     pub(super) fn of(
         why: SubscribeRefused,
         start: Start,
@@ -75,7 +75,7 @@ pub(super) struct Reader<M: Readable> {
     pub(super) actor: Arc<Driver<M>>,
     pub(super) id: ReaderId,
     mailbox: Arc<Mailbox>,
-    /// Everything below it was delivered.
+    /// All offsets below this one were delivered.
     pub(super) position: Offset,
     /// The end of the committed log when the reader was attached.
     pub(super) live: Offset,
@@ -97,7 +97,7 @@ impl<M: Readable> Reader<M> {
         (reader.position, reader.live) = match reader.mailbox.take().await {
             ReaderEvent::Subscribed { start, live } => (start, live),
             ReaderEvent::Refused(why) => return Err(why),
-            // A shard sends neither before its answer.
+            // A shard sends neither of these before it answers the subscribe.
             ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => {
                 let reason = CloseReason::Reopening;
                 return Err(SubscribeRefused::Closed { reason });
@@ -113,18 +113,19 @@ impl<M: Readable> Drop for Reader<M> {
     }
 }
 
-/// Call this after the last step that can fail: a stream that is dropped reaches the client as one without a hello.
+/// Opens the event stream. Call this after the last step that can fail, or the client may see a stream with no hello.
 pub(super) async fn open_event_stream(conn: &Conn) -> Result<Box<dyn SendStream>, Failure> {
     let stream = tokio::time::timeout(EVENT_STREAM_WAIT, conn.open_uni()).await;
     stream.ok().flatten().ok_or_else(|| {
-        let message = "the client granted no stream to send events on";
+        let message =
+            "cannot open an event stream; the client must allow more unidirectional streams";
         Failure::new(Code::LimitExceeded, message).with_reason("event_streams")
     })
 }
 
 /// Why a reader stops following the log.
 pub(super) enum Stop {
-    /// The client gets no ending.
+    /// Stop without sending a final frame.
     Silent,
     /// The records from this offset on are gone.
     Lagged(Offset),
@@ -152,14 +153,14 @@ pub(super) struct Egress<M: Readable> {
 }
 
 impl<M: Readable> Egress<M> {
-    /// Writes the first frame. A client waits for it before it looks at any other stream.
+    /// Writes the first frame. A client waits for it before it accepts any other stream.
     pub(super) async fn write_hello(&mut self) -> Result<(), ClientGone> {
         let subscription_id = self.subscription_id;
         let hello = Message::from(EventStreamHello { subscription_id });
         self.write(&mut vec![hello.encode()]).await
     }
 
-    /// Empties `frames`.
+    /// Writes the frames and empties `frames`.
     pub(super) async fn write(&mut self, frames: &mut Vec<Bytes>) -> Result<(), ClientGone> {
         write_until_revoked(self.send.as_mut(), self.access.login(), frames).await
     }
@@ -177,7 +178,7 @@ impl<M: Readable> Egress<M> {
         loop {
             self.reader.actor.pull(self.reader.id, PULL_BYTES);
             let event = loop {
-                if let Err(barred) = self.access.look() {
+                if let Err(barred) = self.access.check() {
                     return self.barred(barred);
                 }
                 tokio::select! {
@@ -218,7 +219,7 @@ impl<M: Readable> Egress<M> {
 
     async fn ended(&mut self, why: ReaderEnd) -> Stop {
         // If a deletion also revoked the token, the client is told of the revocation.
-        if let Err(barred) = self.access.look() {
+        if let Err(barred) = self.access.check() {
             return self.barred(barred);
         }
         match why {
@@ -227,7 +228,8 @@ impl<M: Readable> Egress<M> {
             ReaderEnd::Closed { reason, resume } => match reason {
                 CloseReason::Deleted => Stop::Deleted,
                 CloseReason::Moved | CloseReason::Reopening => self.resume_at(resume),
-                // A client resumes elsewhere when its connection closes. A finished stream would mean the end.
+                // Wait for the connection to close, so that the client resumes elsewhere. Finishing the stream would
+                // tell it that the subscription is over.
                 CloseReason::Stopping => {
                     self.conn.closed().await;
                     Stop::Silent
@@ -238,6 +240,6 @@ impl<M: Readable> Egress<M> {
 
     pub(super) async fn end(&mut self, ending: Option<Ending>) {
         let last = ending.and_then(|ending| self.peer.ending(ending));
-        last_words(self.send.as_mut(), last.map(|last| last.encode())).await;
+        write_ending(self.send.as_mut(), last.map(|last| last.encode())).await;
     }
 }

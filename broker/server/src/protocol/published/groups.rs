@@ -1,4 +1,4 @@
-//! The published messages of consumer groups: from JSON to what is asked of a shard's groups, and back.
+//! Translates the published protocol's JSON messages for consumer groups into shard requests, and encodes the answers.
 
 use felix_auth::Principal;
 use felix_engine::groups::{
@@ -22,10 +22,10 @@ use crate::protocol::stream::StreamState;
 /// The largest record that fits a JSON answer: base64 takes four bytes for three.
 const JSON_RECORD_BYTES_MAX: usize = (PAYLOAD_BYTES_MAX - 64 * 1024) / 4 * 3;
 
-/// An answer with more payload than this is made on a thread of its own, so that whoever ran the turn can go on.
+/// Answers with more payload than this are encoded on a blocking thread, so that they do not delay the shard's turn.
 const LARGE_ANSWER_BYTES: usize = 64 * 1024;
 
-/// Where a request goes.
+/// The shard that a request addresses, and the request's id.
 struct Target {
     tenant_id: String,
     namespace: String,
@@ -50,7 +50,7 @@ macro_rules! target {
     };
 }
 
-/// Carries out a group message; its answer leaves through the stream's answers when there is one.
+/// Submits a group request. Its answer is queued on the stream when it is ready.
 pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), Failure> {
     let (target, ask) = read(message, state.conn.id, &state.client.principal)?;
     let id = state
@@ -76,14 +76,14 @@ pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), 
 
 fn name(group: &str) -> Result<GroupName, Failure> {
     GroupName::new(group).map_err(|error| {
-        let message = format!("the group's name: {error}");
+        let message = format!("invalid group name: {error}");
         Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
     })
 }
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "only messages of groups are handed in"
+    reason = "the caller passes only group messages"
 )]
 fn read(
     message: Message,
@@ -168,7 +168,7 @@ fn read(
             (target, GroupRequest::Delete { group })
         }
         other => {
-            let message = format!("{} is no message of a group", other.type_name());
+            let message = format!("{} is not a group message", other.type_name());
             return Err(Failure::new(Code::InvalidRequest, message));
         }
     })
@@ -260,7 +260,7 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
         }
         .into(),
         Answer::Refused(why) => return Err(refused(why)),
-        // Nothing of the published protocol asks for these.
+        // No request of the published protocol produces these answers.
         Answer::Listed { .. }
         | Answer::Policy(_)
         | Answer::Settings(_)
@@ -270,7 +270,7 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
         | Answer::Schedules { .. } => {
             return Err(Failure::new(
                 Code::Internal,
-                "an answer to another question",
+                "the group's answer does not match the request",
             ));
         }
     })

@@ -18,7 +18,7 @@ use crate::logs::registry::Registry;
 use crate::logs::spec::Spec;
 use crate::protocol::stream::StreamState;
 
-/// Rows of one page when the caller names no number, and at most.
+/// The default and the maximum number of rows in a page.
 const PAGE: (u32, u32) = (100, 1000);
 
 fn check(state: &StreamState) -> Result<(), Failure> {

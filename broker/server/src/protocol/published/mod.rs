@@ -34,14 +34,14 @@ use crate::operations::records::{Content, Publish, producer_id};
 /// Carries out a request.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "whatever else there is on the wire is refused alike, also what is added to it"
+    reason = "all other messages get the same refusal, including future ones"
 )]
 pub(crate) async fn answer(state: &mut StreamState, message: Message) {
     let publishes = matches!(
         message,
         Message::Publish(_) | Message::PublishBatch(_) | Message::PublishIdempotent(_)
     );
-    // These are answered in a form of their own.
+    // Publishes are refused later, in the form of their acks.
     if !publishes && let Some(failure) = state.refusal() {
         state.answers.push(state.peer.error(failure).encode());
         return;
@@ -255,7 +255,7 @@ fn topology(state: &StreamState) -> Message {
     TopologyView { brokers }.into()
 }
 
-/// What the catalogue says of a stream of the caller's own tenant. Widths are no secret inside a tenant.
+/// Looks up a stream of the caller's tenant. This needs no permission, because widths are not secret inside a tenant.
 async fn named(
     state: &StreamState,
     tenant: &str,
@@ -287,7 +287,7 @@ async fn cache_shards(
     namespace: &str,
     cache: &str,
 ) -> Result<u32, Failure> {
-    // A cache's name has the form of a stream's.
+    // Cache names follow the same rules as stream names.
     let StreamId {
         tenant,
         namespace,

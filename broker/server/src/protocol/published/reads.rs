@@ -1,4 +1,4 @@
-//! Bounded reads and lookups by time.
+//! Answers bounded reads and lookups by time.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(crate) async fn offset_for_time(
         .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let (actor, log) = durable_shard(state, &id, ask.shard).await?;
     let marks = actor.marks();
-    // A record counts from the millisecond it was appended in.
+    // Records have millisecond timestamps, so round the time up.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
     let found = blocking(move || log.reader().offset_for_time(time_ms, marks.committed)).await?;
     // The log may still hold records below the start.
@@ -120,13 +120,13 @@ fn bound(asked: u64, cap: usize) -> usize {
     }
 }
 
-/// One answer as it fills up.
+/// Collects the records of one answer.
 struct Page {
     records: Vec<StreamRecord>,
     next: Offset,
-    /// Exclusive end of what is wanted; it may lie inside a batch.
+    /// The exclusive end of the requested range. It may lie inside a batch.
     until: Offset,
-    /// Exclusive end of what may be read, which no batch crosses.
+    /// The committed mark. It never lies inside a batch.
     committed: Offset,
     records_max: usize,
     bytes_left: usize,
@@ -171,12 +171,12 @@ impl Page {
             }
             self.next = self.next.max(end.min(self.until));
         }
-        // What was compacted away is passed over.
+        // Skip the offsets that compaction removed.
         self.next = self.next.max(page.next.min(self.until));
         Ok(())
     }
 
-    /// A record larger than the whole budget comes back alone.
+    /// The first record always fits, even if it is larger than the whole budget.
     fn has_room(&self, bytes: usize) -> bool {
         self.records.is_empty()
             || (self.records.len() < self.records_max && bytes <= self.bytes_left)

@@ -46,7 +46,7 @@ pub(crate) async fn subscribe(state: &StreamState, ask: Subscribe) {
     }
 }
 
-/// The shard that a read names, opened.
+/// Opens the shard that a read request names.
 pub(crate) async fn open_shard(
     state: &StreamState,
     id: &StreamId,
@@ -82,7 +82,7 @@ async fn begin(
     if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
         reset = position::check((actor.log(), actor.marks()), log, (known, offset)).await?;
         start = match reset {
-            // The start of a busy stream moves on.
+            // Retention may move the start before the reader attaches, so do not name an offset.
             Some(LogReset {
                 cause: ResetCause::Recreated,
                 ..

@@ -1,4 +1,4 @@
-//! Answers `trim_before`, and passes a trim's headers to readers that come too late.
+//! Answers `trim_before`, and passes a trim's headers to readers that ask for a trimmed offset.
 
 use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::Failure;
@@ -36,7 +36,7 @@ pub(super) async fn trim_before(state: &StreamState, ask: TrimBefore) -> Result<
     }
 }
 
-/// Adds the headers of the trim that deleted the requested offset, for a client that reads them.
+/// Adds the headers of the trim that deleted the requested offset, if the client supports them.
 pub(super) async fn explain(
     state: &StreamState,
     id: &StreamId,

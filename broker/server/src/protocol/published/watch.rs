@@ -1,8 +1,8 @@
-//! Watches: the changes of a key, or of all keys with a prefix, on an event stream.
+//! Serves watches, which send the changes of a key or a key prefix on an event stream.
 //!
-//! A watch is a reader of the shard's log with a filter. Current values come first when they were asked for, or when
-//! compaction collapsed the history that was asked for; they are those whose records lie below the offset the reader
-//! was attached at, and whatever changed since follows from the log, so nothing is missed in between.
+//! A watch is a filtered reader of the shard's log. It first sends the current values if the client asks for them, or
+//! if compaction has removed the requested history. These are the values written below the offset at which the reader
+//! attached. Later changes come from the log, so none is missed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
 use crate::protocol::event_stream::{Barred, ReadAccess};
 use crate::protocol::stream::StreamState;
 
-/// Current values one watch may begin with: what is to be sent is listed before the first of it is.
+/// The most current values that a watch may start with. They are all listed in memory before the first is sent.
 const RETAINED_MAX: usize = 2_000_000;
 
 /// Entries taken at once under the shard's mutex.
@@ -64,13 +64,15 @@ fn invalid(message: &str) -> Failure {
 fn filter(ask: &CacheWatch) -> Result<Filter, Failure> {
     if ask.retained && ask.from_offset.is_some() {
         return Err(invalid(
-            "a watch begins with current values or at an offset, not both",
+            "a watch can start with current values or at an offset, but not both",
         ));
     }
     match (&ask.key, &ask.prefix) {
         (Some(key), None) => Ok(Filter::Key(Bytes::copy_from_slice(key.as_bytes()))),
         (None, Some(prefix)) => Ok(Filter::Prefix(Bytes::copy_from_slice(prefix.as_bytes()))),
-        (Some(_), Some(_)) | (None, None) => Err(invalid("a watch names either a key or a prefix")),
+        (Some(_), Some(_)) | (None, None) => Err(invalid(
+            "a watch needs either a key or a prefix, but not both",
+        )),
     }
 }
 
@@ -96,7 +98,7 @@ fn shard(spec: &CacheSpec, filter: &Filter, asked: Option<u32>) -> Result<ShardI
         ))),
         (Filter::Prefix(_), None) if shards == 1 => Ok(ShardIndex(0)),
         (Filter::Prefix(_), None) => Err(invalid(&format!(
-            "a prefix of a cache with {shards} shards is watched shard by shard; name one"
+            "the cache has {shards} shards, so a prefix watch must name a shard"
         ))
         .with_reason("shard")),
     }
@@ -126,13 +128,13 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Wat
     let (mut reset, mut is_stale) = (None, false);
     if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
         reset = position::check((actor.log(), actor.marks()), log, (known, from)).await?;
-        // Compaction may have removed the records that would show a cut.
+        // Compaction may have removed the records that would show that the log was truncated.
         let is_compacted = actor
             .log()
             .is_some_and(|log| from < log.reader().cleaned_to());
         is_stale = reset.is_some() || (known != log && is_compacted);
     }
-    // No later change undoes one that was lost, so the watcher needs the current values.
+    // The watcher may have applied changes that the log has lost. Only the current values can correct that.
     let (reader, is_collapsed) = attach(&actor, from.filter(|_| !is_stale)).await?;
     let resnapshot = is_collapsed || is_stale;
     let retained = if ask.retained || resnapshot {
@@ -172,7 +174,8 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Wat
     Ok((answer.into(), watch))
 }
 
-/// A reader at `from`, or at the end. The flag says that compaction has collapsed the history from there on.
+/// Attaches a reader at `from`, or at the end. The flag is `true` if compaction has removed history after `from`, in
+/// which case the reader starts at the end.
 async fn attach(
     actor: &Arc<CacheActor>,
     from: Option<Offset>,
@@ -192,7 +195,7 @@ async fn attach(
     Ok((reader.map_err(refused)?, true))
 }
 
-/// The live entries of the watched keys whose records lie below `until`, in order of these.
+/// Lists the live entries of the watched keys that were written below `until`, in offset order.
 async fn current(
     actor: &Arc<CacheActor>,
     filter: &Filter,
@@ -231,7 +234,7 @@ fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, 
         if found.len() > RETAINED_MAX {
             return Err(Failure::new(
                 Code::LimitExceeded,
-                format!("more than {RETAINED_MAX} current values; watch shorter pieces"),
+                format!("more than {RETAINED_MAX} current values; watch a longer prefix"),
             )
             .with_reason("retained"));
         }
@@ -242,7 +245,7 @@ fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, 
 
 struct Watch {
     egress: Egress<Cache>,
-    /// Of a durable cache.
+    /// `None` for an in-memory cache.
     log: Option<LogReader>,
     filter: Filter,
     /// Current values still to be sent.
@@ -307,10 +310,11 @@ impl Watch {
         following.await
     }
 
-    /// The frames of some of the current values.
+    /// Encodes the next few current values.
     async fn next_retained(&mut self) -> Result<Vec<Bytes>, Failure> {
-        // A client cannot resume among the current values, so a token that expires stops it only after them.
-        if let Err(Barred::Refused(failure)) = self.egress.access.look_ahead() {
+        // A client cannot resume partway through the current values, so an expired token stops the watch only after
+        // them.
+        if let Err(Barred::Refused(failure)) = self.egress.access.peek() {
             return Err(failure);
         }
         let step = self.retained.len().min(RETAINED_PER_WRITE);
@@ -326,14 +330,14 @@ impl Watch {
     }
 }
 
-/// Whether deletions that a watch has not seen yet may be gone from the log. Asked after a page was read: what is read
-/// from compacted files is read after the floor was raised.
+/// Whether compaction may have removed deletions that the watch has not seen. Call this after reading a page: the floor
+/// is raised before compacted files can be read.
 fn is_overtaken(position: Offset, log: Option<&LogReader>) -> bool {
     log.is_some_and(|log| position < log.tombstone_floor())
 }
 
-/// The events of current values, which are in order of their offsets. One that was overwritten and compacted away
-/// meanwhile is told as the key's value of now, so that there are as many as were announced. Blocking.
+/// Encodes current values, which must be in offset order. If a value was overwritten and compacted away meanwhile, the
+/// key's latest value is sent instead, so that the count matches the announced one. May block.
 fn retained_frames(actor: &CacheActor, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, Failure> {
     let log = actor.log().map(|log| log.reader());
     let mut ahead = Ahead::default();

@@ -1,4 +1,4 @@
-//! From batches of a cache's log to the events of one watch.
+//! Converts batches of a cache's log into the events of one watch.
 
 use bytes::Bytes;
 use felix_engine::Batch;
@@ -21,7 +21,7 @@ impl Filter {
         }
     }
 
-    /// What the watched keys begin with.
+    /// The prefix that all watched keys share.
     pub(super) fn prefix(&self) -> &[u8] {
         match self {
             Self::Key(key) => key,
@@ -30,10 +30,10 @@ impl Filter {
     }
 }
 
-/// Appends the events of a batch from `from` on. Counters are not seen by watches.
+/// Appends the events of a batch, starting at `from`. Watches do not see counters.
 ///
 /// # Errors
-/// When a stored batch does not hold what a batch holds.
+/// Fails if the stored batch is malformed.
 pub(super) fn events(
     batch: &Batch,
     from: Offset,
@@ -62,7 +62,7 @@ pub(super) fn events(
     Ok(())
 }
 
-/// The frame of one event. A value that expired is told as its deletion, from the same instant on.
+/// Encodes one event. A value that has expired by `now` is sent as a deletion.
 pub(super) fn event(
     key: &[u8],
     value: Option<(Bytes, Option<TimeMs>)>,
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_value_is_told_as_gone_from_the_same_instant() {
+    fn a_value_is_sent_as_deleted_from_the_instant_it_expires() {
         let key = Filter::Key(Bytes::from_static(b"a1"));
         assert!(told(&key, 0, 49)[0].1.is_some());
         assert!(told(&key, 0, 50)[0].1.is_none());

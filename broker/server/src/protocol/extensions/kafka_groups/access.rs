@@ -12,20 +12,20 @@ use crate::logs::coordinator::CoordinatorShard;
 use crate::operations::client::Client;
 use crate::protocol::extensions::raw::shards::failure;
 
-/// Longest name of a group, a member or an instance, as Kafka has them in its logs.
+/// The longest name of a group, a member or an instance, as in Kafka's logs.
 pub(super) const NAME_BYTES_MAX: usize = 255;
 
-/// Groups that one stream of a client was seen to have a right to.
+/// The most successful group permission checks that one client stream caches.
 const ALLOWED_MAX: usize = 1_024;
 
 /// A group that the caller may act on, and its coordinator.
 pub(super) type Group = (GroupId, Arc<CoordinatorShard>);
 
-/// Names a group, if the caller may act on it.
+/// Checks the group's name and the caller's permission, and returns the group's id.
 pub(super) fn allow(client: &Client, group: &Text, action: Action) -> Result<GroupId, Failure> {
     let group = group.as_str();
     if group.is_empty() || group.len() > NAME_BYTES_MAX {
-        let message = format!("a group's name has 1 to {NAME_BYTES_MAX} bytes");
+        let message = format!("a group name must have 1 to {NAME_BYTES_MAX} bytes");
         return Err(failure(
             Code::InvalidRequest,
             RawError::InvalidGroupId,
@@ -58,7 +58,7 @@ pub(super) async fn coordinator(
     Ok((id, coordinator.map_err(no_coordinator)?))
 }
 
-/// Gives the failure to reach a coordinator its Kafka error.
+/// Maps a failure to reach a coordinator to its Kafka error.
 pub(super) fn no_coordinator(error: Failure) -> Failure {
     if error.code() == Some(Code::NotLeader) {
         return error.with_reason(RawError::NotCoordinator.word());
@@ -70,8 +70,8 @@ pub(super) fn no_coordinator(error: Failure) -> Failure {
     )
 }
 
-/// Whether the caller may act on a group. A Kafka group is not one stream's; who may act on a group of this name on some
-/// stream of the tenant may act on it.
+/// Whether the caller may act on a group. A Kafka group does not belong to one stream, so permission for this group
+/// name on any stream of the tenant is enough.
 pub(super) fn may(client: &Client, group: &str, action: Action) -> bool {
     let key = (action, group.to_owned());
     if client.allowed.lock().kafka_groups.contains(&key) {

@@ -1,4 +1,4 @@
-//! What the core decided, as replies.
+//! Encodes the coordinator's decisions as replies.
 
 use felix_engine::coordinator::{HeartbeatRefused, MemberAssignment, NotCommitted, Partition};
 use felix_engine::membership::{ClassicAnswer, Joined, MembershipRefused, Who};
@@ -17,12 +17,12 @@ pub(super) enum Parked {
     Leave,
 }
 
-/// A call that is answered when the log has its changes.
+/// A call that is answered once its changes are committed to the log.
 #[derive(Debug)]
 pub(super) enum Reply {
-    /// A commit. An error of 0 stands for a position that is written; the others were wrong before.
+    /// An offset commit, with an error code for each position. 0 means that the position passed its checks.
     Commit(Vec<i16>),
-    /// Positions that are forgotten, in the same way.
+    /// A deletion of positions, with the same error codes.
     Forget(Vec<i16>),
 }
 
@@ -40,7 +40,7 @@ impl Reply {
         }
     }
 
-    /// The log does not have them, or it is not known whether it does. The caller tries again.
+    /// The reply when the write failed or its outcome is unknown. The client retries.
     pub(super) fn failed(self) -> WireReply {
         let error = RawError::CoordinatorNotAvailable.number();
         let all = |errors: Vec<i16>| {
@@ -56,7 +56,7 @@ impl Reply {
     }
 }
 
-/// A list of what came in one frame, or fits one.
+/// Builds a list from items that are known to fit one frame.
 pub(super) fn list<T: Item>(items: impl IntoIterator<Item = T>) -> List<T> {
     List::build(items).unwrap_or_default()
 }
@@ -202,7 +202,7 @@ fn left(answer: Result<ClassicAnswer, MembershipRefused>) -> KafkaLeft {
     }
 }
 
-/// What a member of a group in which the broker shares out is told.
+/// Builds the heartbeat reply for a member of a KIP-848 group, in which the broker assigns the partitions.
 pub(super) fn held(
     heard: Result<MemberAssignment, HeartbeatRefused>,
     heartbeat_ms: u32,
@@ -238,7 +238,7 @@ pub(super) fn not_held(error: RawError, why: &str) -> ConsumerHeld {
     }
 }
 
-/// Partitions, stream by stream.
+/// Groups partitions by stream.
 pub(super) fn topics(partitions: impl IntoIterator<Item = Partition>) -> List<ConsumerTopic> {
     let mut topics: std::collections::BTreeMap<u64, Vec<u32>> = std::collections::BTreeMap::new();
     for partition in partitions {

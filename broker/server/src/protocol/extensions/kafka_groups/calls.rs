@@ -1,4 +1,4 @@
-//! The calls of groups: admitted, translated, and handed to the coordinator of their group.
+//! Authorises and decodes the calls of Kafka groups, and passes them to each group's coordinator.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::operations::shared::Shared;
 use crate::operations::submit::{Request, Target, submit};
 use crate::protocol::extensions::calls::{Caller, Turn};
 
-/// Most streams that one member of a KIP-848 group reads. All that a member said is written again with every step it takes.
+/// The most streams that one member of a KIP-848 group may read. Every change of a member writes its whole list again.
 const READS_MAX: usize = 1_000;
 
 /// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
@@ -79,7 +79,7 @@ fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "calls of other families are never handed over here"
+    reason = "dispatch sends only this family's calls here"
 )]
 async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
     match ask {
@@ -93,7 +93,10 @@ async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
         Ask::ConsumerDescribe(ask) => {
             describe::describe_consumers(&client, &ask.groups, caller).await
         }
-        _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
+        _ => caller.fail(Failure::new(
+            Code::Internal,
+            "the call is not a Kafka group call",
+        )),
     }
 }
 
@@ -111,7 +114,7 @@ impl Request for Call {
         &shared.shards
     }
 
-    /// The call keeps its frame, whose size is not known here.
+    /// An estimate: the call keeps its frame in memory, and the frame's size is not known here.
     fn bytes(&self) -> usize {
         64 * 1024
     }
@@ -170,7 +173,7 @@ fn who(member: &Text, instance: Option<&Text>) -> Who {
     }
 }
 
-/// A generation that no group is ever in stands for one that cannot be.
+/// Maps an out-of-range generation to `u32::MAX`, which no group ever reaches.
 fn generation(asked: i64) -> u32 {
     u32::try_from(asked).unwrap_or(u32::MAX)
 }
@@ -214,14 +217,14 @@ fn join(client: &Client, group: &Group, ask: &KafkaJoin, caller: Caller) {
     };
     let protocols = ask.protocols.iter().map(|protocol| Protocol {
         name: protocol.name.as_str().into(),
-        // A copy, so that the frame it came in is not kept.
+        // Copy the metadata, so that it does not keep the whole request frame in memory.
         metadata: bytes::Bytes::copy_from_slice(&protocol.metadata),
     });
     let join = ClassicJoin {
         who: who(&ask.member, ask.instance.as_ref()),
         client: MemberClient {
-            id: cut(&ask.client),
-            host: cut(&ask.host),
+            id: truncate(&ask.client),
+            host: truncate(&ask.host),
         },
         fresh: fresh.into(),
         id_required: ask.id_first,
@@ -235,7 +238,7 @@ fn join(client: &Client, group: &Group, ask: &KafkaJoin, caller: Caller) {
     });
 }
 
-/// An id for a new member: its program's name, cut, and a number nobody else has.
+/// Generates an id for a new member from its truncated client id and a random number.
 fn fresh_member(client: &Text) -> Result<String, Failure> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)
@@ -262,8 +265,8 @@ fn sync(client: &Client, group: &Group, ask: &KafkaSync, caller: Caller) {
     });
 }
 
-/// Why a member is not one that can be remembered, if so.
-fn too_much(ask: &ConsumerHeartbeat) -> Option<String> {
+/// Returns an error message if the member's names or list of streams are too long to store.
+fn over_limit(ask: &ConsumerHeartbeat) -> Option<String> {
     let names = [Some(&ask.member), ask.instance.as_ref(), ask.rack.as_ref()];
     if names
         .into_iter()
@@ -271,16 +274,17 @@ fn too_much(ask: &ConsumerHeartbeat) -> Option<String> {
         .any(|name| name.bytes().len() > NAME_BYTES_MAX)
     {
         return Some(format!(
-            "the name of a member, an instance or a rack has at most {NAME_BYTES_MAX} bytes"
+            "the name of a member, an instance or a rack may have at most {NAME_BYTES_MAX} bytes"
         ));
     }
     let reads = ask.streams.as_ref().map_or(0, List::len);
-    (reads > READS_MAX)
-        .then(|| format!("a member reads at most {READS_MAX} streams, this one names {reads}"))
+    (reads > READS_MAX).then(|| {
+        format!("a member may read at most {READS_MAX} streams, but this one names {reads}")
+    })
 }
 
-/// What a program calls itself is for people who look: of more than they read, there is the beginning.
-fn cut(text: &Text) -> String {
+/// Truncates a client id or host to `NAME_BYTES_MAX`. They are only for display, so a long one is not refused.
+fn truncate(text: &Text) -> String {
     let text = text.as_str();
     let end = text.floor_char_boundary(NAME_BYTES_MAX);
     text.get(..end).unwrap_or_default().to_owned()
@@ -293,7 +297,7 @@ fn heartbeat(
     caller: Caller,
 ) {
     let reply = |held| WireReply::ConsumerHeartbeat(held);
-    if let Some(why) = too_much(ask) {
+    if let Some(why) = over_limit(ask) {
         caller.answer(Ok(reply(not_held(RawError::InvalidRequest, &why))));
         return;
     }
@@ -302,7 +306,7 @@ fn heartbeat(
         Some(name) => match Assignor::from_name(name.as_str()) {
             Some(assignor) => Some(assignor),
             None => {
-                let why = "the broker shares out by `uniform` and `range`";
+                let why = "unsupported assignor; use `uniform` or `range`";
                 caller.answer(Ok(reply(not_held(RawError::UnsupportedAssignor, why))));
                 return;
             }
@@ -329,8 +333,8 @@ fn heartbeat(
             });
             held.collect()
         }),
-        client: cut(&ask.client),
-        host: cut(&ask.host),
+        client: truncate(&ask.client),
+        host: truncate(&ask.host),
     };
     let topics = Topics::of(client);
     group_shard.decide(

@@ -1,4 +1,4 @@
-//! Groups as an operator sees them.
+//! Describes and lists Kafka groups.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn state_name(state: GroupState) -> &'static str {
     }
 }
 
-/// Whoever names a group twice is told of it once: an answer is no larger than what there is to tell.
+/// Describes classic groups. A repeated name gets an error, so that a client cannot inflate the reply by repeating it.
 pub(super) async fn describe(client: &Client, groups: &List<Text>, caller: Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
@@ -107,7 +107,7 @@ pub(super) async fn describe_consumers(client: &Client, groups: &List<Text>, cal
         described.push(match found {
             Ok((group_id, group_shard)) => {
                 let principal = &client.principal;
-                // Of a member that reads more than the caller may, the rest is not named.
+                // Hide the streams on which the caller has no permission for this group.
                 let may_see = |name: &TopicName| {
                     principal.allows(
                         Action::GroupConsume,

@@ -1,4 +1,4 @@
-//! Committing, asking for and forgetting positions, and deleting groups.
+//! Commits, fetches and deletes the positions of Kafka groups, and deletes groups.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::logs::coordinator::{CoordinatorShard, number};
 use crate::operations::client::Client;
 use crate::protocol::extensions::calls::Caller;
 
-/// The number and the width of a stream in which a group has positions, once the caller may have them.
+/// Returns a stream's number and width, if the caller may use the group on that stream.
 async fn numbered(
     client: &Client,
     group_id: &GroupId,
@@ -137,7 +137,8 @@ pub(super) async fn fetch(
             everything(client, &group_id, &held.unwrap_or_default())
         }
     };
-    // A deposed coordinator would give out old offsets. A task waits for its replicas, so that other calls go on.
+    // A deposed coordinator would return stale offsets, so confirm its leadership with the replicas. Wait on a separate
+    // task, so that other calls continue.
     let log = group_shard.stream().and_then(|stream| stream.log());
     let confirmed = log.map(|log| log.confirm());
     tokio::spawn(async move {
@@ -155,7 +156,7 @@ pub(super) async fn fetch(
 
 type Positions = std::collections::BTreeMap<Partition, Position>;
 
-/// The positions in the shards of one stream. One that was never committed is no error.
+/// Returns the positions in the shards of one stream. A position that was never committed is not an error.
 fn committed(
     of: &ShardsOf,
     found: Result<(u64, u32), RawError>,
@@ -166,7 +167,7 @@ fn committed(
             .ok()
             .and_then(|(number, _)| positions?.get(&Partition { number, shard }));
         let error = match found {
-            // A stream that is not there has no position.
+            // An unknown stream simply has no position.
             Ok(_) | Err(RawError::UnknownTopicOrPartition) => 0,
             Err(error) => error.number(),
         };
@@ -189,7 +190,7 @@ fn shown(shard: u32, error: i16, position: Option<&Position>) -> CommittedShard 
     }
 }
 
-/// Every position of a group in a stream that is there and that the caller may have.
+/// Returns all positions of a group, leaving out deleted streams and those that the caller has no permission for.
 fn everything(client: &Client, group_id: &GroupId, positions: &Positions) -> Vec<CommittedStream> {
     let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
@@ -257,11 +258,11 @@ pub(super) async fn forget(
     });
 }
 
-/// What the members of a group read.
+/// The streams that the members of a group read.
 #[derive(Debug, Default)]
 struct Subscribed {
     numbers: Vec<u64>,
-    /// Names as members of the Kafka protocol say them.
+    /// Topic names, as Kafka clients write them.
     names: Vec<String>,
 }
 
@@ -302,8 +303,8 @@ fn subscribed(view: Option<&(&str, GroupView<'_>)>) -> Subscribed {
     }
 }
 
-/// The topics in a subscription of Kafka's consumer protocol: a version, a count, and names behind their lengths. What
-/// cannot be read names nothing.
+/// Parses the topics from a subscription in Kafka's consumer protocol: a version, a count and length-prefixed names.
+/// Malformed names are left out.
 fn topics_in(metadata: &[u8]) -> Vec<String> {
     use bytes::Buf as _;
     let mut rest = metadata;
@@ -374,8 +375,8 @@ fn answer(caller: Caller) -> impl FnOnce(Reply, bool) {
     }
 }
 
-/// The numbers of all streams of a group's tenant that are there and in which the caller may not delete the group: nobody deletes
-/// positions in what is not his.
+/// Returns the numbers of the tenant's streams on which the caller may not manage the group. The caller must not delete
+/// positions in them.
 fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
     let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
@@ -401,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_topics_of_a_subscription_are_read_and_nothing_beyond_it() {
+    fn parsing_a_subscription_ignores_trailing_bytes_and_survives_truncation() {
         let metadata = b"\0\x01\0\0\0\x02\0\x01a\0\x02bcrest";
         assert_eq!(topics_in(metadata), ["a", "bc"]);
         for end in 0..metadata.len() {

@@ -26,7 +26,7 @@ impl Topics {
         }
     }
 
-    /// A stream, if the caller may read it.
+    /// Finds a stream, if the caller may read it.
     pub(super) fn readable(&self, name: &TopicName) -> Option<Topic> {
         let resource = Resource::Stream {
             tenant: self.principal.tenant.as_str(),
@@ -38,7 +38,7 @@ impl Topics {
             .filter(|_| allowed)
     }
 
-    /// The stream of a topic, as the Kafka listener names them: one of the default namespace, else `namespace.stream`.
+    /// Finds a topic's stream as the Kafka listener does: first in the default namespace, then as `namespace.stream`.
     pub(super) fn named(&self, topic: &str) -> Option<(TopicName, Topic)> {
         let dots = topic.match_indices('.');
         let splits = dots.filter_map(|(at, _)| Some((topic.get(..at)?, topic.get(at + 1..)?)));

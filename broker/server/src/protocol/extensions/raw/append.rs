@@ -1,4 +1,4 @@
-//! Appending a batch as it came: judged, given its offsets, and written without being opened again.
+//! Validates a client's record batch and appends it without encoding it again.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,10 +52,10 @@ pub(super) async fn append(client: &Arc<Client>, names: &Names, ask: RawAppend, 
     }
 }
 
-/// What an answer says about time.
+/// The time fields of an append's reply.
 #[derive(Clone, Copy)]
 struct Times {
-    /// The time of all records; -1 if they keep their own.
+    /// The append time of all records, or -1 if they keep their own timestamps.
     append_ms: i64,
     throttle_ms: u64,
 }
@@ -67,30 +67,30 @@ impl Times {
     };
 }
 
-/// Checks a batch and charges it.
+/// Validates a batch and charges it to the quotas.
 fn admit(
     client: &Client,
     spec: &StreamSpec,
     ask: RawAppend,
 ) -> Result<(KafkaBatch, Times), Failure> {
     let (raw, generation) = (ask.batch, ask.generation);
-    let judged = judge(&raw, spec)?;
-    let (bytes, records) = (raw.len() as u64, judged.header.records());
+    let valid = validate(&raw, spec)?;
+    let (bytes, records) = (raw.len() as u64, valid.header.records());
     let times = Times {
-        append_ms: judged.append_time_ms,
+        append_ms: valid.append_time_ms,
         throttle_ms: client.charge_ahead(spec.id.namespace.as_str(), bytes, records.into())?,
     };
     if ask.shard >= spec.shards {
         return Err(no_such_shard(ask.shard));
     }
     let batch = KafkaBatch {
-        draft: judged.draft,
+        draft: valid.draft,
         size: Size {
             records,
             payload_bytes: bytes,
             bytes,
         },
-        is_idempotent: judged.header.producer().is_some(),
+        is_idempotent: valid.header.producer().is_some(),
         generation,
     };
     Ok((batch, times))
@@ -125,12 +125,12 @@ fn encode(outcome: Outcome, times: Times) -> calls::Outcome {
     }))
 }
 
-/// Whether a batch may be appended, by its header, its checksum and its records.
-fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
+/// Validates a batch's header, checksum and records, and prepares it for appending.
+fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
     let mut log = None;
     let header = match verify_from_client(batch) {
         Ok(header) => header,
-        // Some clients leave the field as it was for the first record. Looking up by time goes by it.
+        // Some clients leave the maximum timestamp at that of the first record. Lookups by time rely on it, so fix it.
         Err(BatchRefused::LaterThanMax { found, .. }) => {
             let mut mended = BytesMut::from(batch.as_ref());
             felix_model::set_max_timestamp(&mut mended, found);
@@ -144,26 +144,26 @@ fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
     if header.is_transactional() {
         return invalid(
             RawError::InvalidTxnState,
-            "transactions are not served: the batch belongs to one",
+            "transactions are not served, but this batch is transactional",
         );
     }
     if header.timestamp_type() == TimestampType::Append {
         return invalid(
             RawError::InvalidTimestamp,
-            "only the broker says that a time is its own",
+            "a client's batch must not use the log append timestamp type",
         );
     }
     if header.base_offset != 0 {
         return invalid(
             RawError::InvalidRecord,
-            "the base offset of a new batch is 0",
+            "the base offset of a new batch must be 0",
         );
     }
     let sequenced = header.producer_epoch >= 0 && header.base_sequence >= 0;
     if header.producer_id >= 0 && !sequenced {
         return invalid(
             RawError::InvalidRecord,
-            "a producer id without an epoch and a sequence",
+            "a batch with a producer id needs an epoch and a sequence",
         );
     }
     let limit = spec.max_record_bytes as usize;
@@ -179,7 +179,7 @@ fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
     if is_compacted(spec) && !all_keyed(batch) {
         return invalid(
             RawError::InvalidRecord,
-            "records of a compacted stream have keys",
+            "every record of a compacted stream needs a key",
         );
     }
     let mut log = log.unwrap_or_else(|| BytesMut::from(batch.as_ref()));
@@ -189,7 +189,7 @@ fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
         felix_model::set_append_time(&mut log, append_time_ms);
     }
     let draft = Draft::from_kafka(log).map_err(|error| refused(&error))?;
-    Ok(Judged {
+    Ok(ValidBatch {
         draft,
         header,
         append_time_ms,
@@ -197,10 +197,10 @@ fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
 }
 
 /// A batch that may be appended.
-struct Judged {
+struct ValidBatch {
     draft: Draft,
     header: BatchHeader,
-    /// The time that all its records have; -1 where they keep their own.
+    /// The append time of all records, or -1 if they keep their own timestamps.
     append_time_ms: i64,
 }
 
@@ -220,7 +220,7 @@ fn all_keyed(batch: &Bytes) -> bool {
     })
 }
 
-/// What is wrong with a batch, as the Kafka protocol has it.
+/// Maps an invalid batch to its Kafka error.
 fn refused(refused: &BatchRefused) -> Failure {
     let error = match refused {
         BatchRefused::Short { .. }

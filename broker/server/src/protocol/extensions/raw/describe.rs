@@ -22,7 +22,7 @@ use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-/// Streams in one description of everything; a frame has room for many more.
+/// The most streams in one reply. A frame has room for many more.
 const DESCRIBED_MAX: usize = 20_000;
 
 pub(super) async fn describe(
@@ -92,7 +92,7 @@ type Name = (
     felix_wire::extension::requests::Text,
 );
 
-/// A stream by name. Whether one exists that the caller may do nothing to is not told.
+/// Finds a stream by name. A caller with no permission on the stream does not learn whether it exists.
 async fn find(state: &StreamState, namespace: &str, stream: &str) -> Result<StreamSpec, RawError> {
     let tenant = state.client.principal.tenant.as_str();
     let id = StreamId::new(tenant, namespace, stream);
@@ -199,7 +199,7 @@ const EMPTY: DescribedShard = DescribedShard {
     bytes: 0,
 };
 
-/// Whether a shard is neither open nor on disk. In a cluster it could be on another disk.
+/// Whether a shard is neither open nor on disk. Always `false` in a cluster, where another broker may have it.
 async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
     if shard.handle.open_actor(shard.index).is_some()
         || shared.names.catalogue().cluster().is_formed()

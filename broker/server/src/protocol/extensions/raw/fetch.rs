@@ -1,5 +1,5 @@
-//! Fetching whole batches of many shards: from memory at once, from the log on a thread that may block, and later when
-//! there is not enough yet.
+//! Fetches whole batches from many shards. Batches in memory are returned at once, and the log is read on a blocking
+//! thread. A fetch that finds too few bytes waits for more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +29,10 @@ use crate::protocol::events::log;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-/// Bytes of one batch that fit a frame beside the answers of a fetch.
+/// The largest batch that fits a frame together with the other fields of a fetch reply.
 const BATCH_BYTES_MAX: usize = felix_wire::limits::PAYLOAD_BYTES_MAX - 2 * 1024 * 1024;
 
-/// One shard that is fetched, or why it is not.
+/// One requested shard, or the error from looking it up.
 #[derive(Debug)]
 struct Target {
     ask: FetchShard,
@@ -48,7 +48,7 @@ struct Fetch {
     min_bytes: usize,
 }
 
-/// What a look at every shard came to.
+/// The results from all shards of a fetch.
 #[derive(Debug, Default)]
 struct Collected {
     shards: Vec<FetchedShard>,
@@ -58,9 +58,9 @@ struct Collected {
     actors: Vec<Arc<StreamActor>>,
 }
 
-/// What a look at one shard came to.
+/// The result from one shard.
 #[derive(Debug)]
-struct Found {
+struct ShardBatches {
     marks: Marks,
     batches: Vec<Bytes>,
 }
@@ -88,12 +88,12 @@ pub(super) async fn fetch(state: &StreamState, names: &Names, ask: RawFetch, cal
         tokio::select! {
             biased;
             () = gone.cancelled() => {}
-            () = later(fetch, caller, deadline) => {}
+            () = wait_and_answer(fetch, caller, deadline) => {}
         }
     });
 }
 
-/// Looks the names up. What is wrong with one of them is its own answer.
+/// Looks up the streams. An error for one stream goes into its shards' results and does not fail the fetch.
 async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<Fetch, Failure> {
     state.client.check_tenant(names.tenant())?;
     let shards: usize = ask.streams.iter().map(|stream| stream.shards.len()).sum();
@@ -128,17 +128,17 @@ async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<F
 }
 
 /// Answers a fetch that has to wait for the log, for a shard to be opened, or for a commit.
-async fn later(fetch: Fetch, caller: Caller, deadline: Instant) {
+async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
     let mut watch = None;
     loop {
         let has_room = caller.unsent() < FETCHED_UNREAD_BYTES;
-        let found = fetch.everywhere(has_room).await;
+        let found = fetch.read_all(has_room).await;
         let over = Instant::now() >= deadline;
         if found.has_error || found.bytes >= fetch.min_bytes || over {
             return answer(caller, found);
         }
         match &watch {
-            // What was committed since the first look is seen by the second, which comes at once.
+            // Read again at once, to catch commits between the first read and the start of the watch.
             None => watch = Some(Watch::new(found.actors.iter())),
             Some(watch) => {
                 watch.woken(deadline).await;
@@ -148,7 +148,7 @@ async fn later(fetch: Fetch, caller: Caller, deadline: Instant) {
 }
 
 impl Fetch {
-    /// What the shards have in memory; `None` when one of them has to be opened, or read.
+    /// Collects batches from memory. Returns `None` if a shard must be opened or its log must be read.
     fn in_memory(&self) -> Option<Collected> {
         let mut collected = Collected::default();
         for Target { ask, shard } in &self.targets {
@@ -157,18 +157,18 @@ impl Fetch {
                 continue;
             };
             let actor = shard.handle.open_actor(shard.index)?;
-            if is_of_earlier(ask, &actor) {
+            if is_from_earlier_generation(ask, &actor) {
                 return None;
             }
-            let room = self.room(&collected, ask);
-            let looked = look(&actor, ask, room)?;
-            collected.take(looked, ask);
+            let budget = self.budget(&collected, ask);
+            let result = read_memory(&actor, ask, budget)?;
+            collected.take(result, ask);
         }
         Some(collected)
     }
 
-    /// What the shards have.
-    async fn everywhere(&self, has_room: bool) -> Collected {
+    /// Collects batches from all shards, opening them and reading their logs as needed.
+    async fn read_all(&self, has_room: bool) -> Collected {
         let mut collected = Collected::default();
         for Target { ask, shard } in &self.targets {
             let shard = match shard {
@@ -185,20 +185,20 @@ impl Fetch {
                     continue;
                 }
             };
-            let room = if has_room {
-                self.room(&collected, ask)
+            let budget = if has_room {
+                self.budget(&collected, ask)
             } else {
-                Room::NONE
+                Budget::NONE
             };
-            match parting(&actor, ask).await {
+            match divergence(&actor, ask).await {
                 Ok(None) => {
-                    let looked = match look(&actor, ask, room) {
-                        Some(looked) => looked,
-                        None => read(&actor, ask, room).await,
+                    let result = match read_memory(&actor, ask, budget) {
+                        Some(result) => result,
+                        None => read(&actor, ask, budget).await,
                     };
-                    collected.take(looked, ask);
+                    collected.take(result, ask);
                 }
-                Ok(Some(end)) => collected.part(actor.marks(), &end),
+                Ok(Some(end)) => collected.diverge(actor.marks(), &end),
                 Err(error) => collected.refuse(Some(error)),
             }
             collected.actors.push(actor);
@@ -206,11 +206,11 @@ impl Fetch {
         collected
     }
 
-    fn room(&self, collected: &Collected, ask: &FetchShard) -> Room {
+    fn budget(&self, collected: &Collected, ask: &FetchShard) -> Budget {
         let left = self.max_bytes.saturating_sub(collected.bytes);
-        Room {
+        Budget {
             bytes: left.min(ask.max_bytes as usize),
-            // The first that has anything sends a batch however long it is.
+            // The first shard with data returns at least one batch, whatever its size.
             one_at_least: collected.bytes == 0,
         }
     }
@@ -218,12 +218,12 @@ impl Fetch {
 
 /// How much of a shard may go into the reply.
 #[derive(Clone, Copy, Debug)]
-struct Room {
+struct Budget {
     bytes: usize,
     one_at_least: bool,
 }
 
-impl Room {
+impl Budget {
     const NONE: Self = Self {
         bytes: 0,
         one_at_least: false,
@@ -233,7 +233,7 @@ impl Room {
         self.bytes == 0 && !self.one_at_least
     }
 
-    /// As many of these as there is room for.
+    /// Keeps as many leading batches as fit the budget.
     fn cut(self, mut batches: Vec<Bytes>) -> Vec<Bytes> {
         let mut bytes = 0;
         let fit = batches.iter().take_while(|batch| {
@@ -261,8 +261,8 @@ impl Collected {
         });
     }
 
-    /// The asker's log is no beginning of ours, which is told at once.
-    fn part(&mut self, marks: Marks, end: &EpochEnd) {
+    /// Reports that the client's log diverges from the shard's. The fetch is then answered without waiting.
+    fn diverge(&mut self, marks: Marks, end: &EpochEnd) {
         self.has_error = true;
         self.shards.push(FetchedShard {
             error: 0,
@@ -275,11 +275,11 @@ impl Collected {
         });
     }
 
-    fn take(&mut self, looked: Result<Found, RawError>, ask: &FetchShard) {
-        let Found { marks, batches } = match looked {
+    fn take(&mut self, result: Result<ShardBatches, RawError>, ask: &FetchShard) {
+        let ShardBatches { marks, batches } = match result {
             Ok(found) => found,
             Err(error) => {
-                tracing::debug!(shard = ask.shard, ?error, "a shard is not fetched");
+                tracing::debug!(shard = ask.shard, ?error, "cannot fetch from a shard");
                 return self.refuse(Some(error));
             }
         };
@@ -298,65 +298,73 @@ impl Collected {
     }
 }
 
-/// Whether the asker's last record is of an earlier generation than the shard's, so that its log may end otherwise.
-fn is_of_earlier(ask: &FetchShard, actor: &StreamActor) -> bool {
+/// Whether the client's last record is from an earlier generation than the shard's, so that their logs may diverge.
+fn is_from_earlier_generation(ask: &FetchShard, actor: &StreamActor) -> bool {
     let current = u64::from(actor.generation().0);
     ask.last_generation.is_some_and(|last| last < current)
 }
 
-/// Where the asker's log and ours part, if they do: its last record is of a generation that ended here before it.
-async fn parting(actor: &Arc<StreamActor>, ask: &FetchShard) -> Result<Option<EpochEnd>, RawError> {
+/// Finds where the client's log diverges from the shard's, if it does. They diverge if the shard has no record of the
+/// client's last generation, or ended that generation below the client's offset.
+async fn divergence(
+    actor: &Arc<StreamActor>,
+    ask: &FetchShard,
+) -> Result<Option<EpochEnd>, RawError> {
     let (Some(of), Some(log)) = (ask.last_generation, actor.log()) else {
         return Ok(None);
     };
-    if !is_of_earlier(ask, actor) {
+    if !is_from_earlier_generation(ask, actor) {
         return Ok(None);
     }
     let (marks, reader) = (actor.marks(), log.reader());
     let end = blocking(move || end_of(&reader, of, marks.start, marks.committed)).await?;
     let is_before = |number: i64, other: u64| u64::try_from(number).is_ok_and(|it| it < other);
-    let parts = is_before(end.generation, of) || is_before(end.end, ask.offset);
-    // What lies before the start is not known any more.
-    Ok(Some(end).filter(|_| parts && Offset(ask.offset) > marks.start))
+    let diverges = is_before(end.generation, of) || is_before(end.end, ask.offset);
+    // Divergence at or below the start cannot be known, because those records are gone.
+    Ok(Some(end).filter(|_| diverges && Offset(ask.offset) > marks.start))
 }
 
-/// What is in memory of a shard; `None` when the log has to be read.
-fn look(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Option<Result<Found, RawError>> {
+/// Reads a shard's batches from memory. Returns `None` if the log must be read.
+fn read_memory(
+    actor: &Arc<StreamActor>,
+    ask: &FetchShard,
+    budget: Budget,
+) -> Option<Result<ShardBatches, RawError>> {
     if let Err(error) = check_generation(ask.generation, actor.generation()) {
         return Some(Err(error));
     }
     let from = Offset(ask.offset);
-    let (marks, recent) = actor.recent(from, room.bytes as u64);
+    let (marks, recent) = actor.recent(from, budget.bytes as u64);
     if from < marks.start || from > marks.committed {
         return Some(Err(RawError::OffsetOutOfRange));
     }
-    let nothing = Found {
+    let nothing = ShardBatches {
         marks,
         batches: Vec::new(),
     };
-    if from == marks.committed || room.is_none() {
+    if from == marks.committed || budget.is_none() {
         return Some(Ok(nothing));
     }
-    Some(found(marks, &recent?, room))
+    Some(found(marks, &recent?, budget))
 }
 
-fn found(marks: Marks, batches: &[Arc<Batch>], room: Room) -> Result<Found, RawError> {
+fn found(marks: Marks, batches: &[Arc<Batch>], budget: Budget) -> Result<ShardBatches, RawError> {
     let raw = batches.iter().map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
-    // No frame could carry it.
+    // No frame could carry this batch.
     if raw
         .first()
         .is_some_and(|first| first.len() > BATCH_BYTES_MAX)
     {
         return Err(RawError::MessageTooLarge);
     }
-    Ok(Found {
+    Ok(ShardBatches {
         marks,
-        batches: room.cut(raw),
+        batches: budget.cut(raw),
     })
 }
 
-/// A batch as it stands in the log, without what the broker keeps beside the records.
+/// Returns a batch in its log format, without the broker's internal data.
 fn raw(batch: &Batch) -> Result<Bytes, RawError> {
     let unreadable = |error: &dyn std::fmt::Display| {
         tracing::error!(offset = batch.base.0, %error, "a stored batch cannot be fetched");
@@ -375,17 +383,21 @@ fn raw(batch: &Batch) -> Result<Bytes, RawError> {
 }
 
 /// Reads a shard's log.
-async fn read(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Result<Found, RawError> {
+async fn read(
+    actor: &Arc<StreamActor>,
+    ask: &FetchShard,
+    budget: Budget,
+) -> Result<ShardBatches, RawError> {
     let Some(log) = actor.log() else {
-        // What an in-memory stream does not hold any more is gone.
+        // An in-memory stream has no log, so records that have left memory are gone.
         return Err(RawError::OffsetOutOfRange);
     };
     let actor = Arc::clone(actor);
-    let (from, max_bytes) = (Offset(ask.offset), room.bytes as u32);
+    let (from, max_bytes) = (Offset(ask.offset), budget.bytes as u32);
     let reading = tokio::task::spawn_blocking(move || {
         match log.page(from, max_bytes, actor.marks().committed) {
             Page::Batches(batches) | Page::Sparse { batches, .. } => {
-                found(actor.marks(), &batches, room)
+                found(actor.marks(), &batches, budget)
             }
             Page::BelowStart { .. } => Err(RawError::OffsetOutOfRange),
             Page::Unreadable => Err(RawError::StorageError),

@@ -1,4 +1,4 @@
-//! Offsets by time and by place, and ends of generations.
+//! Looks up offsets by time or by special position, and finds the ends of generations.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-/// The special places that the Kafka protocol has instead of a time.
+/// The special values that the Kafka protocol accepts instead of a timestamp.
 mod place {
     pub(super) const LATEST: i64 = -1;
     pub(super) const EARLIEST: i64 = -2;
@@ -100,12 +100,12 @@ fn shard(handle: &Arc<StreamHandle>, index: u32) -> Shard {
     }
 }
 
-/// A look that failed, as the Kafka protocol has it.
+/// Maps a failed read to its Kafka error.
 fn unreadable(refused: &ReadRefused) -> RawError {
     match refused {
         ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. } => RawError::OffsetOutOfRange,
         ReadRefused::Io(_) | ReadRefused::Damaged(_) => {
-            tracing::error!(error = %refused, "a log cannot be looked into");
+            tracing::error!(error = %refused, "cannot read a log for an offset lookup");
             RawError::StorageError
         }
     }
@@ -154,12 +154,12 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
         (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, marks.committed)
             .await?
             .unwrap_or(NO_OFFSET)),
-        // In memory there are no times, and nothing was moved elsewhere.
+        // In-memory streams have no lookup by time, and Felix has no tiered storage.
         _ => Ok(NO_OFFSET),
     }
 }
 
-/// The first record with the largest time.
+/// Finds the first record with the largest timestamp.
 async fn newest(
     reader: LogReader,
     start: Offset,
@@ -188,7 +188,7 @@ async fn by_time(
         let Some(point) = reader.offset_for_time(time, end)? else {
             return Ok(None);
         };
-        // What was deleted in the middle of a segment is still in its file.
+        // Records below the start may still be in the segment's file.
         let point = match point.offset < start {
             true => first_from(&reader, start, end, time)?,
             false => Some((point.offset, point.timestamp_ms)),
@@ -291,7 +291,7 @@ async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd,
     blocking(move || end_of(&reader, of, marks.start, marks.committed)).await
 }
 
-/// Where the last generation that is not above `of` ended.
+/// Finds the end of the newest generation that is not above `of`.
 pub(super) fn end_of(
     reader: &LogReader,
     of: u64,

@@ -1,7 +1,7 @@
-//! The `raw` extension: record batches appended and fetched as they stand in the log, and what goes with them.
+//! Serves the `raw` extension, which appends and fetches record batches in their log format, and looks up offsets.
 //!
-//! Appends keep the order in which they were read. Everything else is answered when it is ready: a fetch that waits is a
-//! task, and a look into the log goes to a thread that may block.
+//! Appends keep the order in which they were read. Other calls are answered when they are ready: a waiting fetch runs
+//! on its own task, and log reads run on a blocking thread.
 
 mod append;
 mod describe;
@@ -21,7 +21,7 @@ use crate::protocol::stream::StreamState;
 /// Carries out the calls of one turn that name the same stream, in their order.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "calls of other families are never handed over here"
+    reason = "dispatch sends only this family's calls here"
 )]
 pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
     for (ask, caller) in requests {
@@ -37,7 +37,7 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
             Ask::RawOffsets(ask) => lookup::offsets(state, &names, &ask, caller).await,
             Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
             Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
-            _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
+            _ => caller.fail(Failure::new(Code::Internal, "the call is not a raw call")),
         }
     }
 }

@@ -16,12 +16,12 @@ pub(super) fn answer(caller: Caller, outcome: Result<Reply, Failure>) {
     caller.answer(outcome.map_err(Into::into));
 }
 
-/// A failure that reads as this error.
+/// Builds a failure whose reason names this Kafka error.
 pub(crate) fn failure(code: Code, error: RawError, message: impl Into<String>) -> Failure {
     Failure::new(code, message).with_reason(error.word())
 }
 
-/// A shard that is being read, with what it was found under.
+/// A shard, identified by its stream's handle and its index.
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     pub(crate) handle: Arc<StreamHandle>,
@@ -29,7 +29,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    /// The shard, opened if need be.
+    /// Returns the shard's actor, and opens the shard if necessary.
     pub(crate) async fn actor(&self, shared: &Shared) -> Result<Arc<StreamActor>, Failure> {
         if self.index.0 >= self.handle.spec().shards {
             return Err(no_such_shard(self.index.0));
@@ -46,7 +46,7 @@ pub(crate) fn no_such_shard(shard: u32) -> Failure {
     )
 }
 
-/// An offset as Kafka has it.
+/// Converts an offset to Kafka's signed form.
 pub(crate) fn signed(offset: Offset) -> i64 {
     i64::try_from(offset.0).unwrap_or(i64::MAX)
 }

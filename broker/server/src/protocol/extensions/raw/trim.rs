@@ -48,7 +48,10 @@ async fn delete(client: &Client, names: &Names, ask: &RawDeleteRecords) -> Resul
     let marks = trim.marks();
     let before = ask.before.map_or(marks.committed, Offset);
     if before > marks.committed {
-        let message = format!("the shard ends at {}", marks.committed);
+        let message = format!(
+            "cannot delete past the end of the shard, which is offset {}",
+            marks.committed
+        );
         return Err(failure(
             Code::InvalidRequest,
             RawError::OffsetOutOfRange,

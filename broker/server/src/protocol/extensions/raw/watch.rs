@@ -1,4 +1,4 @@
-//! Waiting for commits of several shards at once.
+//! Waits for a commit on any of several shards.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::logs::stream::shard::{CommitWatch, StreamActor};
 
-/// One who waits. Commits that came since it began to, or since it last woke, wake it at once.
+/// Wakes a fetch when one of its shards commits. A commit between two waits ends the next wait at once.
 #[derive(Debug)]
 pub(super) struct Watch {
     waker: Arc<Notify>,
@@ -23,7 +23,7 @@ impl Watch {
         }
     }
 
-    /// Waits for a commit. `false` when the time was over before.
+    /// Waits for a commit. Returns `false` if the deadline passes first.
     pub(super) async fn woken(&self, until: Instant) -> bool {
         timeout_at(until, self.waker.notified()).await.is_ok()
     }
