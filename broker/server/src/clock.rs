@@ -1,4 +1,4 @@
-//! Reads the wall clock, as it is and in two forms that never go back.
+//! Reads the wall clock, and derives two clocks from it that never go back.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,14 +12,14 @@ pub(crate) fn now() -> TimeMs {
     TimeMs(micros(unix_time()) / 1000)
 }
 
-/// The time of day at the first call, plus the time since. Setting the host's clock moves no claim, session or lease.
+/// The wall clock at the first call, plus the time since. Setting the host's clock affects no claim, session or lease.
 pub(crate) fn steady() -> TimeMs {
     static START: LazyLock<(Instant, TimeMs)> = LazyLock::new(|| (Instant::now(), now()));
     START.1.plus(micros(START.0.elapsed()) / 1000)
 }
 
-/// The time by which cache entries expire. It equals [`now`] unless the host's clock was set back. Then it keeps
-/// running, 1 % slow, until that clock has caught up: what expired stays expired, and lifetimes keep their length.
+/// The clock for cache expiry. It equals [`now`] unless the host's clock was set back. Then it keeps running, 1 % slow,
+/// until the host's clock has caught up. Expired entries thus stay expired, and lifetimes keep their length.
 pub(crate) fn expiry_now() -> TimeMs {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
     static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));

@@ -1,4 +1,4 @@
-//! Everything an operator can decide about a broker: defaults, then the file, then the environment, then flags.
+//! Loads the broker's configuration from defaults, then the file, then the environment, then flags.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,23 +13,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where clients connect (QUIC on UDP, and TLS on TCP). Port 0 picks a free one.
+    /// The address for clients (QUIC on UDP, and TLS on TCP). Port 0 picks a free one.
     pub listen: SocketAddr,
-    /// The `host:port` that clients are told in topology answers; the listen address when absent. Set it when
-    /// clients reach the broker under another name or through a NAT.
+    /// The `host:port` that the broker advertises to clients. Defaults to the listen address. Set it when clients reach
+    /// the broker under another name or through a NAT.
     pub advertise: Option<String>,
-    /// Where `/live`, `/ready`, `/metrics` and `/backup` answer over plain HTTP without authentication: keep
+    /// The address for `/live`, `/ready`, `/metrics` and `/backup`. They use plain HTTP without authentication, so keep
     /// it private.
     pub metrics_listen: SocketAddr,
-    /// Where segments live. Absent: only in-memory streams can be served.
+    /// The directory for logs. Without it, the broker serves only in-memory streams.
     pub data_dir: Option<PathBuf>,
     /// This broker's name in the cluster; lowercase letters, digits, `-`, `.`, `_`.
     pub node_id: String,
-    /// Where other brokers connect (TCP, mutual TLS). Setting it makes this broker a member of the cluster.
+    /// The address for other brokers (TCP, mutual TLS). Setting it makes this broker a member of the cluster.
     pub peer_listen: Option<SocketAddr>,
-    /// The `host:port` that other brokers are told; `peer_listen` when absent.
+    /// The `host:port` that the broker advertises to other brokers. Defaults to `peer_listen`.
     pub peer_advertise: Option<String>,
-    /// The `host:port` of the Kafka listener beside this broker, which Kafka clients are told in a cluster.
+    /// The `host:port` of this broker's Kafka listener, which a cluster advertises to Kafka clients.
     pub kafka_advertise: Option<String>,
     /// This broker's failure domain. The replicas of a shard are spread over zones.
     pub zone: Option<String>,
@@ -41,48 +41,51 @@ pub struct Config {
     pub failover_hold_ms: u64,
     /// Base URL of the control plane whose catalogue this broker follows.
     pub controlplane_url: String,
-    /// PEM file with the roots for an https control plane; absent: none are trusted but plain http on loopback.
+    /// PEM file with the root certificates for an https control plane. Without it, only plain http on loopback works.
     pub controlplane_ca: Option<PathBuf>,
     /// File that holds this broker's token for the control plane.
     pub node_token_file: Option<PathBuf>,
-    /// File that holds a refresh token of the token above. The broker renews the token at two thirds of its life and
-    /// writes the next refresh token there each time, readable by its owner only. Without it somebody else renews.
+    /// File that holds the refresh token for the token above. The broker renews its token after two thirds of its
+    /// lifetime, and writes each new refresh token to this file, readable only by its owner. Without it, another
+    /// program must renew the token.
     pub node_refresh_token_file: Option<PathBuf>,
-    /// PEM certificate chain shown to clients. Without it a self-signed one for `localhost` is made at start.
+    /// PEM certificate chain shown to clients. Without it, the broker makes a self-signed one for `localhost` at start.
     pub tls_cert: Option<PathBuf>,
     /// PEM private key of `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// PEM file with the roots that sign client certificates. With it clients may present one; absent: none is asked
-    /// for.
+    /// PEM file with the roots that sign client certificates. Without it, the broker asks clients for no certificate.
     pub tls_client_ca: Option<PathBuf>,
     /// Refuse clients without a certificate in the handshake. Needs `tls_client_ca`.
     #[serde(deserialize_with = "flag")]
     pub tls_require_cert: bool,
-    /// A token counts only on connections whose certificate, if one was presented, names its principal or the actor who
-    /// acts for it (URI `felix:principal:<id>`, or a DNS name or address that is the id), so that a stolen token is worth
-    /// nothing. Needs `tls_client_ca`.
+    /// If a client presents a certificate, accept its token only if the certificate names the token's principal or
+    /// actor (URI `felix:principal:<id>`, or a DNS name or address equal to the id). This makes a stolen token useless.
+    /// Needs `tls_client_ca`.
     #[serde(deserialize_with = "flag")]
     pub tls_client_cert_bind_subject: bool,
-    /// `false`: a publish to a durable stream is acknowledged when it is queued, before the write. Faster, and a
-    /// crash loses what was acknowledged but not written.
+    /// If `false`, the broker acknowledges a publish to a durable stream as soon as it is queued. This is faster, but a
+    /// crash loses records that were acknowledged and not yet written.
     #[serde(deserialize_with = "flag")]
     pub ack_on_commit: bool,
     /// Publish rates of tenants on this broker.
     pub publish_quota: PublishQuota,
-    /// Bytes that may be accepted and not yet answered, over all tenants. Publishers wait when it is spent.
+    /// The budget for bytes that are accepted and not yet answered, across all tenants. Publishers wait when it is
+    /// spent.
     #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: u64,
-    /// The least `sync` of every log on this broker: `on_commit`, `periodic` or `none`. A stream or cache that asks for more gets it.
+    /// The minimum `sync` of every log on this broker: `on_commit`, `periodic` or `none`. A stream or cache may ask for
+    /// a stricter one.
     pub durable_fsync_mode: SyncMode,
-    /// Publishes of one tenant that may wait when `inflight_bytes` is spent. More are refused with `publish_queue_full`.
+    /// Publishes of one tenant that may wait when `inflight_bytes` is spent. More are refused with
+    /// `publish_queue_full`.
     pub pub_queue_depth: usize,
-    /// Milliseconds that a publish waits there before it is refused.
+    /// Milliseconds that a publish waits in that queue before it is refused.
     #[serde(deserialize_with = "millis")]
     pub publish_queue_wait_timeout_ms: u64,
     /// Bytes that one subscriber of an in-memory stream may fall behind, up to 64 MiB. Under `drop_new`, up to 32 MiB.
     #[serde(deserialize_with = "bytes")]
     pub subscriber_queue_max_bytes: u64,
-    /// Bytes that may be on their way to one client connection.
+    /// Bytes that may be in flight to one client connection.
     #[serde(deserialize_with = "bytes")]
     pub subscriber_egress_max_bytes: u64,
     /// [Not needed](#settings-of-other-felix-brokers).
@@ -107,10 +110,10 @@ pub struct Config {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, default)]
 pub struct PublishQuota {
-    /// Payload bytes a second of every tenant that has no line of its own.
+    /// Payload bytes per second for each tenant that is not listed in `tenants`.
     #[serde(deserialize_with = "bytes")]
     pub bytes_per_second: u64,
-    /// Messages a second of every tenant that has no line of its own.
+    /// Messages per second for each tenant that is not listed in `tenants`.
     pub messages_per_second: u64,
     /// Tenants with rates of their own.
     pub tenants: BTreeMap<String, TenantRate>,
@@ -170,7 +173,7 @@ impl Default for Config {
     }
 }
 
-/// Environment variables and the keys they set. The names are the ones the field knows.
+/// Environment variables and the keys they set. The names match those of other Felix brokers.
 pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_QUIC_BIND", "listen"),
     ("FELIX_CLIENT_ADVERTISE_ADDR", "advertise"),
@@ -211,16 +214,16 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
 ];
 
-/// Variables whose value has its own grammar, read apart from the table.
+/// Its value has its own syntax, so it is not in [`ENVIRONMENT`].
 const QUOTAS_VARIABLE: &str = "FELIX_TENANT_PUBLISH_QUOTAS";
 
-/// Holds this node's token itself. It is no key, so that the configuration that is printed holds no secret.
+/// Holds this node's token. It has no configuration key, so that the printed configuration holds no secret.
 const TOKEN_VARIABLE: &str = "FELIX_NODE_TOKEN";
 
 /// Why the configuration was refused. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigRefused {
-    /// A key or the file.
+    /// A key is invalid, or the file cannot be read.
     #[error(transparent)]
     Load(#[from] LoadRefused),
     /// A quota line is not `tenant:bytes:messages`.
@@ -232,10 +235,10 @@ pub enum ConfigRefused {
 }
 
 impl Config {
-    /// Reads defaults, then the file, then the environment. Later wins.
+    /// Reads defaults, then the file, then the environment. Later sources override earlier ones.
     ///
     /// # Errors
-    /// [`ConfigRefused`] names the key and where it stands.
+    /// [`ConfigRefused`] names the invalid key and its source.
     pub fn load(file: Option<&Path>) -> Result<Self, ConfigRefused> {
         let mut config: Self = felix_process::load(file, ENVIRONMENT)?;
         #[expect(clippy::disallowed_methods, reason = "this is config.rs")]
@@ -299,13 +302,13 @@ impl Config {
         }
         if self.node_id.parse::<felix_model::NodeId>().is_err() {
             return Err(ConfigRefused::Conflict(
-                "node_id must be lowercase letters, digits, '-', '.' or '_', at most 253",
+                "node_id must be lowercase letters, digits, '-', '.' or '_', at most 253 characters",
             ));
         }
         Ok(())
     }
 
-    /// The result as TOML, as `--print-config` shows it. It holds paths of secrets, never secrets.
+    /// The configuration as TOML, for `--print-config`. It holds the paths of secrets, never the secrets.
     pub fn to_toml(&self) -> String {
         felix_process::to_toml(self)
     }
@@ -444,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_can_be_read_back() {
+    fn the_printed_configuration_can_be_read_back() {
         let config = Config {
             data_dir: Some("/var/lib/felix".into()),
             ..Config::default()

@@ -9,12 +9,12 @@ use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::raw::RawError;
 use felix_wire::message::RefusedReason;
 
-/// Why a publish did not happen.
+/// Why a publish failed.
 #[derive(Clone, Debug)]
 pub(crate) enum NotPublished {
-    /// Anything that has a code.
+    /// A failure with an error code.
     Failed(Failure),
-    /// The log's state forbids it; published clients read a reason of its own for this.
+    /// The log's state forbids the publish. The published protocol has a separate refusal reason for this.
     Refused(RefusedReason, String),
 }
 
@@ -25,7 +25,7 @@ impl From<Failure> for NotPublished {
 }
 
 impl NotPublished {
-    /// The same with a code, for answers that have no place for a reason of its own.
+    /// Converts to a coded failure, for replies that cannot carry a refusal reason.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
             Self::Failed(failure) => failure,
@@ -44,7 +44,7 @@ impl NotPublished {
     }
 }
 
-/// What a refusal of the shard is called on the wire.
+/// Translates a shard's refusal for the wire.
 pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
     let message = refused.to_string();
     let reason = match refused {
@@ -110,7 +110,7 @@ fn not_ready(message: String) -> Failure {
         .with_retry_after_ms(250)
 }
 
-/// An append that a shard refused, for requests that know no reasons of their own.
+/// Like [`not_appended`], for requests whose replies cannot carry a refusal reason.
 pub(crate) fn append_failure(refused: AppendRefused) -> Failure {
     match not_appended(refused) {
         NotPublished::Failed(failure) => failure,
@@ -118,7 +118,7 @@ pub(crate) fn append_failure(refused: AppendRefused) -> Failure {
     }
 }
 
-/// What a closed shard is called on the wire.
+/// The error for a request to a closed shard.
 pub(crate) fn closed(reason: CloseReason) -> Failure {
     match reason {
         CloseReason::Deleted => Failure::new(Code::NotFound, "the stream was deleted"),
@@ -130,7 +130,7 @@ pub(crate) fn closed(reason: CloseReason) -> Failure {
     }
 }
 
-/// A refused op as a client reads it.
+/// Translates a refused cache operation for the wire.
 pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
     let message = why.to_string();
     let invalid = |reason: &str| Failure::new(Code::InvalidRequest, &*message).with_reason(reason);
@@ -153,7 +153,7 @@ pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
     }
 }
 
-/// What a closed shard says to whoever asks it.
+/// Like [`closed`], for a cache shard.
 pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
     match reason {
         CloseReason::Deleted => Failure::new(Code::NotFound, "the cache was deleted"),
@@ -186,7 +186,7 @@ pub(crate) fn leadership_lost() -> Failure {
     )
 }
 
-/// Compares the generation that a Kafka client takes for a shard's with the real one.
+/// Checks the generation that a Kafka client sent against the shard's current one.
 pub(crate) fn check_generation(asked: Option<u64>, current: Generation) -> Result<(), RawError> {
     match asked.map(|asked| asked.cmp(&current.0.into())) {
         Some(Ordering::Less) => Err(RawError::FencedLeaderEpoch),

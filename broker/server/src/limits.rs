@@ -1,16 +1,16 @@
-//! Bounds that nobody turns: each with the reason for its value.
+//! Defines the broker's fixed limits, each with the reason for its value.
 
 use std::time::Duration;
 
-/// The largest record of any stream, whatever its setting: 15.75 MiB. With its key and the reply
-/// around it, it must fit one frame on its way to a group's worker.
+/// The largest record of any stream, whatever its setting: 15.75 MiB. The reply that delivers it to a group's worker,
+/// with its key, must fit in one frame.
 pub const STREAM_RECORD_BYTES_MAX: u32 = (16 << 20) - (256 << 10);
 
 /// Longest ClientHello that is collected before a TLS configuration is chosen. Ordinary ones with post-quantum
 /// key shares take under 2 KiB.
 pub(crate) const CLIENT_HELLO_BYTES_MAX: usize = 64 * 1024;
 
-/// Streams of one connection that may be read at once before they authenticated.
+/// Unauthenticated streams of one connection that the broker reads at once.
 pub(crate) const UNAUTHENTICATED_STREAMS_MAX: usize = 16;
 
 /// A connection on which no stream authenticated is closed after this long.
@@ -20,9 +20,9 @@ pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// one per outstanding request after that.
 pub(crate) const CLIENT_STREAMS_MAX: u32 = 1024;
 
-/// Bidirectional streams that a client may have open at first. The transport keeps room for every stream that may come, so
-/// a connection gets more, up to [`CLIENT_STREAMS_MAX`], when it uses a quarter of what it has. Together with the unidirectional
-/// ones, as many as its smallest table holds.
+/// Bidirectional streams that a new connection may open. The transport reserves memory for every allowed stream, so the
+/// limit starts low. It grows, up to [`CLIENT_STREAMS_MAX`], when a quarter of it is in use. The initial streams of
+/// both directions together fill the transport's smallest table.
 pub(crate) const CLIENT_STREAMS_FIRST: u32 = 12;
 
 /// The same for unidirectional streams, of which a client needs one at most.
@@ -31,7 +31,7 @@ pub(crate) const CLIENT_UNI_STREAMS_FIRST: u32 = 2;
 /// Receive windows: at least one frame of the largest size.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// The connection dies when nothing is heard for this long.
+/// A connection is closed when nothing arrives for this long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_millis(6_000);
 
 /// A ping goes out after this much silence.
@@ -40,11 +40,12 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 /// Unanswered acknowledged publishes on one stream. Enough to keep replicas busy while each waits for a majority.
 pub(crate) const PUBLISH_WINDOW: u32 = 1024;
 
-/// Calls on one stream whose replies have not left yet. Deep enough for a client of many threads; beyond it the
-/// stream is not read, so that a client that does not read its replies cannot pile them up.
+/// Calls on one stream whose replies are not sent yet. It is enough for a client with many threads. At the limit the
+/// broker stops reading the stream, so replies cannot pile up for a client that does not read them.
 pub(crate) const CALLS_UNANSWERED_MAX: usize = 4096;
 
-/// Bytes of one client stream's requests that may wait for their shards. Beyond it the stream is not read.
+/// Bytes of one client stream's requests that may wait for their shards. At the limit the broker stops reading the
+/// stream.
 pub(crate) const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Memory counted for each held request, in addition to its payload.
@@ -61,10 +62,10 @@ pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 /// chunks for every datagram.
 pub(crate) const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
-/// Payloads and keys of the small publishes that are stored as one batch. Readers get whole batches, so it stays small.
+/// Bytes of payloads and keys in a batch of joined publishes. It is small because readers get whole batches.
 pub(crate) const JOINED_BYTES_MAX: usize = 32 * 1024;
 
-/// Shards for which one stream gathers publishes at a time. Each publish searches them.
+/// Shards for which one stream gathers publishes at a time. It is small because each publish scans the list.
 pub(crate) const JOINED_SHARDS_MAX: usize = 64;
 
 /// Records of one `stream_read` answer, unless the caller asks for fewer.
@@ -73,10 +74,10 @@ pub(crate) const READ_RECORDS_MAX: usize = 10_000;
 /// Bytes of one `stream_read` answer, unless the caller asks for fewer.
 pub(crate) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// A log whose compaction failed is left alone for this long: neither a full disk nor damage is gone sooner.
+/// The pause before a failed compaction is retried. A full disk or damage is unlikely to be fixed sooner.
 pub(crate) const COMPACTION_RETRY: Duration = Duration::from_secs(60);
 
-/// On a full disk, logs of positions and compacted streams are compacted for this little.
+/// On a full disk, group logs and compacted streams are compacted once they pass this lower threshold.
 pub(crate) const COMPACT_WHEN_FULL_BYTES: u64 = 64 * 1024;
 
 /// Publishes of one tenant that may wait for their turn, by default.
@@ -85,7 +86,7 @@ pub(crate) const PUBLISH_QUEUE_DEPTH: usize = 512;
 /// A deficit round hands out this many bytes to each waiting tenant.
 pub(crate) const FAIR_QUANTUM_BYTES: u64 = 64 * 1024;
 
-/// Open connections that fit a default file and memory budget, and per remote address.
+/// Open client connections. This many fit a default budget of files and memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 
 /// Connections of one remote address.
@@ -97,47 +98,47 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Verified tokens remembered per connection, so that forty streams cost one signature check.
 pub(crate) const TOKENS_REMEMBERED_MAX: usize = 64;
 
-/// Tokens whose principals connections share: as many as there can be connections.
+/// Tokens whose principals are cached for all connections to share: one for each possible connection.
 pub(crate) const PRINCIPALS_SHARED_MAX: usize = CONNECTIONS_MAX;
 
-/// Names of streams kept resolved per publish stream.
+/// Resolved stream names that each publishing QUIC stream caches.
 pub(crate) const ROUTES_REMEMBERED_MAX: usize = 64;
 
-/// Names of streams kept resolved per stream that fetches: a consumer reads many.
+/// Resolved stream names that each fetching QUIC stream caches. A consumer may read many streams.
 pub(crate) const FETCHED_REMEMBERED_MAX: usize = 1_024;
 
-/// Bytes of batches in one reply to a fetch, but for a first one that is larger. What is left of a frame holds the answers
-/// for many thousand shards.
+/// Bytes of batches in one fetch reply, unless the first batch alone is larger. The rest of the frame has room for the
+/// results of many thousand shards.
 pub(crate) const FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Shards of one fetch: each has an answer in the reply's frame.
+/// Shards in one fetch. The reply's frame must hold a result for each.
 pub(crate) const FETCH_SHARDS_MAX: usize = 20_000;
 
-/// Bytes of fetched batches that may wait for one client to read them. Beyond it fetches are answered without any.
+/// Bytes of fetched batches that one client has not read yet. Above this, its fetches return no batches.
 pub(crate) const FETCHED_UNREAD_BYTES: usize = 32 * 1024 * 1024;
 
 /// The longest that a fetch may wait.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long before a token runs out its client is told, at most: enough to fetch another one slowly.
+/// The earliest that a client is warned before its token expires. It leaves time for a slow renewal.
 pub(crate) const EXPIRY_WARNING_MS_MAX: u64 = 60_000;
 
-/// A client is told no sooner than this after it brought a token.
+/// The shortest time between a client presenting a token and being warned of its expiry.
 pub(crate) const EXPIRY_WARNING_PAUSE_MS: u64 = 500;
 
-/// How far somebody may be ahead of his rate who is told to wait afterwards, as Kafka clients are, in milliseconds. What
-/// a client has in flight when it is told fits; a crowd that never waits is refused beyond it.
+/// Milliseconds that a throttled client, such as a Kafka producer, may run ahead of its rate. This covers the requests
+/// that it has in flight when it is told to pause. Clients that never pause are refused beyond it.
 pub(crate) const AHEAD_MS_MAX: u64 = 10_000;
 
-/// When it is worth trying again where a quota is used up that only somebody's leaving frees, in milliseconds.
+/// The retry delay, in milliseconds, for a quota that does not refill with time, such as connections.
 pub(crate) const QUOTA_RETRY_MS: u64 = 1_000;
 
-/// Principals of one tenant in the listing of what is used.
+/// Principals of one tenant in the usage listing.
 pub(crate) const PRINCIPALS_LISTED_MAX: usize = 1_000;
 
-/// How long what was accepted on a stream may take to be answered after its token was revoked, and how long a client may
-/// take to read what it is owed. After that the stream is cut.
+/// How long a stream whose token was revoked has to answer its accepted requests, and how long the client has to read
+/// the replies. After that the broker cuts the stream.
 pub(crate) const ENDING_WAIT: Duration = Duration::from_secs(2);
 
-/// How often it is looked at which tokens run out.
+/// How often the broker checks for expiring tokens.
 pub(crate) const EXPIRY_LOOK_INTERVAL: Duration = Duration::from_millis(250);

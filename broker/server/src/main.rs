@@ -1,4 +1,4 @@
-//! `felix-broker`: serves streams, and looks at logs offline.
+//! `felix-broker`: serves streams, and inspects logs offline.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -32,11 +32,12 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Looks at the logs below a directory without changing them: 0 clean, 6 would repair, 7 would refuse.
+    /// Checks the logs in a directory without changing them. Exits with 0 if they are clean, 6 if a broker would repair
+    /// one, and 7 if it would refuse one.
     Inspect {
         /// A data directory, or the directory of one log.
         directory: PathBuf,
-        /// One JSON object a log, a line each, instead of text.
+        /// Prints one line of JSON for each log instead of text.
         #[arg(long)]
         json: bool,
         /// Prints the records of one log instead, as JSON lines.

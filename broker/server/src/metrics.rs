@@ -1,6 +1,7 @@
-//! What a broker counts. The handles live here; the hot path holds clones and pays one atomic add.
+//! Defines the broker's metrics. The hot path holds clones of the handles, so counting costs one atomic add.
 //!
-//! Labels are bounded: only the groups that lag most and the tenants with a full queue are named. Details are in listings.
+//! Labels are bounded: only the groups that lag most and the tenants with a full queue are named. Details are in
+//! listings.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,17 +29,17 @@ felix_process::metrics! {
     tcp_connections_total = "counter" "felix_broker_tcp_connections_total"
         "Client connections that were accepted over TCP instead of QUIC.";
     path_mtu = "gauge" "felix_broker_path_mtu_bytes"
-        "Smallest datagram size in use over the open connections, 0 without one. 1200 for long means that a path loses larger ones, or that ordinary loss is taken for that.";
+        "Smallest datagram size in use over the open connections, 0 without one. If it stays at 1200, a path drops larger datagrams or QUIC mistakes ordinary loss for that.";
     path_black_holes = "counter" "felix_broker_path_black_holes_total"
         "Times that a connection fell back to the smallest datagrams because larger ones were lost in a row.";
     auth_refused = "counter" "felix_broker_auth_refused_total"
         "Streams whose token was refused.";
     renewals = "counter" "felix_broker_token_renewals_total"
-        "Tokens that took the place of one that ran out, on streams that stayed open.";
+        "Tokens renewed on streams that stayed open.";
     standings_expired = "counter" "felix_broker_tokens_expired_total"
-        "Tokens that ran out while a stream or subscription used them.";
+        "Tokens that expired while a stream or subscription used them.";
     standings_revoked = "counter" "felix_broker_tokens_revoked_total"
-        "Tokens whose streams were ended because what they rest on was revoked.";
+        "Tokens whose streams were ended by a revocation.";
     published_messages = "counter" "felix_broker_published_messages_total"
         "Messages accepted into a log or a ring.";
     published_bytes = "counter" "felix_broker_published_bytes_total"
@@ -50,7 +51,7 @@ felix_process::metrics! {
     credential_renewals = "counter" "felix_broker_node_credential_renewals_total"
         "Renewals of this node's credential for the control plane.";
     credential_failures = "counter" "felix_broker_node_credential_failures_total"
-        "Renewals of this node's credential that failed or were refused. What is known of the catalogue is served on.";
+        "Renewals of this node's credential that failed or were refused. The broker keeps serving from its copy of the catalogue.";
     quota_refused = "counter" "felix_quota_refused_total"
         "Writes, subscriptions, watches and connections refused because a quota of the catalogue was used up.";
     _queue_full = "counter" "felix_tenant_publish_queue_full_total"
@@ -72,7 +73,7 @@ felix_process::metrics! {
     dropped = "counter" "felix_sub_queue_dropped_total"
         "Messages of in-memory streams that a slow subscriber lost.";
     shards_open = "gauge" "felix_broker_shards_open"
-        "Streams open now.";
+        "Stream shards open now.";
     shards_corrupt = "gauge" "felix_broker_shards_corrupt"
         "Shards whose log is damaged, as found by opening or by a read.";
     losses = "gauge" "felix_broker_losses"
@@ -80,7 +81,7 @@ felix_process::metrics! {
     shards_orphaned = "gauge" "felix_broker_shards_orphaned"
         "Shard directories of streams that the catalogue does not know.";
     cache_shards_open = "gauge" "felix_cache_shards_open"
-        "Streams of caches open now.";
+        "Cache shards open now.";
     cache_keys = "gauge" "felix_cache_keys"
         "Keys of the caches open now, expired ones included until they are deleted.";
     cache_counters = "gauge" "felix_cache_counters"
@@ -92,7 +93,7 @@ felix_process::metrics! {
     cache_hits = "counter" "felix_cache_hits_total"
         "Gets that found a live entry.";
     cache_misses = "counter" "felix_cache_misses_total"
-        "Gets that found none.";
+        "Gets that found no live entry.";
     cache_reads = "counter" "felix_cache_value_reads_total"
         "Hits whose value had to be read from the log.";
     cache_expired = "counter" "felix_cache_expired_total"
@@ -100,21 +101,21 @@ felix_process::metrics! {
     cache_evicted = "counter" "felix_cache_evicted_total"
         "Entries evicted from caches in memory.";
     cache_compactions = "counter" "felix_cache_compactions_total"
-        "Compactions of logs of caches.";
+        "Compactions of cache logs.";
     cache_reclaimed_bytes = "counter" "felix_cache_reclaimed_bytes_total"
-        "Bytes that compaction took off the logs of caches.";
+        "Bytes that compaction removed from cache logs.";
     write_failures = "counter" "felix_storage_write_failures_total"
         "Writes or syncs that failed.";
     storage_full = "counter" "felix_storage_full_total"
         "Writes refused because the disk is full or nearly full.";
     compactions = "counter" "felix_compaction_runs_total"
-        "Compactions of a log that came to their end or were told to stop.";
+        "Log compactions that finished or were stopped.";
     compaction_failures = "counter" "felix_compaction_failures_total"
-        "Compactions of a log that failed; what was done before stays done.";
+        "Log compactions that failed. Their earlier progress is kept.";
     compaction_in = "counter" "felix_compaction_bytes_in_total"
         "Bytes of segments that compaction replaced.";
     compaction_out = "counter" "felix_compaction_bytes_out_total"
-        "Bytes of the segments that took their place.";
+        "Bytes of segments that compaction wrote.";
     free_bytes = "gauge" "felix_storage_free_bytes"
         "Free bytes on the filesystem of the data directory.";
     catalogue_revision = "gauge" "felix_broker_catalogue_revision"
@@ -146,28 +147,28 @@ felix_process::metrics! {
     received_bytes = "counter" "felix_broker_replication_received_bytes_total"
         "Bytes of replication received from other brokers.";
     peer_refused = "counter" "felix_broker_replication_refused_total"
-        "Messages of other brokers about logs that they are not assigned. A few are normal while shards move.";
+        "Refused messages from brokers that are not assigned to the log. A few are normal while shards move.";
     groups = "gauge" "felix_groups"
         "Consumer groups of the open shards; a group counts once for each shard.";
     group_lag = "gauge" "felix_group_lag_records"
         "Records not finished, summed over all consumer groups.";
     group_in_flight = "gauge" "felix_group_in_flight_records"
-        "Records out on a claim, summed over all consumer groups.";
+        "Records claimed by workers, summed over all consumer groups.";
     group_owed = "gauge" "felix_group_owed_records"
-        "Records waiting to be handed out again, summed over all consumer groups.";
+        "Records awaiting redelivery, summed over all consumer groups.";
     group_dead_letters = "gauge" "felix_group_dead_letters"
         "Records set aside, summed over all consumer groups.";
     group_trimmed = "gauge" "felix_group_trimmed_records"
         "Records that were owed to a consumer group when retention removed them, since their shard was opened.";
     scheduled = "gauge" "felix_scheduled_records"
-        "Records waiting for the time they are scheduled for.";
+        "Scheduled records that are waiting for their time.";
     ready = "gauge" "felix_ready_state"
         "1 while the broker takes new clients.";
     @listed TOP_LAG;
 }
 
 impl Metrics {
-    /// Counts what became of a renewal of the node's credential.
+    /// Counts the outcome of a renewal of the node's credential.
     pub(crate) fn credential(&self, event: CredentialEvent) {
         match event {
             CredentialEvent::Renewed => self.credential_renewals.increment(1),
@@ -175,7 +176,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a publish that found no room. Only tenants to which that happens get a series.
+    /// Counts a publish that found its tenant's queue full. Only affected tenants get a series.
     pub(crate) fn queue_full(&self, tenant: &str, action: &str) {
         let labels = [("tenant", tenant), ("action", action)];
         self.export

@@ -50,7 +50,7 @@ impl Connection {
     }
 }
 
-/// The connections that are open now: as many as the limit on connections allows.
+/// The open client connections. The connection limit bounds their number.
 #[derive(Debug, Default)]
 pub(crate) struct OpenConnections {
     open: Mutex<Open>,
@@ -59,28 +59,28 @@ pub(crate) struct OpenConnections {
 #[derive(Debug, Default)]
 struct Open {
     connections: BTreeMap<u64, Connection>,
-    /// Black holes of connections that are gone.
+    /// The black holes that closed connections had detected.
     black_holes: u64,
 }
 
-/// An open connection's entry; dropped with it.
+/// Removes a connection from the list when dropped.
 #[derive(Debug)]
 pub(crate) struct Entry {
     list: Arc<OpenConnections>,
     id: u64,
 }
 
-/// What the paths look like together.
+/// Path statistics across all connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Measured {
     /// The smallest current datagram size over open connections; 0 without one.
     pub(crate) mtu_bytes: u64,
-    /// Times that a path was taken for a black hole for large datagrams, since the broker started.
+    /// How often QUIC detected that a path drops large datagrams, since the broker started.
     pub(crate) black_holes: u64,
 }
 
 impl OpenConnections {
-    /// Counts a connection in until the answer is dropped.
+    /// Lists a connection until the returned entry is dropped.
     pub(crate) fn enter(self: &Arc<Self>, id: u64, connection: Connection) -> Entry {
         self.lock().connections.insert(id, connection);
         Entry {
@@ -89,7 +89,7 @@ impl OpenConnections {
         }
     }
 
-    /// Those that are not closed yet, with their ids.
+    /// The connections that are not closed yet, with their ids.
     pub(crate) fn list(&self) -> Vec<(u64, Connection)> {
         let open = self.lock();
         let connections = open.connections.iter().filter(|(_, it)| !it.is_closed());
@@ -102,7 +102,7 @@ impl OpenConnections {
         }
     }
 
-    /// Looks at every open connection.
+    /// Collects the path statistics of every open connection.
     pub(crate) fn measure(&self) -> Measured {
         let open = self.lock();
         let mut measured = Measured {

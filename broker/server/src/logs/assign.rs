@@ -15,7 +15,7 @@ use super::log::LogSpec;
 use super::registry::Registry;
 use super::spec::Spec;
 
-/// How long a change of the sets waits for the disk.
+/// How long to wait for the disk when storing changed replica sets.
 const REMEMBER_WAIT: Duration = Duration::from_secs(1);
 
 impl<S: Spec> Registry<S> {
@@ -43,7 +43,8 @@ impl<S: Spec> Registry<S> {
         };
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {
-            // Not under the shard's lock: an opening or closing holds it while its own writes wait for a majority.
+            // This runs outside the shard's lock, because opening or closing holds the lock while its writes wait for a
+            // majority.
             if !handle.is_gone() {
                 seat(&cluster, &handle.spec().key(shard)).await;
             }
@@ -55,7 +56,8 @@ impl<S: Spec> Registry<S> {
                 || cluster.generation(&handle.spec().key(shard)).is_some();
             registry.apply(&cluster, &handle, shard).await;
             drop(opening);
-            // Opened without waiting for a request, so that schedules, expiry and retention go on, and damage shows.
+            // Open the shard without waiting for a request, so that schedules, expiry and retention run and damage is
+            // found.
             let serves = registry
                 .role(&handle.spec(), shard)
                 .is_ok_and(|role| was_open || role != Role::Alone);
@@ -89,7 +91,7 @@ impl<S: Spec> Registry<S> {
             {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
-            // Asking notes when the shard arrived, which starts the wait for its previous leader.
+            // `tenure` also records when the shard arrived, which starts the wait for its previous leader.
             if cluster.tenure(&key).is_err() && assignment.leader != cluster.me {
                 cluster.lease.release(&key);
             }
@@ -100,7 +102,7 @@ impl<S: Spec> Registry<S> {
         if is_member && newer.is_none() {
             remember(cluster, &key, &assignment).await;
         }
-        // The shard finishes its writes before the replicas hear of a new generation or sync mode, which would fail them.
+        // Finish the shard's writes first. They would fail once the replicas get a new generation or sync mode.
         if let Some(actor) = handle.open_actor(shard) {
             let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
             let is_outdated = opened_as != Role::Alone && spec.outdates(&actor);
@@ -126,7 +128,7 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Looks at a closed single copy for the last time. Its replicas will take whatever is left for the whole log.
+    /// Checks a closed single copy for losses one last time. Its replicas will treat whatever remains as the whole log.
     async fn end_single_copy(&self, key: &ShardKey) {
         let Some(store) = self.store.clone() else {
             return;
@@ -177,7 +179,7 @@ impl<S: Spec> Registry<S> {
         remember(cluster, key, assignment).await;
     }
 
-    /// Whether an open shard may be served without another look at the catalogue.
+    /// Whether an open shard may be served without checking the catalogue again.
     pub(super) fn has_lease(&self, handle: &Handle<S>, shard: ShardIndex) -> bool {
         !handle.is_in_memory()
             || self.cluster().is_none_or(|cluster| {
@@ -201,7 +203,7 @@ impl<S: Spec> Registry<S> {
         Ok(())
     }
 
-    /// Updates what this broker keeps ready for a shard whose replica has changed. Blocking.
+    /// Updates the standby state of a shard whose replica has changed. Blocking.
     pub(crate) fn follow(&self, id: &S::Id, shard: ShardIndex) {
         let Some(handle) = self.get(id).filter(|_| !self.is_stopping()) else {
             return;
@@ -229,7 +231,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Ends the readers of in-memory shards that have surely moved, although this broker cannot learn where to.
+    /// Ends the readers of in-memory shards that must have moved to another broker, even if this broker cannot learn
+    /// which.
     pub(crate) fn close_left_behind(self: &Arc<Self>) {
         if self
             .cluster()
@@ -242,7 +245,7 @@ impl<S: Spec> Registry<S> {
     }
 }
 
-/// Tells a shard's replicas that their set has changed. The former members leave, so writes must stop waiting for them.
+/// Tells a shard's replicas that their set has changed, so that writes stop waiting for the former members.
 async fn seat(cluster: &Cluster, key: &ShardKey) {
     let catalogue = cluster.catalogue.current();
     if let Some(assignment) = key.assignment(&catalogue)
@@ -256,7 +259,7 @@ async fn seat(cluster: &Cluster, key: &ShardKey) {
     }
 }
 
-/// Stores a shard's sets if they changed. A shard that always had one copy costs no write.
+/// Stores a shard's replica sets if they changed. It writes nothing for a shard that always had one copy.
 async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
     let (log, sets) = (key.log("data"), sets_of(assignment));
     let is_new = match cluster.replicas.sets(&log) {

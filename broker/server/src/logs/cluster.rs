@@ -22,7 +22,7 @@ use super::lease::Lease;
 use super::report::Followers;
 use crate::clock::steady;
 
-/// How often a held request looks at the links to other brokers, which announce no change.
+/// How often a held request polls the links to other brokers, which do not signal changes.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
 
 /// The logs that a shard can have.
@@ -129,7 +129,7 @@ pub(crate) struct Cluster {
     pub(crate) replicas: Replicas,
     pub(crate) me: BrokerId,
     pub(crate) catalogue: Follower,
-    /// The catalogue when this broker joined.
+    /// The catalogue as it was when this broker joined.
     first_catalogue: Arc<Catalogue>,
     /// How long requests wait for a leader.
     pub(super) hold: Duration,
@@ -160,7 +160,7 @@ pub(super) struct State {
 /// A shard of which this broker holds a replica. Its logs are replicated separately under one assignment.
 #[derive(Debug, Default)]
 pub(super) struct Replicated {
-    /// Of the assignment that the replicas were last given. It falls when the control plane is restored.
+    /// The generation of the replicas' latest assignment. It can fall when the control plane is restored.
     pub(super) generation: Generation,
     leader: Option<BrokerId>,
     pub(super) logs: HashMap<LogId, Reached>,
@@ -176,7 +176,7 @@ impl Replicated {
     }
 }
 
-/// The generations in which a log last reported each step.
+/// The latest generations in which a log reported `Leading` and `Seated`.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     leading: Option<Generation>,
@@ -252,13 +252,13 @@ impl Cluster {
         }
     }
 
-    /// Whether this broker held a copy of a shard when it started, on a disk that went back in time.
+    /// Whether this broker started with a copy of the shard on a disk that was restored to an older state.
     pub(super) fn is_restored(&self, key: &ShardKey) -> bool {
         let assignment = key.assignment(&self.first_catalogue);
         assignment.is_some_and(|it| it.replicas.contains(&self.me)) && self.replicas.went_back()
     }
 
-    /// The restored shards that have no other copy, including those that the disk has no files of.
+    /// The restored shards that have no other copy, including those with no files on this disk.
     pub(super) fn restored_single_copies(&self) -> Vec<ShardKey> {
         if !self.replicas.went_back() {
             return Vec::new();
@@ -278,7 +278,7 @@ impl Cluster {
         .collect()
     }
 
-    /// The sets that this broker remembers, if the assignment is older.
+    /// The replica sets that this broker has stored, if they are newer than the assignment.
     pub(crate) fn newer_sets(&self, key: &ShardKey, assignment: &Assignment) -> Option<Sets> {
         let known = self.replicas.sets(&key.log("data"));
         known.filter(|known| known.supersedes(&sets_of(assignment)))
@@ -286,7 +286,7 @@ impl Cluster {
 
     /// Tells a control plane that was restored from a backup which brokers hold a shard.
     pub(super) fn recall(&self, key: &ShardKey, sets: &Sets) {
-        tracing::warn!(resource = %key.resource, shard = key.shard.0, "the control plane has outdated replicas of a shard, and is told the current ones");
+        tracing::warn!(resource = %key.resource, shard = key.shard.0, "the control plane has an outdated replica set for a shard; sending it the current one");
         let brokers = |ids: &[MemberId]| ids.iter().map(|id| BrokerId(id.0)).collect();
         let recall = ShardChange::Recall {
             leader: BrokerId(sets.leader.0),
@@ -307,13 +307,13 @@ impl Cluster {
         });
     }
 
-    /// Whether the catalogue could be brought up to date.
+    /// Refreshes the catalogue, and returns whether that succeeded in time.
     pub(crate) async fn refresh(&self) -> bool {
         let refreshed = tokio::time::timeout(self.hold, Box::pin(self.catalogue.refresh()));
         matches!(refreshed.await, Ok(Ok(_)))
     }
 
-    /// Asks for this broker's `role`, and holds the request while the shard has no leader that this broker can reach.
+    /// Returns the result of `role`, but first holds the request while the shard has no reachable leader.
     pub(super) async fn wait_for_leader(
         &self,
         key: &ShardKey,
@@ -355,7 +355,7 @@ impl Cluster {
         *self.catalogue.state().borrow() == FollowerState::Following
     }
 
-    /// Whether this broker has peers, and hears neither any of them nor the control plane.
+    /// Whether this broker has peers, but can reach neither them nor the control plane.
     pub(crate) async fn is_isolated(&self) -> bool {
         let is_alone = || {
             let catalogue = self.catalogue.current();
@@ -436,7 +436,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a changed set to the replicas that run under its generation. It starts none.
+    /// Passes a changed replica set to the running replicas of the same generation. It starts no replicas.
     pub(super) fn seat(&self, key: &ShardKey, assignment: &Assignment) {
         if let Some(shard) = self.state.lock().shards.get(key)
             && shard.generation == assignment.generation
@@ -456,7 +456,7 @@ impl Cluster {
             .map(|shard| shard.generation)
     }
 
-    /// Closes the replicas of a shard's logs. Their promises stay.
+    /// Closes the replicas of a shard's logs, but keeps their stored promises.
     pub(super) async fn stop_replicating(&self, key: &ShardKey) {
         let logs = self
             .state
@@ -525,8 +525,8 @@ impl Cluster {
     }
 }
 
-/// A shard with one copy skips replication: its offsets have no gaps and it restarts without the control plane's help.
-/// One that has lost records does not, because it needs a start record to skip their offsets.
+/// Whether a shard uses replication. A single copy does not, so its offsets have no gaps and it restarts without the
+/// control plane. The exception is a single copy that has lost records: it needs a start record to skip their offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1
         || !assignment.joining.is_empty()

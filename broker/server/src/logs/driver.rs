@@ -1,8 +1,8 @@
 //! Runs a state machine on a log. Streams, caches, work queues and coordinators all use it.
 //!
-//! The driver has no task. The thread that brings an input takes the lock and runs a turn, which also handles every input
-//! that arrived meanwhile. There is one rule: decide under the lock, and answer after releasing it. Under the lock, a machine
-//! may only fill queues: its log's, a reader's, or another driver's inbox.
+//! The driver has no task. The thread that brings an input takes the lock and runs a turn, which also handles every
+//! input that arrived meanwhile. There is one rule: decide under the lock, and answer after releasing it. Under the
+//! lock, a machine may only fill queues: its log's, a reader's, or another driver's inbox.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,7 +24,8 @@ pub(crate) trait StateMachine: Send + Sized + 'static {
     type Answer: Send;
     /// Whether the core can go on after the disk was full. Any other failure needs recovery.
     const SURVIVES_FULL_DISK: bool = true;
-    /// Whether an input that arrives during a turn is left to that turn's thread, so that long turns block no other thread.
+    /// Whether an input that arrives during a turn is left for the running thread. Long turns then block no other
+    /// thread.
     const LEAVES_INPUTS: bool = false;
 
     fn handle(&mut self, input: Input<Self::Request>, io: &mut Io<Self>);
@@ -47,7 +48,7 @@ pub(crate) type Link<T> = Box<dyn FnMut(T) -> Option<Arc<dyn Run>> + Send>;
 
 /// A driver of any kind.
 pub(crate) trait Run: Send + Sync {
-    /// Runs one turn, and adds the drivers that it sent something to.
+    /// Runs one turn. Each driver that was sent a message is added to `woken`.
     fn run(self: Arc<Self>, woken: &mut Vec<Arc<dyn Run>>);
 }
 
@@ -73,7 +74,7 @@ impl<M: StateMachine> Io<M> {
         }
     }
 
-    /// Like [`Io::send`], for a driver that is at hand.
+    /// Like [`Io::send`], but takes the driver instead of a link.
     pub(super) fn send_to<N: StateMachine>(
         &mut self,
         driver: &Arc<Driver<N>>,
@@ -110,7 +111,8 @@ impl<M: StateMachine> Io<M> {
         }
     }
 
-    /// Calls `then` once a majority has confirmed that this broker still leads, which makes this turn's reads linearizable.
+    /// Calls `then` once a majority has confirmed that this broker still leads, which makes this turn's reads
+    /// linearizable.
     pub(super) fn confirm(
         &self,
         then: impl FnOnce(Arc<Driver<M>>, Result<(), Failure>) + Send + 'static,
@@ -126,7 +128,7 @@ impl<M: StateMachine> Io<M> {
 /// A state machine in service.
 pub(crate) struct Driver<M: StateMachine> {
     inbox: Mutex<Vec<Input<M::Request>>>,
-    /// Whether a turn is running that will look at the inbox again. It is read and cleared under the inbox's lock.
+    /// Whether a running turn will check the inbox again. It is read and cleared under the inbox's lock.
     is_inbox_watched: AtomicBool,
     state: Mutex<State<M>>,
     log: Option<Log>,
@@ -139,7 +141,7 @@ pub(crate) struct Driver<M: StateMachine> {
 struct State<M: StateMachine> {
     machine: M,
     io: Io<M>,
-    /// The timeouts that [`Timers`] has.
+    /// The timeouts that are registered with [`Timers`].
     due: Due,
 }
 
@@ -182,7 +184,7 @@ impl<M: StateMachine> Driver<M> {
         self.log.as_ref().map(Log::leadership).unwrap_or_default()
     }
 
-    /// Has the machine handle a request before this returns, unless it [leaves inputs](StateMachine::LEAVES_INPUTS).
+    /// Handles a request before returning, unless the machine [leaves inputs](StateMachine::LEAVES_INPUTS).
     pub(super) fn request(self: &Arc<Self>, request: M::Request) {
         self.input(Input::Request(request));
     }
@@ -191,7 +193,7 @@ impl<M: StateMachine> Driver<M> {
         if !self.state.is_locked() {
             return self.with(|machine, io| machine.handle(input, io));
         }
-        // The next thread that gets the lock handles the inputs of all who wait for it, as one batch.
+        // The next thread to get the lock handles the inputs of all waiting threads as one batch.
         let mut inbox = self.inbox.lock();
         inbox.push(input);
         if !self.is_inbox_watched.load(Ordering::Relaxed) {
@@ -238,7 +240,8 @@ impl<M: StateMachine> Driver<M> {
         }
         let result = act(machine, io);
         machine.finish(io);
-        // A timer that fired is gone. Its timeout can still be the next one if a clock was set back.
+        // A timer that fired was removed. Set it again even if the timeout is unchanged, which happens when a clock is
+        // set back.
         let next = machine.next_timeout();
         if has_timed_out || next != *due {
             let driver = Weak::clone(&io.driver) as _;

@@ -65,7 +65,7 @@ impl<S: Spec> Slots<S> {
 struct Slot<S: Spec> {
     actor: RwLock<Option<Arc<Actor<S>>>>,
     opening: tokio::sync::Mutex<()>,
-    /// The error of the last attempt to open it, if that failed.
+    /// The error from the last attempt to open the shard, if that failed.
     open_failure: Mutex<Option<String>>,
     admitted: TaskTracker,
     /// The [`Tenure`] of an in-memory shard in a cluster.
@@ -74,8 +74,8 @@ struct Slot<S: Spec> {
     state: S::PerShard,
 }
 
-/// An open shard for one request. A planned change of leader waits until the token is dropped, so keep it until the
-/// request is in the shard, and do not open a shard meanwhile.
+/// One request's access to an open shard. A planned change of leader waits for the token. Keep it until the request is
+/// in the shard, and do not open a shard while holding it.
 #[derive(Debug)]
 pub(crate) struct Admission<T> {
     pub(crate) actor: Arc<T>,
@@ -138,7 +138,7 @@ impl<S: Spec> Handle<S> {
         Arc::ptr_eq(current.as_ref()?, &actor).then_some(Admission { actor, token })
     }
 
-    /// Waits until no request is between its admission and the shard.
+    /// Waits until every admitted request has reached the shard.
     pub(super) async fn admitted(&self, shard: ShardIndex) {
         if let Some(slot) = self.slot(shard) {
             slot.admitted.wait().await;

@@ -27,7 +27,7 @@ impl Cluster {
             while let Some(cluster) = cluster.upgrade() {
                 if cluster.successor(&key).is_none() {
                     cluster.set_handing_over(&key, false);
-                    // Another may have been named since the check.
+                    // Another successor may have been named since the check.
                     return cluster.hand_to_successor(key);
                 }
                 let named = |shard: &Assignment| Vec::from_iter(shard.successor);
@@ -38,7 +38,7 @@ impl Cluster {
         });
     }
 
-    /// Hands over every shard that another broker can lead. Gives up when none has moved for the time of a hold.
+    /// Hands over every shard that another broker can lead. Gives up when no shard has moved for `failover_hold_ms`.
     pub(crate) async fn hand_over_all(self: &Arc<Self>) {
         let keys = self.state.lock().shards.keys().cloned().collect();
         self.hand_over_each(keys).await;
@@ -82,7 +82,7 @@ impl Cluster {
             .successor
     }
 
-    /// Returns the earlier value, if this broker has a replica.
+    /// Sets the flag and returns its previous value, or `None` if this broker has no replica.
     fn set_handing_over(&self, key: &ShardKey, value: bool) -> Option<bool> {
         let mut state = self.state.lock();
         Some(std::mem::replace(
@@ -91,8 +91,8 @@ impl Cluster {
         ))
     }
 
-    /// Waits for one of the candidates to catch up, asks for it, and waits until this broker has let go. `None` when
-    /// this broker does not lead, or when the candidates or the control plane cannot be reached.
+    /// Waits for a candidate to catch up, asks the control plane to make it leader, and waits until this broker no
+    /// longer leads. `None` when this broker is not the leader, or cannot reach the candidates or the control plane.
     async fn hand_over(
         &self,
         key: &ShardKey,
@@ -113,7 +113,7 @@ impl Cluster {
                 able.retain(|id| !self.is_peer_full(*id));
             }
             able.retain(|id| has_reached(*id, &now, earlier.as_ref().unwrap_or(&now)));
-            // By chance, so that the shards spread over the brokers.
+            // Pick at random, so that the shards spread over the brokers.
             let chance = RandomState::new();
             if let Some(to) = able.into_iter().min_by_key(|id| chance.hash_one(id)) {
                 break (to, generation);

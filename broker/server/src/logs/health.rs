@@ -13,8 +13,8 @@ use super::report::{Outage, Survey};
 use super::spec::Spec;
 use crate::metrics::{Metrics, as_gauge};
 
-/// A size is reported again when it has changed by a quarter. It must fall by more than this too, so that retention
-/// causes no reports on small shards.
+/// A shard's size is reported again when it has changed by a quarter. A decrease must also exceed this step, so that
+/// retention causes no reports on small shards.
 const SHRINK_STEP_MIB: u32 = 16;
 
 impl<S: Spec> Registry<S> {
@@ -59,7 +59,7 @@ impl<S: Spec> Registry<S> {
         is_full.then(|| (Fault::Full, String::new()))
     }
 
-    /// Tells the control plane how large the shards are and how far their moves have come.
+    /// Reports shard sizes and the progress of moves to the control plane.
     pub(crate) fn report_shards(&self) {
         let Some(cluster) = self
             .cluster()
@@ -99,7 +99,7 @@ impl<S: Spec> Registry<S> {
 }
 
 impl Cluster {
-    /// Compares the logs that this broker leads with their followers, and raises the alarm. Never returns.
+    /// Compares the logs that this broker leads with their followers' copies, and reports differences. Never returns.
     pub(crate) async fn compare_replicas(&self, metrics: &Metrics) {
         let report = |result: Compared| match result {
             Compared::Equal(batches) => metrics.compared.increment(batches as u64),

@@ -33,8 +33,8 @@ impl Leadership {
         })
     }
 
-    /// Gives a write of unknown outcome its real cause. The cores know no replicas, so they report the end of a
-    /// leadership as a failure of storage.
+    /// Gives a write with an unknown outcome its real cause. The cores know nothing of replicas, so they report lost
+    /// leadership as a storage failure.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         let is_in_doubt =
             failure.code() == Some(Code::Storage) && failure.retry() == Retry::OutcomeUnknown;

@@ -18,9 +18,9 @@ const RENEWAL: Duration = Duration::from_millis(250);
 /// One broker's right to serve its in-memory shards.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// By [`steady`].
+    /// When the lease ends, by [`steady`].
     ends: AtomicU64,
-    /// The revision that the peers were told. No request is served by an older one.
+    /// The catalogue revision announced to the peers. No request is served under an older one.
     revision: AtomicU64,
     /// When this broker first saw that it leads each shard.
     arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,
@@ -34,7 +34,7 @@ pub(super) struct Tenure {
 }
 
 impl Lease {
-    /// The revision by which shards may be served; `None` when the lease has run out.
+    /// The catalogue revision under which shards may be served, or `None` if the lease has expired.
     pub(super) fn revision(&self) -> Option<u64> {
         (steady() < self.ends()).then(|| self.revision.load(Ordering::SeqCst))
     }
@@ -83,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// Starts to serve by the newest catalogue, then tells the peers. Returns its revision.
+    /// Adopts the newest catalogue revision, then announces it to the peers and returns it.
     pub(super) fn announce(&self) -> u64 {
         // The lock keeps two callers from announcing in the wrong order.
         let _arrivals = self.lease.arrivals.lock();
@@ -93,7 +93,7 @@ impl Cluster {
         revision
     }
 
-    /// Renews the lease for as long as it runs. The control plane is asked only when some peer does not vouch for it.
+    /// Keeps renewing the lease. It asks the control plane only when a peer does not vouch for this broker.
     pub(crate) async fn keep_lease(&self) {
         loop {
             let (now, revision) = (steady(), self.announce());
@@ -113,7 +113,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the lease ran out long ago while the cluster went on, so that the in-memory shards are elsewhere.
+    /// Whether the lease expired long ago and the peers have a newer catalogue, so that the in-memory shards have
+    /// moved.
     pub(super) fn is_left_behind(&self) -> bool {
         let catalogue = self.catalogue.current();
         let mut peers = self.announcements(&catalogue).into_iter().flatten();
@@ -126,7 +127,7 @@ impl Cluster {
             && peers.any(|peer| peer.revision > catalogue.revision().0)
     }
 
-    /// What each other broker last announced.
+    /// The latest announcement of each other broker.
     fn announcements(&self, catalogue: &Catalogue) -> Vec<Option<Announcement>> {
         let peers = catalogue
             .cluster()

@@ -1,7 +1,7 @@
-//! Ends streams and caches that left the catalogue, and checks the data directory at start.
+//! Closes streams and caches that left the catalogue, and checks the data directory at start.
 //!
 //! Files are removed only when the catalogue records a deletion. A name can also vanish because the control plane was
-//! restored from a backup, or because it is the wrong one.
+//! restored from a backup, or because the broker follows the wrong control plane.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl<S: Spec> Registry<S> {
             let spec =
                 find(catalogue, &found.id).filter(|spec| spec.incarnation() == found.incarnation);
             if let Some(spec) = spec {
-                // Replicas open their own logs. Damage is logged and listed where it is found.
+                // Replicas open their own logs. `open` itself logs and lists any damage.
                 if self.role(&spec, found.shard).ok() == Some(Role::Alone) {
                     let _ = self.open(&self.handle(spec), found.shard).await;
                 }

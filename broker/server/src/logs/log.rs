@@ -52,7 +52,7 @@ pub(crate) struct Store {
     metrics: Arc<Metrics>,
 }
 
-/// Where a log is and how it is written.
+/// A log's location and write settings.
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpec {
     pub(crate) id: LogId,
@@ -92,13 +92,14 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// Where the control batches at the end of the log begin. A reader that waits for the end itself would wait
-    /// forever, because it is never sent them. Blocking.
+    /// The log's end without its trailing control batches. Readers never receive those, so a reader that waited for the
+    /// real end would wait forever. Blocking.
     pub(crate) fn visible_end(&self) -> Offset {
         self.end_without(|header, _| header.is_control())
     }
 
-    /// Returns the log's end without its trailing start records. It stops at one that skips offsets after a loss. Blocking.
+    /// Returns the log's end without its trailing start records. It stops at one that skips offsets after a loss.
+    /// Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         self.end_without(|header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
@@ -229,7 +230,7 @@ impl Store {
         })
     }
 
-    /// Forgets how far a shard's logs had come as single copies, and returns those that held records in this run.
+    /// Stops tracking a shard's logs as single copies, and returns those that held records in this run.
     pub(super) fn forget_single_copy(&self, key: &ShardKey) -> Vec<LogReader> {
         let logs = LOG_KINDS.map(|kind| self.single_copies.forget(&key.log(kind)));
         logs.into_iter().flatten().collect()
@@ -250,7 +251,7 @@ pub(crate) trait Core: Send + Sync + 'static {
     fn survives_full_disk(&self) -> bool;
 }
 
-/// How far the writes to a log have come.
+/// The progress of the writes to a log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WriteReport {
     Written(Offset),
@@ -272,7 +273,7 @@ impl From<WriteReport> for Input {
 #[derive(Clone)]
 pub(crate) struct Log {
     handle: LogHandle,
-    /// Of a replicated log. Writes go through it, and are reported once a majority holds them.
+    /// Set for a replicated log. Writes go through it, and are reported once a majority holds them.
     leader: Option<Arc<Leader>>,
     progress: Arc<Progress>,
     pub(crate) space: Arc<SpaceGate>,
@@ -303,7 +304,8 @@ impl Log {
         }
     }
 
-    /// Waits until every earlier write is committed and on this disk, and returns how far both hold. Blocking.
+    /// Waits until every earlier write is committed and on this disk. Returns the offset below which both are true.
+    /// Blocking.
     pub(crate) fn flush(&self) -> Result<Offset, SyncFailed> {
         let Some(quorum) = &self.progress.quorum else {
             return self.handle.flush();
@@ -312,7 +314,8 @@ impl Log {
         Ok(self.handle.flush()?.min(committed))
     }
 
-    /// Waits until a majority holds every earlier write, or leadership has ended. A single copy does not wait. Blocking.
+    /// Waits until a majority holds every earlier write, or leadership has ended. A single copy does not wait.
+    /// Blocking.
     pub(crate) fn wait_for_majority(&self) {
         if let Some(quorum) = &self.progress.quorum {
             quorum.wait();
@@ -481,13 +484,13 @@ impl Completions for Progress {
 /// The offsets that describe a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
-    /// First offset still there.
+    /// The oldest retained offset.
     pub(crate) start: Offset,
-    /// The end that clients are told. Only control batches lie between it and `committed`.
+    /// The end that the broker reports to clients. Only control batches lie between it and `committed`.
     pub(crate) visible: Offset,
-    /// Readers see what is below it. Exclusive.
+    /// Readers see the records below this offset.
     pub(crate) committed: Offset,
-    /// Next offset to be given out.
+    /// The next offset to assign.
     pub(crate) end: Offset,
 }
 
@@ -502,7 +505,7 @@ impl Marks {
     }
 }
 
-/// What a reader is told of a page of the journal.
+/// Converts a journal page into the engine's page.
 fn page_of(page: felix_journal::Page) -> Page {
     let next = page.next;
     match batches(page.batches) {
@@ -512,7 +515,7 @@ fn page_of(page: felix_journal::Page) -> Page {
     }
 }
 
-/// Batches as the journal gave them, or `None` when one is not a batch.
+/// Parses the journal's batches. `None` if any is malformed.
 fn batches(page: Vec<Bytes>) -> Option<Vec<Arc<Batch>>> {
     page.into_iter()
         .map(|log| Batch::from_log(log).ok().map(Arc::new))

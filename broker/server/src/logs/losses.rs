@@ -1,4 +1,5 @@
-//! Lists the losses of acknowledged data that no copy can repair. They count as problems until an operator deletes the file.
+//! Lists the losses of acknowledged data that no copy can repair. They count as problems until an operator deletes the
+//! file.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,9 +19,9 @@ const FILE: &str = "losses.txt";
 pub(crate) struct Losses {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Lines that the disk has not taken yet.
+    /// Lines that are not saved to the file yet.
     unsaved: Mutex<Vec<String>>,
-    /// The shards whose restore has been noted since the start.
+    /// The shards whose restore was already recorded in this run.
     restored: Mutex<BTreeSet<String>>,
 }
 
@@ -50,7 +51,7 @@ impl Losses {
         self.note(&format!("{key} lost data: {file} was removed or cut"));
     }
 
-    /// Notes shards that are served from a data directory that went back in time. One line names those that are new.
+    /// Records that shards are served from a restored data directory. It adds one line for all shards not yet recorded.
     pub(super) fn note_restore(&self, shards: &[ShardKey]) {
         let mut names: Vec<_> = shards.iter().map(ToString::to_string).collect();
         names.retain(|name| self.restored.lock().insert(name.clone()));
@@ -86,7 +87,7 @@ impl Losses {
         lines
     }
 
-    /// An operator may have removed lines with any editor.
+    /// Reads the file, which an operator may have edited with any editor.
     fn read(&self) -> Result<Vec<String>, DiskError> {
         let bytes = durable::read(self.disk.as_ref(), &self.path)?.unwrap_or_default();
         let text = felix_process::text::decode(&bytes)
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_that_was_edited_or_emptied_in_any_editor_keeps_only_its_lines() {
+    fn byte_order_marks_and_blank_lines_in_the_file_are_ignored() {
         let disk = Arc::new(SimDisk::new(1));
         let losses = Losses::new(Arc::clone(&disk) as _, Path::new("/"));
         for (saved, expected) in [

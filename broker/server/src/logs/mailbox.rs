@@ -1,6 +1,6 @@
 //! Passes a shard's deliveries to the task of one reader.
 //!
-//! A reader has at most one pull outstanding, so the queue holds a delivery and at most its end behind it.
+//! A reader has at most one pull outstanding, so the queue holds at most one delivery, followed by an `Ended` event.
 
 use std::collections::VecDeque;
 
@@ -9,12 +9,12 @@ use felix_model::Offset;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// One thing a shard says to a reader.
+/// A message from a shard to a reader.
 #[derive(Debug)]
 pub(crate) enum ReaderEvent {
     /// The subscription begins.
     Subscribed { start: Offset, live: Offset },
-    /// It does not.
+    /// The shard refused the subscription.
     Refused(SubscribeRefused),
     /// The answer to a pull.
     Deliver(Delivery),
@@ -34,26 +34,26 @@ pub(crate) struct Delivery {
     pub(crate) lost: u64,
 }
 
-/// The way from a shard to one reader.
+/// The queue of events for one reader.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
-    said: Mutex<VecDeque<ReaderEvent>>,
+    events: Mutex<VecDeque<ReaderEvent>>,
     arrived: Notify,
 }
 
 impl Mailbox {
-    /// Puts something in. Never waits.
-    pub(crate) fn put(&self, said: ReaderEvent) {
-        self.said.lock().push_back(said);
+    /// Adds an event. Never waits.
+    pub(crate) fn put(&self, event: ReaderEvent) {
+        self.events.lock().push_back(event);
         self.arrived.notify_one();
     }
 
-    /// Takes the oldest, waiting for it. Cancel-safe.
+    /// Waits for the oldest event and removes it. Cancel-safe.
     pub(crate) async fn take(&self) -> ReaderEvent {
         loop {
-            let oldest = self.said.lock().pop_front();
-            if let Some(said) = oldest {
-                return said;
+            let oldest = self.events.lock().pop_front();
+            if let Some(event) = oldest {
+                return event;
             }
             self.arrived.notified().await;
         }

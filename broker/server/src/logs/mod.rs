@@ -1,6 +1,6 @@
 //! Serves logs: opens them, runs the pure cores on them and closes them.
 //!
-//! This layer knows no frame, connection or request. It reports each outcome to a callback.
+//! This layer knows nothing of frames, connections or requests. It reports each outcome to a callback.
 
 mod assign;
 pub(crate) mod cache;
@@ -37,7 +37,7 @@ pub(crate) mod work_queue;
 use felix_journal::SyncMode;
 use tokio_util::task::TaskTracker;
 
-/// Counts requests under way, one token each. Waiting on it ends whenever there is none.
+/// Makes a tracker for requests in flight, with one token each. Its `wait` returns whenever no token is left.
 pub(crate) fn tracker() -> TaskTracker {
     let tracker = TaskTracker::new();
     tracker.close();
@@ -47,7 +47,7 @@ pub(crate) fn tracker() -> TaskTracker {
 /// Milliseconds between flushes of streams with `sync: periodic`.
 const PERIODIC_SYNC_MS: u64 = 250;
 
-/// When logs are flushed, as the journal takes it.
+/// Converts the catalogue's sync mode into the journal's.
 pub(crate) fn sync_mode(mode: felix_meta::SyncMode) -> SyncMode {
     match mode {
         felix_meta::SyncMode::OnCommit => SyncMode::OnCommit,

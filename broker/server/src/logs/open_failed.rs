@@ -80,7 +80,7 @@ impl OpenFailed {
             Self::Recovery { .. } if !self.may_pass() => {
                 unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
             }
-            // A replica mends it as soon as a peer has an intact copy.
+            // A replica repairs the damage as soon as a peer has an intact copy.
             Self::Recovery { source, .. }
                 if matches!(source.downcast_ref(), Some(ReadRefused::Damaged(_))) =>
             {

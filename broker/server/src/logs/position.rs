@@ -1,8 +1,8 @@
 //! Decides whether a reader's position is still part of a shard's log.
 //!
-//! A reader names the generation in which it last read. What it read is still there unless the log has a later
-//! generation, or its end, below the reader's offset, or a later leader started without that generation's log. This relies
-//! on readers being ended when the generation changes.
+//! A reader's position names the generation in which it last read. The records that it read are still there, except in
+//! two cases. Either the log ends or changes generation below the reader's offset, or a later leader started without
+//! that generation's log. The check relies on readers being ended when the generation changes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -34,7 +34,7 @@ pub(crate) async fn check(
     if known.incarnation != current.incarnation {
         return Ok(Some(reset(ResetCause::Recreated, Offset::ZERO)));
     }
-    // Someone replaced the log's files by older ones, so there is no telling how much of it the reader has seen.
+    // The log's files were replaced by older ones, so it is unknown how much of this log the reader has seen.
     if known.generation > current.generation {
         return Ok(Some(reset(ResetCause::Truncated, Offset::ZERO)));
     }
@@ -53,7 +53,7 @@ pub(crate) async fn check(
     }
 }
 
-/// The first offset below `offset` that may not hold what it held in `generation`. Blocking.
+/// The first offset below `offset` whose record may have changed since `generation`. Blocking.
 fn changed_below(
     log: &LogReader,
     generation: Generation,
@@ -66,8 +66,8 @@ fn changed_below(
     Ok(kept.filter(|kept| *kept < offset).or(cut))
 }
 
-/// The offset below which the log is certainly the one that `generation` served, if a take-over ended that generation
-/// at `end`. Blocking.
+/// If a take-over ended `generation` at `end`, returns the offset below which the log is certainly unchanged since that
+/// generation. Blocking.
 pub(crate) fn kept_by_takeover(
     log: &LogReader,
     generation: Generation,
@@ -76,13 +76,13 @@ pub(crate) fn kept_by_takeover(
     let page = log.read(end, 1, log.end())?;
     Ok(match page.batches.first().and_then(StartRecord::parse) {
         Some(record) if record.continues(generation) => Some(end),
-        // The log may hold writes of a deposed leader that were never committed, and nobody knows where they begin.
+        // The log may hold a deposed leader's uncommitted writes, and their first offset is unknown.
         Some(_) => Some(log.start()),
         None => None,
     })
 }
 
-/// The offsets of the start records that a log begins with, and those that it skipped after accepted losses. Blocking.
+/// The offsets that hold no records: the log's leading start records, and the gaps after accepted losses. Blocking.
 pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
     let start_record_at = |offset| {
         let page = log.read(Offset(offset), 1, log.end()).ok()?;
@@ -104,14 +104,14 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
     leading.chain(probes.filter_map(skip_at)).collect()
 }
 
-/// Where the log was cut, if it lost any of what it held below `offset` in `generation`. Blocking.
+/// Returns where the log was cut, if it has lost any record that it held below `offset` in `generation`. Blocking.
 pub(super) fn cut_below(
     log: &LogReader,
     generation: Generation,
     offset: Offset,
 ) -> Result<Option<Offset>, ReadRefused> {
     let (start, end) = (log.start(), offset.min(log.end()));
-    // Nearly always nothing was lost, which the last record shows.
+    // Usually nothing was lost, and checking the last record proves it.
     let last = Offset(end.0.saturating_sub(1)).max(start);
     let is_intact = last >= log.cleaned_to() && log.generation_end(generation, last..end)? == end;
     let cut = if is_intact {
@@ -144,7 +144,7 @@ pub(super) mod tests {
             (&[1], 3, 9, None),
             (&[1, 2], 2, 4, None),
             (&[1, 2], 2, 9, Some(6)),
-            // A single copy that grew, and a start record of an earlier release.
+            // A single copy that gained replicas, and a start record from an earlier release.
             (&[0], 2, 4, None),
             (&[], 2, 4, None),
         ] {

@@ -20,7 +20,7 @@ pub(crate) trait Readable: StateMachine {
     fn readers(&mut self) -> &mut Readers;
     /// Passes an input to the shard, and its effects to [`Readers::perform`].
     fn handle_log(&mut self, input: Input, io: &mut Io<Self>);
-    /// The log of the shard's consumer groups, while they are open. It has the writes of every request so far.
+    /// The group log, if the shard's groups are open. All earlier requests have queued their writes to it.
     fn group_log(_driver: &Driver<Self>) -> Option<Log> {
         None
     }
@@ -30,13 +30,13 @@ pub(crate) trait Readable: StateMachine {
     }
 }
 
-/// Where a reader's events go.
+/// The destination of a reader's events.
 pub(super) enum Reader {
     Task(Arc<Mailbox>),
     Driver(Link<ReaderEvent>),
 }
 
-/// The readers of one shard, and those who wait for it to close.
+/// The readers of one shard, and the links to notify when it closes.
 #[derive(Default)]
 pub(crate) struct Readers {
     readers: Slab<Reader>,
@@ -129,7 +129,7 @@ impl<M: Readable> Driver<M> {
         self.lock().shard().generation()
     }
 
-    /// Names this shard's log to its readers.
+    /// The id by which readers identify this shard's log.
     pub(crate) fn log_id(&self, incarnation: Incarnation) -> LogId {
         LogId {
             incarnation: self.memory_incarnation.unwrap_or(incarnation).0,
@@ -152,7 +152,7 @@ impl<M: Readable> Driver<M> {
         self.report(Input::Pull { reader, max_bytes });
     }
 
-    /// Ends a subscription. The mailbox identifies it, because one that has ended may have passed its id on.
+    /// Ends a subscription. It checks the mailbox too, because the id of an ended subscription may have been reused.
     pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId, mailbox: &Arc<Mailbox>) {
         self.with(|machine, io| {
             let current = machine.readers().readers.get(reader.0 as usize);

@@ -26,7 +26,7 @@ const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 /// How long a shard that moves waits for requests that were admitted and have not reached it yet.
 const ADMITTED_WAIT: Duration = Duration::from_secs(2);
 
-/// What becomes of the files of a stream or cache that ends.
+/// Whether to keep the files of a stream or cache that left the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Files {
     Keep,
@@ -108,7 +108,7 @@ impl<S: Spec> Registry<S> {
         self.open_shards_of(|_| true)
     }
 
-    /// Frequent chores select by settings, because visiting thousands of idle shards is not free.
+    /// Lists the open shards whose settings match. Frequent tasks use it to avoid visiting thousands of idle shards.
     pub(super) fn open_shards_of(&self, wanted: fn(&S) -> bool) -> Vec<Served<S>> {
         let mut open = Vec::new();
         for handle in self
@@ -140,7 +140,7 @@ impl<S: Spec> Registry<S> {
         actor.filter(|_| self.has_lease(handle, shard))
     }
 
-    /// Like [`Registry::admit`], if that would not have to wait.
+    /// Like [`Registry::admit`], but returns `None` instead of waiting.
     pub(crate) fn try_admit(
         &self,
         handle: &Handle<S>,
@@ -174,7 +174,7 @@ impl<S: Spec> Registry<S> {
                 let role = || self.role(&spec, shard);
                 cluster.wait_for_leader(&spec.key(shard), role).await?;
             }
-            // Its own task: a client that disconnects must not cancel an opening halfway.
+            // Open in a separate task, so that a client that disconnects cannot cancel it halfway.
             let opening = self
                 .runtime
                 .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
@@ -249,7 +249,7 @@ impl<S: Spec> Registry<S> {
                 tracing::error!(
                     name,
                     shard = shard.0,
-                    "a write failed; the shard is reopened by recovery"
+                    "a write failed; reopening the shard to recover it"
                 );
                 registry.reopen_if(&handle, shard, |actor| {
                     actor.log().is_some_and(|log| log.has_failed())
@@ -312,10 +312,11 @@ impl<S: Spec> Registry<S> {
             return true;
         };
         S::open_gauge(&self.metrics).decrement(1.0);
-        // A planned change fails no request.
+        // A planned change must not fail any request.
         if reason == CloseReason::Moved || handle.spec().outdates(&actor) {
             let _ = tokio::time::timeout(ADMITTED_WAIT, handle.admitted(shard)).await;
-            // Stopping the groups refuses the requests that wait for their log. New records make such requests.
+            // Stopping the groups refuses requests that wait for the group log. Settle the data log first, because new
+            // records cause such requests.
             if let (Some(data), Some(groups)) = (actor.log(), actor.group_log()) {
                 data.settle().await;
                 groups.settle().await;
@@ -327,7 +328,7 @@ impl<S: Spec> Registry<S> {
         };
         // A dropped sender also means that nothing is in flight.
         let _ = actor.close(reason).await;
-        // Waits for the end of that turn, which may ask the log to confirm its last answers.
+        // Wait for the turn that closed the shard to end. It may still ask the log to confirm its last answers.
         drop(actor.lock());
         let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {

@@ -24,7 +24,7 @@ pub(crate) type Outage = (Fault, String);
 pub(crate) struct Survey {
     pub(crate) seen: Position,
     pub(crate) unreachable: Vec<BrokerId>,
-    /// Those that are not fully served, or have a copy that is not current.
+    /// The shards that are not fully served, or have a copy that is not current.
     pub(crate) exceptions: Vec<ShardReport>,
     /// The most committed records that any follower lacks.
     pub(crate) worst_lag: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Survey {
     pub(crate) leaderless: u64,
 }
 
-/// What one survey remembers for the next.
+/// Follower state that is kept from one survey to the next.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     /// One for each follower that lacked committed records.
@@ -50,14 +50,14 @@ struct Target {
     set_at: Instant,
     is_missed: bool,
     previous_was_missed: bool,
-    /// What the follower held at the last look.
+    /// The end of the follower's log at the last survey.
     held: u64,
-    /// When it last answered in time or came further.
+    /// When the follower last answered in time or made progress.
     heard_at: Option<Instant>,
 }
 
 impl Target {
-    /// The follower's target after another look at it; `None` when it has everything.
+    /// Updates a follower's target for a new survey. `None` when the follower has every committed record.
     fn next(old: Option<Self>, follower: &Follower, committed: u64, now: Instant) -> Option<Self> {
         let held = committed.saturating_sub(follower.lag);
         let is_heard =
@@ -94,7 +94,7 @@ impl Target {
 }
 
 impl Cluster {
-    /// Looks at every shard that this broker leads, and wakes none. `outage` says why one is not fully served.
+    /// Checks every shard that this broker leads, without waking any. `outage` says why a shard is not fully served.
     pub(crate) fn survey(&self, outage: impl Fn(&ShardKey) -> Option<Outage>) -> Survey {
         let catalogue = self.catalogue.current();
         let cluster = catalogue.cluster();
@@ -147,7 +147,7 @@ impl Cluster {
         survey
     }
 
-    /// Adds one log to the state of a shard's copies. A copy is as bad as the worst of its logs.
+    /// Merges one log's health into the reports on a shard's copies. Each copy gets the worst state of its logs.
     fn check_copies(
         &self,
         log: &LogId,
@@ -231,7 +231,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// Looks at a follower twice a second, while the leader commits 100 records between looks.
+    /// Surveys a follower twice a second, while the leader commits 100 records between surveys.
     fn is_behind(lags: &[u64]) -> Vec<bool> {
         let (began, mut target) = (Instant::now(), None);
         let looks = (10..).zip(lags).map(|(look, &lag)| {

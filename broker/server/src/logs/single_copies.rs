@@ -28,10 +28,10 @@ pub(crate) struct SingleCopies {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// How far it was flushed before this broker started.
+    /// The log's flushed end before this broker started.
     end: Offset,
     generation: Generation,
-    /// Its latest opening since then.
+    /// The log's reader and sync mode, if it was opened in this run.
     opened: Option<(LogReader, SyncMode)>,
 }
 
@@ -63,10 +63,10 @@ impl SingleCopies {
             Ok(None) => Some(BTreeMap::new()),
             file => file.ok().flatten().and_then(|bytes| decode(&bytes)),
         };
-        // A damaged file must differ from any list, so that it is replaced.
+        // A damaged file gets a value that equals no real content, so that the next save replaces it.
         let saved = logs.as_ref().map_or_else(|| "damaged".to_owned(), lines);
         if logs.is_none() {
-            tracing::warn!(file = %path.display(), "the file is unreadable and is made again; single copies are not checked for losses at this start");
+            tracing::warn!(file = %path.display(), "the file is unreadable and will be recreated; single copies are not checked for losses at this start");
         }
         Self {
             disk,
@@ -76,7 +76,8 @@ impl SingleCopies {
         }
     }
 
-    /// Takes a log that was just recovered. Returns the generation of its new batches, and the offsets that it has lost.
+    /// Registers a log that was just recovered. Returns the generation of its new batches, and the offsets that it has
+    /// lost.
     pub(super) fn opened(
         &self,
         id: &LogId,
@@ -86,7 +87,8 @@ impl SingleCopies {
         let mut logs = self.logs.lock();
         let known = logs.entry(Arc::clone(id)).or_default();
         let lost = known.lost(recovered);
-        // Readers may have seen offsets that are gone. A new generation tells the new records from the lost ones.
+        // Readers may have seen offsets that are gone. A new generation distinguishes the new records from the lost
+        // ones.
         let last = recovered.last_generation.max(known.generation);
         let is_whole = recovered.clean && lost.is_empty();
         known.generation = last.next().filter(|_| !is_whole).unwrap_or(last);
@@ -104,7 +106,7 @@ impl SingleCopies {
         self.logs.lock().keys().cloned().collect()
     }
 
-    /// For a log that is deleted, or replicated from now on. Returns its latest opening, if that held records.
+    /// Stops tracking a log that is deleted or becomes replicated. Returns its reader if it held records in this run.
     pub(super) fn forget(&self, id: &LogId) -> Option<LogReader> {
         let (log, _) = self.logs.lock().remove(id)?.opened?;
         (log.written_end() > log.start()).then_some(log)
@@ -119,7 +121,7 @@ impl SingleCopies {
         }
         let file = format!("{:08x}\n{lines}", checksum(lines.as_bytes()));
         if let Err(error) = durable::replace(self.disk.as_ref(), &self.path, file.as_bytes()) {
-            tracing::warn!(%error, "the ends of the single copies were not saved");
+            tracing::warn!(%error, "failed to save the end offsets of the single copies");
             return false;
         }
         *saved = lines;
@@ -160,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_flipped_bit_or_cut_makes_the_file_say_something_else() {
+    fn a_flipped_bit_or_a_truncated_file_never_decodes_to_other_values() {
         let listed = "110 3 stream:dev/default/orders/7/0/data\n";
         let file = format!("{:08x}\n{listed}", checksum(listed.as_bytes())).into_bytes();
         assert_eq!(decode(&file).as_ref().map(lines).as_deref(), Some(listed));

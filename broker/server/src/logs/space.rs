@@ -1,4 +1,4 @@
-//! Refuses new records when disks are full, and moves leadership away from a disk that alone is full.
+//! Refuses new records when disks are full, and moves leadership away from a full disk if other replicas have room.
 //!
 //! The leader refuses a record before it gets an offset. A write that failed later would close a replica's log.
 
@@ -15,7 +15,8 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Role, ShardKey};
 use super::log::{LogSpec, Store};
 
-/// Equal disks fill together. A leader waits this long for the other replicas to say so, before it hands over.
+/// Disks of equal size fill together. Before it hands over, a leader waits this long for the others to report full
+/// disks.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// How often a broker with a full disk looks for shards to hand over.
@@ -75,12 +76,13 @@ impl SpaceGate {
         self.room.free()
     }
 
-    /// Whether so little is left that only positions may be written.
+    /// Whether the disk is so full that only group positions may be written.
     pub(crate) fn is_nearly_exhausted(&self) -> bool {
         self.room.is_nearly_exhausted()
     }
 
-    /// Asks about the current assignment of a replicated shard, unless no disk is full.
+    /// Calls `question` with a replicated shard's current assignment. `None` for a single copy, or when no disk is
+    /// full.
     fn ask(&self, question: impl FnOnce(&Cluster, &Assignment) -> bool) -> Option<bool> {
         let (cluster, key) = self.shard.as_ref()?;
         let cluster = cluster.upgrade()?;
@@ -104,7 +106,7 @@ impl Store {
     }
 }
 
-/// A full leader whose majority has room goes on for as long as its margin lasts, which covers the handover.
+/// If a majority has room, a leader with a full disk keeps writing into its margin, which lasts through the handover.
 fn has_room(room: &Room, majority: Option<bool>, bytes: u64) -> bool {
     majority.unwrap_or_else(|| !room.is_full()) && room.has_margin(bytes)
 }
@@ -115,9 +117,9 @@ impl Cluster {
         broker != self.me && self.replicas.is_full(MemberId(broker.0)) && self.reaches(broker)
     }
 
-    /// Whether a commit would need no full disk.
+    /// Whether a write can be committed without any full disk.
     fn majority_has_room(&self, shard: &Assignment, room: &Room) -> bool {
-        // Until the cluster has this feature, the other disks may be just as full without saying so.
+        // Until the cluster enables this feature, other brokers may not report that their disks are full.
         let is_announced = |catalogue: &Catalogue| {
             catalogue
                 .cluster()

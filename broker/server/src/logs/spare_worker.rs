@@ -1,7 +1,8 @@
 //! Runs a short blocking job on a tokio worker while the runtime has one to spare.
 //!
-//! A lone writer's sync takes about as long as the wake-ups to and from a journal thread. `block_in_place` would save only
-//! one of them. However long the job blocks, it holds one worker and no task, and the other workers serve everything else.
+//! For a single writer, a sync takes about as long as the wake-ups to and from a journal thread. `block_in_place` would
+//! save only one of those wake-ups. A blocked job holds one worker and no other task, so the other workers keep
+//! serving.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -43,8 +44,8 @@ fn has_idle_worker(runtime: &Handle) -> bool {
     workers > 1 && (0..workers).any(|worker| is_parked(metrics.worker_park_unpark_count(worker)))
 }
 
-/// This worker may be the one that polls sockets and timers. When a task wakes itself, tokio wakes another worker, which
-/// takes that over.
+/// Makes tokio wake another worker, which it does when a task wakes itself. That worker takes over polling sockets and
+/// timers, in case this one was doing it.
 async fn wake_another_worker() {
     let mut is_woken = false;
     poll_fn(|cx| {
@@ -69,7 +70,7 @@ mod tests {
 
     const TICK: Duration = Duration::from_millis(1);
 
-    /// It relies on how tokio schedules, so it runs many times.
+    /// The result depends on tokio's scheduling, so the test repeats many times.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn timers_and_tasks_go_on_while_a_job_blocks() {
         let (spare, mut ran) = (SpareWorker::default(), 0);

@@ -1,4 +1,4 @@
-//! Defines what streams and caches provide to be served by the shared log shell.
+//! Defines the trait that lets one registry serve both streams and caches.
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;

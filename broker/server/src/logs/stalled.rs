@@ -1,7 +1,7 @@
 //! Gives up take-overs that make no progress, so that another broker can try.
 //!
-//! While other take-overs finish, the likely cause is overload. Resigning thousands of shards would then add to the load and
-//! stall their next leaders too, so the broker resigns slowly. If none finishes, it speeds up.
+//! While other take-overs finish, the likely cause is overload. Resigning thousands of shards would then add to the
+//! load and stall their next leaders too, so the broker resigns slowly. If none finishes, it speeds up.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;

@@ -19,7 +19,7 @@ pub(crate) struct Standby<T>(Mutex<Option<Box<Built<T>>>>);
 struct Built<T> {
     state: T,
     end: Offset,
-    /// Of the last batch, to notice a truncation.
+    /// The generation of the last applied batch, used to detect a truncation.
     generation: Generation,
 }
 
@@ -48,12 +48,12 @@ impl<T> Standby<T> {
                 generation: Generation::default(),
             })
         });
-        // A compaction beside the replay could let it see a value and miss its deletion.
+        // If a compaction ran during the replay, the replay could see a value and miss its deletion.
         let (from, floor) = (built.end, log.tombstone_floor());
         if floor > from.max(log.cleaned_to()) {
             return Ok(());
         }
-        // So could retention.
+        // Retention could have the same effect.
         let start = log.start();
         replay_all(&log, from..committed, |batch| {
             let header = BatchHeader::parse(batch)?;

@@ -1,4 +1,4 @@
-//! Wakes the drivers whose timeouts are due, from one task however many shards there are.
+//! Wakes the drivers whose timeouts are due. One task serves all shards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -34,7 +34,7 @@ fn read_clocks() -> [TimeMs; 3] {
     [clock::steady(), clock::now(), clock::expiry_now()]
 }
 
-/// Gets timeouts.
+/// A receiver of timeouts.
 pub(super) trait Timeout: Send + Sync {
     fn timeout(self: Arc<Self>);
 }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_holds_up_schedules_and_nothing_else() {
+    fn setting_the_clock_back_delays_only_schedules() {
         let (timers, driver) = (Timers::default(), Weak::<()>::new() as Weak<dyn Timeout>);
         let due = Due {
             steady: Some(TimeMs(10_000)),

@@ -1,4 +1,4 @@
-//! Looks for losses that no request would bring to light: in idle single copies, and in take-overs.
+//! Looks for data losses that no request would reveal: in idle single copies, and in take-overs.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::registry::Registry;
 use super::spec::Spec;
 
 impl<S: Spec> Registry<S> {
-    /// Reopens the single copies whose files were removed or cut, which finds out what they have lost. Blocking.
+    /// Reopens the single copies whose files were removed or cut, so that recovery finds what they have lost. Blocking.
     pub(crate) fn watch_single_copies(self: &Arc<Self>) {
         for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
             if actor.log().is_none_or(|log| log.is_replicated()) {
@@ -29,8 +29,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Opens a single copy that this broker held before it started, even if its directory is gone. `spec` is what the
-    /// catalogue has under its name.
+    /// Opens a single copy that this broker held in an earlier run, even if its directory is gone. `spec` is the
+    /// catalogue's current entry for its name.
     pub(crate) async fn open_single_copy(
         self: &Arc<Self>,
         (log, key): (&LogId, &ShardKey),
@@ -44,7 +44,7 @@ impl<S: Spec> Registry<S> {
         });
         match spec.filter(|spec| spec.key(key.shard) == *key && !has_left) {
             Some(spec) if self.role(&spec, key.shard).ok() == Some(Role::Alone) => {
-                // A failure is logged and listed where it is found.
+                // `open` itself logs and lists a failure.
                 let _ = self.open(&self.handle(spec), key.shard).await;
             }
             Some(_) => {}
@@ -61,7 +61,7 @@ impl Store {
             .collect()
     }
 
-    /// Saves how far the single copies have come. Blocking.
+    /// Saves the end offsets of the single copies. Blocking.
     pub(crate) fn save_single_copies(&self) {
         if self.single_copies.save()
             && let Some(cluster) = self.cluster.get()
@@ -70,7 +70,7 @@ impl Store {
         }
     }
 
-    /// Adds what a restore and the latest take-overs have lost to the losses, and lists them all. Blocking.
+    /// Records any new losses from a restore or from take-overs, and lists all losses. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
         if let Some(cluster) = self.cluster.get() {
             let mut restored = cluster.restored_single_copies();

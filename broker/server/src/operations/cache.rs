@@ -72,7 +72,7 @@ impl submit::Request for Vec<Request> {
     }
 }
 
-/// The pages of one list as they come in from its shards.
+/// Collects the pages of one list request from its shards.
 pub(crate) struct Gather(Mutex<Parts>);
 
 struct Parts {
@@ -107,14 +107,14 @@ impl Gather {
 }
 
 impl Parts {
-    /// One page of what several shards listed.
+    /// Merges the shards' pages into one.
     fn merge(&mut self) -> Outcome {
         if matches!(self.pages.first(), Some(Ok(CacheAnswer::Counters { .. }))) {
             return self.merge_counters();
         }
         let mut all: Vec<(Key, Found)> = Vec::new();
         let mut more = false;
-        // How far the shard came that came least far: behind it, rows of that shard may be missing.
+        // The lowest key at which a shard's page ended. Rows of that shard may be missing above it.
         let mut upto: Option<Key> = None;
         for part in self.pages.drain(..) {
             if let CacheAnswer::Page {
@@ -172,7 +172,8 @@ impl Parts {
     }
 }
 
-/// Carries out one op and waits for its outcome. Whether the caller may is not asked here; see [`crate::operations::permissions::check_cache`].
+/// Runs one operation and waits for its outcome. It checks no permission; see
+/// [`crate::operations::permissions::check_cache`].
 pub(crate) async fn one(client: &Arc<Client>, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
     let (sender, receiver) = oneshot::channel();
     let shard = shard_of(&op, handle.spec().shards);
@@ -183,8 +184,8 @@ pub(crate) async fn one(client: &Arc<Client>, handle: &Arc<CacheHandle>, op: Cac
     })
 }
 
-/// Hands ops to their shards, which are opened if need be. Ops on one shard become one batch, in order; nothing is
-/// promised about the order between shards. Returns when they are on their way, not when they are answered.
+/// Submits operations to their shards, and opens the shards if needed. The operations for one shard form one batch, in
+/// order. There is no order between shards. Returns once they are submitted, without waiting for answers.
 pub(crate) async fn ask(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
@@ -210,17 +211,17 @@ pub(crate) async fn ask(
     }
 }
 
-/// Which shards a list is of.
+/// The shards that a list covers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Of {
-    /// This one.
+    /// One shard.
     One(ShardIndex),
-    /// All of them, as one.
+    /// All shards, merged.
     All,
 }
 
-/// Lists shards of a cache, and then runs `done` with the page. One that is empty has nothing behind it: who asked goes
-/// on behind the last row of a page, so an empty one is asked for again from where it ended.
+/// Lists a cache's entries and passes the page to `done`. Clients continue after a page's last row, so only the final
+/// page may be empty. Any other empty page is requested again from where it ended.
 pub(crate) async fn list(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
@@ -229,7 +230,7 @@ pub(crate) async fn list(
 ) {
     let (again, on) = (Arc::clone(client), Arc::clone(handle));
     let asked = op.clone();
-    let done: Done = Box::new(move |outcome| match go_on(&outcome, asked) {
+    let done: Done = Box::new(move |outcome| match next_page_request(&outcome, asked) {
         Some(op) => {
             let runtime = again.shared.caches.runtime.clone();
             drop(runtime.spawn(async move { boxed_list(&again, &on, (of, op), done).await }));
@@ -248,8 +249,8 @@ fn boxed_list<'a>(
     Box::pin(list(client, handle, asked, done))
 }
 
-/// The list behind a page without rows that does not end the list.
-fn go_on(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
+/// Returns the request for the next page, if this page is empty and not the last.
+fn next_page_request(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
     let Ok(CacheAnswer::Page {
         rows,
         more: true,
@@ -320,7 +321,7 @@ async fn list_once(
     ask(client, handle, asked.collect()).await;
 }
 
-/// The shard of an op; of a list, the first one.
+/// The shard of an operation's key. For a list it is shard 0.
 pub(crate) fn shard_of(op: &CacheOp, shards: u32) -> ShardIndex {
     match op {
         CacheOp::Get { key }
@@ -338,10 +339,10 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
     Routing::Modulo.shard(Some(key), shards)
 }
 
-/// Counts an op against what bounds its author. Reading is bounded by nothing, and deleting not by what caches may hold.
+/// Charges an operation to the client's quotas. Reads are free, and deletes do not count against `cache_bytes`.
 ///
 /// # Errors
-/// `tenant_quota` or `quota_exceeded`, with when it is worth trying again.
+/// `tenant_quota` or `quota_exceeded`, with a retry delay.
 pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
     let (bytes, adds) = match op {
         CacheOp::Get { .. }
@@ -413,8 +414,8 @@ mod tests {
     }
 
     #[test]
-    fn a_list_over_shards_that_came_unequally_far_skips_nothing() {
-        // The first shard was cut behind `c`, so it may have a `d` as well.
+    fn a_list_skips_no_key_when_the_shards_pages_end_at_different_keys() {
+        // The first shard's page ends after `c`, so that shard may also have `d`.
         let pages = || vec![page(&["a", "c"], true), page(&["b", "e"], false)];
         assert_eq!(merged(9, 0, pages()), ("abc".into(), true));
         assert_eq!(merged(9, 4, pages()), ("ab".into(), true));
@@ -423,8 +424,8 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_skewed_shards_are_all_of_the_keys() {
-        // Keys of one shard have large values, those of the others small ones; each cuts its page by itself.
+    fn paging_through_skewed_shards_returns_every_key() {
+        // The shards have values of different sizes, so their pages end at different keys.
         let held = |shard: usize| -> Vec<String> {
             let own = (0..60_usize).filter(|key| key % 3 == shard);
             own.map(|key| format!("{key:02}")).collect()
@@ -473,12 +474,12 @@ mod tests {
             upto,
             with_values: false,
         });
-        let Some(CacheOp::List { after, .. }) = go_on(&emptied, list()) else {
+        let Some(CacheOp::List { after, .. }) = next_page_request(&emptied, list()) else {
             panic!("a list");
         };
         assert_eq!(after.as_deref(), Some(&b"k"[..]));
-        assert_eq!(go_on(&page(&["k"], true), list()), None);
-        assert_eq!(go_on(&page(&[], false), list()), None);
+        assert_eq!(next_page_request(&page(&["k"], true), list()), None);
+        assert_eq!(next_page_request(&page(&[], false), list()), None);
     }
 
     #[test]
@@ -497,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_answered_once_and_by_its_last_shard() {
+    fn a_list_is_answered_only_after_its_last_shard_replies() {
         let (sender, mut receiver) = oneshot::channel();
         let gather = Gather(Mutex::new(Parts {
             pages: Vec::new(),

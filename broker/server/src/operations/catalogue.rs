@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::logs::sync_mode;
 
-/// Names, through the catalogue this broker follows.
+/// Looks up names in the catalogue that this broker follows.
 #[derive(Debug)]
 pub(crate) struct Names {
     pub(crate) lookups: Lookups,
@@ -33,7 +33,7 @@ impl Names {
         self.lookups.follower()
     }
 
-    /// Why a login no longer holds, if it does not.
+    /// Returns why a login is revoked, or `None` if it is still valid.
     pub(crate) fn revoked(&self, holder: &Holder) -> Option<Revoked> {
         let (catalogue, tenant) = (self.catalogue(), &holder.principal.tenant);
         let Some((entry, auth)) = catalogue
@@ -49,7 +49,7 @@ impl Names {
         covered.map(|by| Revoked::Named(by.kind))
     }
 
-    /// A stream as the catalogue has it, after asking the control plane once if it is not known here.
+    /// Looks up a stream. If the catalogue lacks it, asks the control plane once.
     pub(crate) async fn stream(&self, id: &StreamId, config: &Config) -> Option<StreamSpec> {
         self.find(|catalogue| {
             catalogue
@@ -63,7 +63,7 @@ impl Names {
         .await
     }
 
-    /// A cache as the catalogue has it, found in the same way.
+    /// Looks up a cache in the same way.
     pub(crate) async fn cache(
         &self,
         tenant: &str,
@@ -83,7 +83,7 @@ impl Names {
     }
 }
 
-/// What serving a stream needs to know of it.
+/// Builds a stream's spec from its catalogue record.
 pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config) -> StreamSpec {
     let (tenant, namespace) = (record.tenant_id.as_str(), record.namespace.as_str());
     let quota = catalogue.effective(tenant, Some(namespace), None);
@@ -131,11 +131,11 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
     }
 }
 
-/// Who holds a login, as his newest token says.
+/// The principal of a login, according to its newest token.
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub(crate) principal: Arc<Principal>,
-    /// Which key signed the token.
+    /// The id of the key that signed the token.
     pub(crate) key: Arc<str>,
     pub(crate) token: Token,
 }
@@ -150,14 +150,14 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// What was revoked.
+/// Why a login was revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Revoked {
     /// The tenant is gone.
     Tenant,
     /// The key that signed the token is retired.
     Key,
-    /// What an operator took back, or what follows from a change of his.
+    /// An operator revoked it, directly or as the result of another change.
     Named(RevokedKind),
 }
 

@@ -1,4 +1,5 @@
-//! Says who sends the requests of one stream: looks up names, checks permissions and charges quotas for that principal.
+//! Represents the sender of one stream's requests. It looks up names, checks permissions and charges quotas for that
+//! principal.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,20 +24,20 @@ use crate::logs::stream::StreamHandle;
 pub(crate) struct Client {
     pub(crate) shared: Arc<Shared>,
     pub(crate) principal: Arc<Principal>,
-    /// What its tenant uses.
+    /// The tenant's quota usage.
     pub(crate) used: Arc<TenantUse>,
     pub(crate) router: Arc<Router>,
     pub(crate) polls: Arc<Polls>,
     pub(crate) allowed: Mutex<Allowed>,
 }
 
-/// What the principal was already allowed to use.
+/// Caches the streams, caches and groups that the principal was already allowed to use.
 #[derive(Default)]
 pub(crate) struct Allowed {
-    /// By the names as they stand in binary frames.
+    /// Keyed by the raw names from binary frames.
     published: HashMap<Bytes, Arc<StreamHandle>>,
     fetched: HashMap<Bytes, Arc<StreamHandle>>,
-    /// The last cache. Each key has its own permission.
+    /// The cache that was used last. Permissions are still checked for each key.
     cache: Option<Arc<CacheHandle>>,
     pub(crate) kafka_groups: HashSet<(Action, String)>,
 }
@@ -136,7 +137,7 @@ impl Client {
         namespace: &str,
         stream: &str,
     ) -> Result<Arc<StreamHandle>, Failure> {
-        // No name has a zero in it.
+        // Names never contain a zero byte, so the key is unambiguous.
         let key = Bytes::from([namespace, stream].join("\0"));
         let known = self.allowed.lock().fetched.get(&key).cloned();
         if let Some(handle) = known.filter(|handle| !handle.is_gone()) {
@@ -157,12 +158,12 @@ impl Client {
         self.shared.stream(id, &self.principal).await
     }
 
-    /// Refuses a request that names another tenant than the token.
+    /// Refuses a request whose tenant differs from the token's.
     pub(crate) fn check_tenant(&self, tenant: &str) -> Result<(), Failure> {
         if tenant == self.principal.tenant.as_str() {
             return Ok(());
         }
-        let message = "the request names another tenant than the token";
+        let message = "the request's tenant differs from the token's";
         Err(Failure::new(Code::Forbidden, message))
     }
 
@@ -208,7 +209,7 @@ impl Client {
     }
 }
 
-/// Nothing exists under a malformed name.
+/// A malformed name is reported as `not_found`, because nothing can have that name.
 fn bad_name(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::NotFound, error.to_string()).with_reason("bad_name")
 }

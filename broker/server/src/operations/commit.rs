@@ -1,7 +1,7 @@
 //! Atomic commits and entity state, for every protocol that offers them.
 //!
-//! [`call`] is the one way in: the JSON messages and the binary calls both map to an [`Op`]. What a commit
-//! means is decided in the engine; here it is admitted, routed and waited for.
+//! The JSON messages and the binary calls both map to an [`Op`], which [`call`] carries out. This module admits and
+//! routes a commit and waits for it. The engine decides its outcome.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{StreamActor, read_commit};
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams, state_snapshot};
 
-/// What may be asked.
+/// A commit, or a read of entity state.
 #[derive(Debug)]
 pub(crate) enum Op {
     /// One event and the changes that go with it.
     Commit {
         op: CommitOp,
-        /// Instead of hashing the entity.
+        /// Overrides the shard that the entity hashes to.
         shard: Option<u32>,
     },
     /// One key of an entity's state.
@@ -47,17 +47,17 @@ pub(crate) enum Op {
     /// An entity's state in the order of its keys.
     List {
         entity: Bytes,
-        /// Keys that begin so.
+        /// Lists only keys with this prefix.
         prefix: Bytes,
-        /// Only keys above it.
+        /// Lists only keys above this one.
         after: Option<Bytes>,
-        /// At most so many; 0 for as many as a page holds.
+        /// The most rows to return. 0 means a full page.
         limit: usize,
         shard: Option<u32>,
     },
 }
 
-/// How it went well.
+/// The result of a successful [`Op`].
 #[derive(Debug)]
 pub(crate) enum Answer {
     Committed(Committed),
@@ -79,18 +79,18 @@ pub(crate) struct Value {
     pub(crate) value: Bytes,
 }
 
-/// Why nothing was done.
+/// Why an [`Op`] was refused.
 #[derive(Debug)]
 pub(crate) enum Refused {
-    /// Anything that has a code.
+    /// A failure with an error code.
     Failed(Failure),
-    /// The shard's next offset is another than was expected.
+    /// The shard's next offset is not the expected one.
     OffsetMismatch { tail: Offset },
     /// A precondition does not hold.
     VersionMismatch {
-        /// Which, from 0.
+        /// The index of the failed precondition, from 0.
         index: usize,
-        /// What the key is at.
+        /// The key's current version.
         current: Option<Offset>,
     },
 }
@@ -104,10 +104,10 @@ impl From<Failure> for Refused {
 /// Bytes of values in one page of a list; a single row may be larger.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Carries out what a client asks of a stream's commits and their state.
+/// Carries out a client's commit or state read.
 ///
 /// # Errors
-/// [`Refused`]; nothing was appended, unless its class says that this is not known.
+/// [`Refused`]. Nothing was appended, unless the error's retry class says that the outcome is unknown.
 pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<Answer, Refused> {
     match op {
         Op::Commit { op, shard } => {
@@ -233,7 +233,7 @@ impl<D: FnOnce(Result<Committed, Refused>) + Send + 'static> Request for Commit<
         let Self { op, done } = self;
         let metrics = Arc::clone(&to.client.shared.metrics);
         let options = state_snapshot::options(&to.handle.spec());
-        // Before the marker, so that a commit that is refused anyway leaves nothing behind.
+        // Check before writing the marker, so that an invalid commit leaves no file behind.
         if let Err(refused) = op.check(options.commit_bytes_max) {
             metrics.publish_refused.increment(1);
             return done(Err(refusal(&refused, &Leadership::default())));
@@ -284,7 +284,7 @@ async fn prepare(
     Ok(grant)
 }
 
-/// What a commit weighs.
+/// The size of a commit, for quotas and the publish queue.
 fn bytes(op: &CommitOp) -> u64 {
     let commit = &op.commit;
     let changes = commit.changes.iter().map(|change| match change {
@@ -360,7 +360,7 @@ async fn list(
     Ok(Answer::Page { rows, more, as_of })
 }
 
-/// The value as it was found, read from the log when it is not in memory.
+/// Returns a found value, and reads it from the log if it is not in memory.
 async fn value(actor: &Arc<StreamActor>, key: &Bytes, found: StateFound) -> Result<Value, Failure> {
     let version = found.version;
     if let Some(value) = found.value {

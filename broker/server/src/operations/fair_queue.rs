@@ -1,10 +1,10 @@
-//! The per-tenant publish queue: bytes that are accepted but not yet answered, shared fairly.
+//! Shares the budget for unanswered publishes fairly among tenants.
 //!
-//! Every publish to a durable stream holds a share of one byte budget from admission until its answer. While the
-//! budget lasts, nothing waits. When it is spent, publishes wait in a queue of their tenant, and what is
-//! released is handed out by deficit round robin over the tenants that wait, so a tenant that floods the broker
-//! waits behind itself. A quarter of the budget is only for tenants below their guaranteed share
-//! (budget / tenants, a newcomer included), so that one tenant never has to wait for another's backlog to clear.
+//! Every publish to a durable stream holds a share of one byte budget from admission until its answer. When the budget
+//! is spent, publishes wait in their tenant's queue. Released bytes go to the waiting tenants by deficit round robin,
+//! so a tenant that floods the broker delays only itself. A quarter of the budget is reserved for tenants below their
+//! guaranteed share, which is the budget divided by the number of tenants plus one. So no tenant has to wait for
+//! another's backlog to clear.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct QueueFull {
     pub(crate) retry_after_ms: u64,
 }
 
-/// The decision part: who may go on, in which order. No clock, no task.
+/// Decides which publishes may proceed, and in which order. It uses no clock and no task.
 #[derive(Debug)]
 struct Scheduler {
     capacity: u64,
@@ -31,7 +31,7 @@ struct Scheduler {
     depth: usize,
     in_use: u64,
     tenants: BTreeMap<TenantId, Share>,
-    /// Tenants that have something waiting, in turn order.
+    /// The tenants with waiting publishes, in round-robin order.
     round: VecDeque<TenantId>,
     next_ticket: u64,
 }
@@ -63,12 +63,12 @@ impl Scheduler {
     }
 
     fn fits(&self, share_in_use: u64, bytes: u64) -> bool {
-        // A batch larger than the whole budget must still be possible: it goes alone.
+        // A batch may be larger than the whole budget, so any batch fits when nothing else is in flight.
         if self.in_use == 0 {
             return true;
         }
         let after = self.in_use.saturating_add(bytes);
-        // One more than there are, so that the next tenant to come finds its share free.
+        // Count one extra tenant, so that a newcomer finds its share free.
         let tenants = u64::try_from(self.tenants.len())
             .unwrap_or(u64::MAX)
             .saturating_add(1);
@@ -110,7 +110,7 @@ impl Scheduler {
         }
     }
 
-    /// Gives bytes back and says which waiting tickets may go on now.
+    /// Returns bytes to the budget, and adds the tickets that may now proceed to `granted`.
     fn release(&mut self, tenant: &TenantId, bytes: u64, granted: &mut Vec<u64>) {
         self.in_use = self.in_use.saturating_sub(bytes);
         if let Some(share) = self.tenants.get_mut(tenant) {
@@ -121,8 +121,8 @@ impl Scheduler {
     }
 
     fn hand_out(&mut self, granted: &mut Vec<u64>) {
-        // Two rounds without a grant mean that nothing at the head of any queue fits: a deficit only has to
-        // grow while its head is affordable.
+        // Stop after a full round in which no queue's head fits the budget. A head that fits and only lacks deficit
+        // keeps the loop going.
         let mut fruitless = 0;
         while fruitless <= self.round.len() {
             let Some(tenant) = self.round.pop_front() else {
@@ -197,11 +197,11 @@ impl Scheduler {
     }
 }
 
-/// The queue itself: the scheduler and those who wait for it.
+/// The scheduler and the publishes that wait for it.
 #[derive(Debug)]
 pub(crate) struct FairQueue {
     inner: Mutex<Inner>,
-    /// Told whenever the last share was given back.
+    /// Notified whenever the last share is returned.
     emptied: Notify,
     wait: Duration,
 }
@@ -239,7 +239,7 @@ impl FairQueue {
         })
     }
 
-    /// Bytes that hold a share now.
+    /// The bytes of the budget that are in use.
     pub(crate) fn in_use(&self) -> u64 {
         self.lock().scheduler.in_use
     }
@@ -290,7 +290,7 @@ impl FairQueue {
         Err(self.full())
     }
 
-    /// A refused publisher should stay away for half the longest wait.
+    /// Builds the refusal, which suggests a retry after half the longest wait.
     fn full(&self) -> QueueFull {
         QueueFull {
             retry_after_ms: (self.wait.as_millis() as u64 / 2).max(1),
@@ -336,7 +336,7 @@ impl FairQueue {
     }
 }
 
-/// A place in the queue; leaving it, also by cancellation, gives back whatever it holds.
+/// Leaves the queue when dropped, even by cancellation, and returns any share that was granted meanwhile.
 struct WaitGuard<'a> {
     queue: &'a FairQueue,
     tenant: &'a TenantId,
@@ -391,12 +391,12 @@ impl RateLimit {
         }
     }
 
-    /// For how many ms bytes and messages allow nothing more.
+    /// The milliseconds until the byte bucket and the message bucket each allow more.
     pub(crate) fn waits(&mut self, now: Duration) -> (u64, u64) {
         (self.bytes.wait(now), self.messages.wait(now))
     }
 
-    /// Takes what a publish needs, whether it is there or not.
+    /// Deducts a publish, even if that overdraws the buckets.
     pub(crate) fn spend(&mut self, bytes: u64, messages: u64) {
         self.bytes.take(bytes);
         self.messages.take(messages);
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_released_is_shared_in_turns() {
+    fn released_bytes_go_to_the_waiting_tenants_in_turn() {
         let mut scheduler = Scheduler::new(400, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("a"), 400), Offered::Granted);
         let a: Vec<Offered> = (0..100)
@@ -489,7 +489,7 @@ mod tests {
         scheduler.release(&tenant("a"), 400, &mut granted);
         assert!(
             granted.contains(&100),
-            "b's first publish goes although a came first: {granted:?}"
+            "b's first publish should be granted although a queued first: {granted:?}"
         );
     }
 

@@ -68,7 +68,7 @@ fn scheduled_bytes(ask: &GroupRequest) -> Option<usize> {
 }
 
 impl Admitted {
-    /// Sends it to the shard's groups. A poll that waits ends with the client's stream.
+    /// Sends the request to the shard's groups. A waiting poll is withdrawn when the client's stream ends.
     pub(crate) async fn submit(
         self,
         client: &Arc<Client>,
@@ -242,10 +242,10 @@ pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
     listed
 }
 
-/// Who takes records on a connection. A member is a consumer's name under one principal.
+/// Identifies the holder of claims on a connection. A member is a consumer's name together with its principal.
 ///
 /// # Errors
-/// The consumer's name is none.
+/// The consumer's name is invalid.
 pub(crate) fn holder(
     consumer: Option<&str>,
     connection: u64,
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_only_publish_may_not_read_what_waits_for_its_time() {
+    fn reading_scheduled_records_needs_the_subscribe_permission() {
         let principal = |grants: &[&str]| {
             let grants = grants
                 .iter()

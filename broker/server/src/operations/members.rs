@@ -64,7 +64,7 @@ impl Members {
         self.stream.1.width
     }
 
-    /// Returns once the log has what the member is told.
+    /// Runs a member's call, and returns its assignment once that is committed to the log.
     pub(crate) async fn call(
         &self,
         member: &str,
@@ -75,7 +75,8 @@ impl Members {
         name("member", member)?;
         let shards = self.shards();
         if held.len() > shards as usize || held.iter().any(|shard| *shard >= shards) {
-            let message = format!("the held shards are not among the stream's {shards}");
+            let message =
+                format!("the list of held shards is invalid: the stream has {shards} shards");
             return Err(Failure::new(Code::InvalidRequest, message));
         }
         let call = NativeCall {

@@ -29,7 +29,7 @@ pub(crate) fn may(principal: &Principal, action: Action, id: &StreamId) -> bool 
     principal.allows(action, &resource)
 }
 
-/// The refusal of a principal that lacks a permission. It never says whether the thing exists.
+/// The error for a missing permission. It never reveals whether the stream exists.
 pub(crate) fn forbidden(action: &str, id: &StreamId) -> Failure {
     Failure::new(
         Code::Forbidden,
@@ -37,7 +37,7 @@ pub(crate) fn forbidden(action: &str, id: &StreamId) -> Failure {
     )
 }
 
-/// Whether a principal may ask this.
+/// Refuses with `forbidden` unless the principal may make this group request.
 pub(crate) fn check_group(
     principal: &Principal,
     id: &StreamId,
@@ -77,7 +77,7 @@ pub(crate) fn check_group(
         | GroupRequest::Cancel { .. }
         | GroupRequest::Schedules { .. } => (Action::StreamPublish, None),
     };
-    // What waits for its time is as much a record of the stream as what is there.
+    // Scheduled records are stream data too, so reading them needs the subscribe permission.
     let reads = matches!(ask, GroupRequest::Schedules { records: true, .. });
     if reads && !principal.allows(Action::StreamSubscribe, &on_stream) {
         let action = Action::StreamSubscribe;
@@ -169,7 +169,7 @@ pub(crate) fn may_prefix(
     principal.allows(action, &resource)
 }
 
-/// Grants over keys are written as text, so other keys need one over the whole cache.
+/// Grants name keys as text, so a key that is not UTF-8 needs a grant on the whole cache.
 fn may_all(principal: &Principal, action: Action, id: &CacheId) -> bool {
     let resource = Resource::Cache {
         tenant: id.tenant.as_str(),
@@ -179,7 +179,7 @@ fn may_all(principal: &Principal, action: Action, id: &CacheId) -> bool {
     principal.allows(action, &resource)
 }
 
-/// The refusal of a principal that lacks a permission. It never says whether the thing exists.
+/// The error for a missing permission. It never reveals whether the cache exists.
 pub(crate) fn cache_forbidden(action: &str, id: &CacheId) -> Failure {
     Failure::new(
         Code::Forbidden,

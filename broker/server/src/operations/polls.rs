@@ -18,7 +18,7 @@ pub(crate) struct Polls(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Each with whether it is answered.
+    /// Each poll, with a flag that is set once it is answered.
     polls: Vec<(Arc<QueueActor>, Ticket, Arc<AtomicBool>)>,
     has_ended: bool,
 }

@@ -30,7 +30,7 @@ use crate::metrics::Metrics;
 pub(crate) enum Outcome {
     Appended {
         appended: Appended,
-        /// Of the shard's log.
+        /// The start offset of the shard's log.
         start: Offset,
         is_durable: bool,
     },
@@ -42,7 +42,7 @@ pub(crate) enum Outcome {
     Failed(Failure),
 }
 
-/// What the client's protocol allows.
+/// The publish options that the client's protocol selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) ack: Ack,
@@ -63,7 +63,7 @@ pub(crate) struct KafkaBatch {
     pub(crate) draft: Draft,
     pub(crate) size: Size,
     pub(crate) is_idempotent: bool,
-    /// The generation that the producer takes for the shard's.
+    /// The shard's generation according to the producer.
     pub(crate) generation: Option<u64>,
 }
 
@@ -138,7 +138,7 @@ fn admit(
     Ok((shard, size))
 }
 
-/// Refuses a key that was routed over another width than the stream has.
+/// Refuses a keyed publish that the client routed with an outdated shard count or routing.
 fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
     let routing = width.routing.as_deref();
     let routing = routing.map_or(Some(Routing::Modulo), |name| name.parse().ok());
@@ -155,13 +155,13 @@ fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
     Err(Failure::new(Code::StaleWidth, message))
 }
 
-/// A batch that its shard can take.
+/// A batch that is ready to append.
 struct Prepared {
     draft: Draft,
     expected: Option<Offset>,
     /// A Kafka producer is named in the batch itself.
     producer: Option<Produced>,
-    /// Of a durable stream.
+    /// The batch's share of the in-flight budget. Only durable streams need one.
     grant: Option<Grant>,
 }
 
@@ -174,7 +174,7 @@ impl Body {
         }
     }
 
-    /// How many requests it stands for.
+    /// The number of requests in this body.
     fn requests(&self) -> usize {
         match self {
             Self::Joined(publishes, _) => publishes.len(),

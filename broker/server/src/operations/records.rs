@@ -22,7 +22,7 @@ pub(crate) struct Publish {
     pub(crate) expected: Option<u64>,
 }
 
-/// What is published.
+/// The records of a publish.
 #[derive(Debug)]
 pub(crate) enum Content {
     /// Payloads without keys or headers of their own.
@@ -31,12 +31,12 @@ pub(crate) enum Content {
     Records(Bytes),
 }
 
-/// What a publish weighs.
+/// The size of a publish.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Size {
     pub(crate) records: u32,
     pub(crate) payload_bytes: u64,
-    /// Against the budget of what may be in flight.
+    /// The bytes that count against the in-flight budget.
     pub(crate) bytes: u64,
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
                     "the batch holds no payload",
                 ));
             }
-            // A list no longer than the limit holds no longer payload; most are.
+            // Most lists are within the limit as a whole, so their payloads need no check.
             if payloads.bytes.len() > limit
                 && let Some(large) = payloads.iter().map(<[u8]>::len).find(|size| *size > limit)
             {
@@ -89,8 +89,8 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
     }
 }
 
-/// What counts against the stream's limit in each record of a verified batch. A key that could
-/// also go with a plain payload is free, as it is there, so every exported record can be imported.
+/// The size of each record in a verified batch, as counted against the stream's limit. The first 65,535 bytes of a key
+/// are free, as they are for a plain payload, so every exported record can be imported.
 fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
     let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
     let records = felix_model::Records::new(batch)
@@ -147,7 +147,7 @@ pub(crate) fn draft(
         }
         (Content::Payloads(payloads), Kind::Durable { .. }) => {
             let internal = InternalHeaders {
-                // The name of the publisher is not kept: readers could not be given the batch verbatim.
+                // The publisher's name is not stored, so that readers can get the batch verbatim.
                 publisher: None,
                 sequence: producer.map(|p| NativeProducer {
                     producer: ProducerId(p.id),

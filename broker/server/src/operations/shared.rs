@@ -25,7 +25,7 @@ use crate::logs::stream::{StreamHandle, Streams};
 use crate::metrics::{Metrics, as_gauge};
 use crate::open_connections::OpenConnections;
 
-/// What every connection of a broker shares.
+/// The state that all connections of a broker share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -45,12 +45,12 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// What a tenant uses of this broker.
+    /// A tenant's usage of this broker.
     pub(crate) fn used(&self, tenant: &TenantId) -> Arc<TenantUse> {
         self.quotas.of(tenant, &self.names.catalogue())
     }
 
-    /// The refusal of a use that is over a bound.
+    /// Counts an exceeded quota and converts it into an error.
     pub(crate) fn exceeded(&self, exceeded: Exceeded) -> Failure {
         match &exceeded {
             Exceeded::Configured { .. } => self.metrics.throttled.increment(1),
@@ -63,19 +63,19 @@ impl Shared {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// Whether new clients are welcome, or why not.
+    /// Whether the broker accepts new clients. The error says why not.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.leaving.is_cancelled() {
             return Err("draining".into());
         }
         match &*self.names.follower().state().borrow() {
-            // The catalogue held here decides while the control plane is away.
+            // While the control plane is unreachable, the broker serves from its own copy of the catalogue.
             FollowerState::Following | FollowerState::Retrying { .. } => Ok(()),
             FollowerState::TooOld { why } => Err(format!("catalogue: {why}")),
         }
     }
 
-    /// Where clients are told to find this broker.
+    /// The address that this broker advertises to clients.
     pub(crate) fn advertised(&self, reached_at: Option<IpAddr>) -> String {
         match &self.config.advertise {
             Some(address) => address.clone(),
@@ -108,7 +108,7 @@ impl Shared {
     /// A stream in service.
     ///
     /// # Errors
-    /// `not_found` with the names close to it that the principal may see.
+    /// `not_found`, with any similar names that the principal may see.
     pub(crate) async fn stream(
         &self,
         id: &StreamId,
@@ -143,7 +143,7 @@ impl Shared {
     /// A cache in service.
     ///
     /// # Errors
-    /// `not_found` with the names close to it that the principal may see.
+    /// `not_found`, with any similar names that the principal may see.
     pub(crate) async fn cache(
         &self,
         id: &CacheId,
@@ -187,13 +187,13 @@ impl Shared {
         })
     }
 
-    /// Looks for changes that others made to the files of single copies. Blocking.
+    /// Checks whether another process removed or cut the files of single copies. Blocking.
     pub(crate) fn watch_single_copies(&self) {
         self.shards.watch_single_copies();
         self.caches.watch_single_copies();
     }
 
-    /// Saves how far the single copies have come. Blocking.
+    /// Saves the end offsets of the single copies. Blocking.
     pub(crate) fn save_single_copies(&self) {
         if let Some(store) = &self.shards.store {
             store.save_single_copies();
@@ -212,7 +212,7 @@ impl Shared {
         store.is_some_and(|store| store.journal.is_full())
     }
 
-    /// Sets the gauges that are read and not counted.
+    /// Samples the current values of the gauges.
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
         self.shards.count_drops();

@@ -31,7 +31,7 @@ pub(crate) trait Request: Send + Sized + 'static {
     fn registry(shared: &Shared) -> &Arc<Registry<Self::Spec>>;
     /// The memory that it takes while it is held.
     fn bytes(&self) -> usize;
-    /// Otherwise another leader means `not_leader`.
+    /// Whether the request may be forwarded. If not, it fails with `not_leader` when another broker leads the shard.
     fn may_forward(&self) -> bool {
         false
     }
@@ -62,7 +62,7 @@ pub(crate) trait Request: Send + Sized + 'static {
     fn refuse(self, to: Target<'_, Self::Spec>, failure: Failure);
 }
 
-/// Whose request it is, and for which shard.
+/// A request's client and shard.
 pub(crate) struct Target<'a, S: Spec> {
     pub(crate) client: &'a Arc<Client>,
     pub(crate) handle: &'a Arc<Handle<S>>,
@@ -93,9 +93,9 @@ pub(crate) struct Router {
     routes: Mutex<BTreeMap<Key, Route<Held>>>,
     /// The bytes that may still be held.
     room: Arc<Semaphore>,
-    /// The last unanswered request of some route was answered.
+    /// Notified when a route's last unanswered request is answered.
     answered: Notify,
-    /// Why held requests must no longer be carried out.
+    /// Once set, held requests are refused with this failure.
     revoked: OnceLock<Failure>,
     /// `None` on a standalone broker.
     tunnels: Option<Box<dyn Tunnels>>,
@@ -103,7 +103,7 @@ pub(crate) struct Router {
     is_relay: bool,
 }
 
-/// A [`Location`], with what it takes to get there.
+/// A [`Location`], with the admission or tunnel needed to reach it.
 enum Way<S: Spec> {
     Here(Admission<Actor<S>>),
     Leader(Tunnel, Owner),
@@ -122,10 +122,10 @@ impl<S: Spec> Way<S> {
     }
 }
 
-/// Sends a request on its way. Requests of one client to one shard arrive in the order of these calls.
+/// Submits a request to its shard. Requests of one client to one shard arrive in the order of these calls.
 ///
-/// It waits for no leader and no opening. It does wait for room: in the tenant's queue, in a tunnel, or among the held
-/// requests. A shard's first commit and a coordinator's first call also wait for the shard to prepare for them.
+/// It does not wait for a leader or for the shard to open. It does wait for room in the tenant's queue, in a tunnel, or
+/// among the held requests. A shard's first commit and a coordinator's first call also wait for the shard to prepare.
 pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     let way = find_way::<R>(to, request.may_forward());
     let location = way.location();
@@ -169,7 +169,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
         .acquire_many_owned(bytes as u32)
         .await;
     let (client, handle, shard) = (Arc::clone(to.client), Arc::clone(to.handle), to.shard);
-    // A broker that shuts down waits for these as it does for forwarded ones.
+    // Shutdown waits for held requests as it does for forwarded ones.
     let unanswered = client
         .shared
         .shards
@@ -224,7 +224,7 @@ fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Sp
     Way::Pending
 }
 
-/// Opens the shard, or a tunnel to its leader. It gives up when the shard has had no leader for the time of a hold.
+/// Opens the shard, or a tunnel to its leader. It gives up when the shard has had no leader for `failover_hold_ms`.
 async fn wait_for_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Spec> {
     let router = &to.client.router;
     let tunnels = router.tunnels.as_ref().filter(|_| may_forward);
@@ -285,7 +285,7 @@ impl Router {
         let _ = self.room.acquire_many(HELD_BYTES_MAX as u32).await;
     }
 
-    /// Only routes with requests are kept.
+    /// Applies `change` to a route. Only routes with requests stay in the map.
     fn update<T>(&self, key: Key, change: impl FnOnce(&mut Route<Held>) -> T) -> T {
         match self.routes.lock().entry(key) {
             Entry::Vacant(entry) => {

@@ -1,4 +1,4 @@
-//! The subscriptions that are open, for operators who want to know who reads what and who is behind.
+//! Lists the open subscriptions, so that operators can see each subscriber's stream and lag.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ impl Row {
     }
 }
 
-/// One subscription's row; taken out when dropped.
+/// Removes a subscription from the listing when dropped.
 #[derive(Debug)]
 pub(crate) struct Listing {
     shared: Arc<Shared>,
@@ -118,7 +118,7 @@ impl Listing {
         self.key.4
     }
 
-    /// Takes note of a delivery.
+    /// Records a delivery.
     pub(crate) fn delivered(&self, next: Offset, lost: u64) {
         self.row.position.store(next.0, Ordering::Relaxed);
         if lost > 0 {
@@ -224,7 +224,7 @@ fn view(key: SortKey, row: &Row) -> SubscriptionView {
         peer: Some(row.peer.clone()),
         principal: Some(row.principal.to_string()),
         policy: row.policy.to_owned(),
-        // A cursor has no queue: what it is behind by is counted in records.
+        // A cursor has no queue, so the depth is its lag in records.
         depth: tail.saturating_sub(position),
         capacity: 0,
         dropped: row.dropped(),

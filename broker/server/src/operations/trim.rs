@@ -18,7 +18,7 @@ use crate::logs::log::Marks;
 use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{Kind, StreamHandle, Streams, log_start};
 
-/// Every reader that comes too late is sent a trim's headers.
+/// The size limit for a trim's headers. They are sent to every reader that asks for trimmed records.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
 /// A shard that the caller may trim.

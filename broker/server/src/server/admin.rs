@@ -1,4 +1,5 @@
-//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. Plain HTTP, no authentication.
+//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. Plain HTTP, no
+//! authentication.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,7 +53,7 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
         .into_response()
 }
 
-/// What the broker holds on disk and how each shard is: `open`, `idle`, `corrupt` or `orphan`.
+/// Lists the shards on disk with their state: `open`, `idle`, `corrupt` or `orphan`.
 async fn shards(State(shared): State<Arc<Shared>>) -> Response {
     let mut shards = shared.shards.listing();
     shards.extend(shared.caches.listing());
@@ -73,7 +74,7 @@ async fn groups(State(shared): State<Arc<Shared>>) -> Response {
         .into_response()
 }
 
-/// What every tenant uses of this broker, and what bounds it.
+/// Lists each tenant's usage and quotas on this broker.
 async fn quotas(State(shared): State<Arc<Shared>>) -> Response {
     let tenants = shared.quotas.listing();
     Json(json!({ "version": 1, "node_id": shared.config.node_id, "tenants": tenants }))
@@ -87,7 +88,8 @@ struct BackupQuery {
     to: PathBuf,
 }
 
-/// Writes a prefix-consistent copy of every shard log. Only from this host: it names a path of this host.
+/// Copies a consistent prefix of every shard's log. Only loopback clients may call it, because it writes to a local
+/// path.
 async fn backup(
     State(shared): State<Arc<Shared>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -97,7 +99,7 @@ async fn backup(
         return failed(
             StatusCode::FORBIDDEN,
             "forbidden",
-            "a backup is asked for on the broker's own host",
+            "request the backup from the broker's own host",
         );
     }
     if !query.to.is_absolute() {

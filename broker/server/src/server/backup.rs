@@ -16,7 +16,7 @@ use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 use crate::operations::shared::Shared;
 
-/// What a backup holds.
+/// The contents of a backup.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     version: u32,
@@ -25,7 +25,7 @@ pub(crate) struct Report {
     shards: Vec<Copied>,
 }
 
-/// Why there is no backup. What was written of it is of no use.
+/// Why a backup failed. Any files that it wrote are unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupRefused {
     #[error("this broker has no data directory: there is nothing to copy")]
@@ -66,7 +66,7 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
     }
     let target = to.clone();
     on_disk(shared, move |store| prepare(store, &target)).await?;
-    // Kafka's positions come first, and the streams are listed after them. So every position lies within a copied log.
+    // Copy Kafka's positions before listing the streams, so that every position lies within a copied log.
     let groups = ResourceId::Stream(StreamId::kafka_groups());
     let mut shards = copy_all(shared, stream_spec, |it| *it == groups, &to).await?;
     shards.extend(copy_all(shared, stream_spec, |it| *it != groups, &to).await?);

@@ -20,11 +20,11 @@ use crate::operations::catalogue::spec;
 use crate::operations::shared::Shared;
 use crate::protocol::service::Service;
 
-/// How long after a change all streams and caches are checked. A request that overlapped the change may have opened one
-/// by the older catalogue.
+/// The delay between a catalogue change and a check of all streams and caches. A request that raced with the change may
+/// have opened one with the older catalogue.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
-/// Takes a first copy of the catalogue, with the credential that is kept fresh if there is one.
+/// Fetches the first copy of the catalogue. Also returns the credential to renew, if there is one.
 pub(crate) async fn follow(
     config: &Config,
     token: Option<Held>,
@@ -48,11 +48,11 @@ pub(crate) async fn follow(
     Ok((api, follower, credential))
 }
 
-/// Applies what changes in the catalogue to what is served: deletions, new incarnations, new settings.
+/// Applies catalogue changes to the served streams and caches: deletions, new incarnations and new settings.
 pub(crate) async fn follow_changes(service: &Service) {
     let shared = &service.shared;
     let mut changes = shared.names.follower().watch();
-    // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
+    // Read the catalogue before scanning the disk, so that a deletion during the scan is noticed.
     let mut before = shared.names.catalogue();
     apply_assignments(shared, &Catalogue::default(), &before);
     // Opening every log can take minutes, and revocations and failovers must not wait for it.
@@ -67,7 +67,7 @@ pub(crate) async fn follow_changes(service: &Service) {
             () = sleep_until(recheck_at.unwrap_or_else(Instant::now)), if recheck_at.is_some() => {}
         }
         let after = Arc::clone(&changes.borrow_and_update());
-        // First, so that what is revoked with a tenant that is deleted is told so.
+        // Enforce revocations first, so that the clients of a deleted tenant are told that their login was revoked.
         service.enforce(&before, &after);
         shared.quotas.follow(&after);
         let is_due = recheck_at.take_if(|at| *at <= Instant::now()).is_some();
@@ -81,7 +81,7 @@ pub(crate) async fn follow_changes(service: &Service) {
     }
 }
 
-/// Applies settings and deletions to the streams and caches that changed, or else to all.
+/// Applies settings and deletions to the `changed` streams and caches, or to all if that is `None`.
 fn apply_settings(
     shared: &Shared,
     changed: Option<BTreeSet<&ResourceId>>,

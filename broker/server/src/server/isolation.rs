@@ -1,7 +1,7 @@
 //! Sends clients away from a broker that is cut off from its whole cluster.
 //!
-//! Its connections stay healthy, so its clients would otherwise wait in silence for shards that have moved. It refuses
-//! nobody, because it may just as well be the last broker standing.
+//! The broker's connections stay healthy, so its clients would otherwise keep waiting for shards that have moved. It
+//! still accepts new connections, because it may be the only broker left.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use crate::operations::shared::Shared;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a broker must be isolated before it acts, and again before each repetition.
+/// How long a broker must be isolated before it closes its connections, and how often it repeats that.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// Runs until it is dropped.

@@ -64,7 +64,7 @@ pub(super) async fn join(
             .unwrap_or_else(|| replicas.address().to_string()),
         kafka_addr: config.kafka_advertise.clone(),
         zone: config.zone.clone(),
-        // The key is created with the promises, so it identifies the disk.
+        // The key is created together with the stored promises, so it identifies the disk.
         disk_id: replicas.fingerprint().to_owned(),
         fingerprint: replicas.fingerprint().to_owned(),
         standalone_data: !data_dir::logs(disk, root)?.is_empty()
@@ -107,7 +107,8 @@ pub(super) async fn join(
     }))
 }
 
-/// The progress is 0 until the broker has joined, so that it cannot replace the remembered one before the check.
+/// The disk's state for heartbeats. It reports progress 0 until the broker has joined, so that the progress stored by
+/// the control plane is not overwritten before it is checked.
 fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     let store = store.upgrade()?;
     let (space, cluster) = (store.journal.space(), store.cluster.get());

@@ -1,7 +1,7 @@
 //! Keeps a broker that is about to exit serving until its clients have gone to other brokers.
 //!
-//! Our clients leave when they are told to. The published ones stay with their first broker until the
-//! connection closes, so it is closed between two requests.
+//! Our clients leave when they are told to. The published clients stay until their connection closes, so the broker
+//! closes it between two requests.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -50,30 +50,30 @@ use crate::transport::{listen, tcp, tunnel};
 /// How often shards are measured, and the ends of single copies are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A takeover replays about this much of a log.
+/// How often standby state is updated. A take-over replays only the records written since.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the streams that are compacted are looked at.
+/// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often caches are looked at for the slower chores.
+/// How often cache upkeep and compaction run.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often dropped records are counted and histograms are folded.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a broker is started with beside its configuration, by a process that embeds it.
+/// Extra options for a process that embeds a broker.
 #[derive(Debug, Default)]
 pub struct Embedding {
     /// The certificate to show, in place of the one the configuration names.
     pub identity: Option<Identity>,
-    /// The token for the control plane, in place of the file the configuration names. Unless there is a refresh token
-    /// beside it, whoever gave it holds another one in time.
+    /// The token for the control plane. It overrides the configured file. Without a refresh token, the embedding
+    /// process must replace it before it expires.
     pub token: Option<Held>,
-    /// The cluster a new data directory is marked with; an existing one must carry it.
+    /// The cluster name to write into a new data directory. An existing directory must have the same name.
     pub cluster: Option<String>,
 }
 
@@ -98,7 +98,7 @@ pub struct Running {
 pub struct Stopped {
     /// Logs whose last records could not be flushed.
     pub unflushed_logs: usize,
-    /// Everything accepted was answered before the deadline.
+    /// Whether every accepted request was answered before the deadline.
     pub drained: bool,
 }
 
@@ -126,7 +126,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
     config.warn_of_unneeded();
     let names = Names::new(follower);
-    let bad_name = |_| ConfigRefused::Conflict("node_id and the cluster's name must be names");
+    let bad_name = |_| ConfigRefused::Conflict("node_id or the cluster's name is not a valid name");
     let node: NodeId = config.node_id.parse().map_err(bad_name)?;
     let cluster: ClusterId = embedding
         .cluster
@@ -163,7 +163,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         address: config.metrics_listen,
         source,
     })?;
-    // What is in flight when the disk becomes full must fit into its reserve.
+    // The writes in flight when the disk fills up must fit into its reserve.
     let inflight_bytes = store.as_ref().map_or(config.inflight_bytes, |store| {
         store.journal.room().limit(config.inflight_bytes)
     });
@@ -233,7 +233,7 @@ fn server_configs(config: &Config, given: Option<Identity>) -> Result<ServerConf
         (None, Some(cert), Some(key)) => ServerConfigs::from_files(cert, key, clients, window),
         (None, _, _) => {
             tracing::warn!(
-                "no certificate is configured; clients must trust one made for this run"
+                "no certificate is configured; clients must trust the self-signed one made for this run"
             );
             ServerConfigs::new(&Identity::self_signed()?, clients, window)
         }
@@ -293,17 +293,18 @@ impl Running {
         self.in_process()
     }
 
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where `/ready` and `/metrics` answer.
+    /// The address of `/ready` and `/metrics`.
     pub fn metrics_address(&self) -> SocketAddr {
         self.metrics_address
     }
 
-    /// Hands its shards to other brokers, stops taking clients, answers what was accepted, makes it durable and closes.
+    /// Shuts down gracefully. The broker hands its shards to other brokers, stops taking clients, answers the accepted
+    /// requests and flushes its logs.
     pub async fn shutdown(self) -> Stopped {
         let cluster = self.shared.shards.cluster();
         if let Some(cluster) = cluster {
@@ -353,7 +354,8 @@ impl Running {
         }
     }
 
-    /// The TCP port is opened last, so that a listener of this broker that was given the same number keeps it.
+    /// Starts accepting clients. The TCP port is opened last, so that it cannot take a port number from another of this
+    /// broker's listeners.
     fn accept_clients(&self, configs: ServerConfigs, tcp: Option<TcpListener>, files: usize) {
         let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
         let admission = listen::Admission::new(configs, service, tasks);
@@ -451,7 +453,7 @@ impl Running {
                     _ = ticks.tick() => {}
                 }
                 let (shared, chore) = (Arc::clone(&shared), chore.clone());
-                // A chore that panicked was reported; the next one is due all the same.
+                // A panic was already reported, and must not stop later runs.
                 let _ = tokio::task::spawn_blocking(move || chore(&shared)).await;
             }
         });

@@ -11,36 +11,36 @@ use crate::transport::tls::TlsRefused;
 /// Why a broker did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartRefused {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigRefused),
-    /// The certificate.
+    /// The TLS certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
-    /// The data directory.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     DataDir(#[from] DataDirRefused),
-    /// The disk.
+    /// A disk operation failed.
     #[error("the journal cannot start: {0}")]
     Journal(#[from] felix_journal::DiskError),
-    /// The control plane.
-    #[error("the catalogue cannot be had from the control plane: {0}")]
+    /// The catalogue cannot be fetched from the control plane.
+    #[error("cannot fetch the catalogue from the control plane: {0}")]
     ControlPlane(#[from] CallFailed),
-    /// The peer listener, key or promises.
+    /// The peer listener, the peer key or the stored promises cannot be opened.
     #[error(transparent)]
     Replication(#[from] felix_replication::StartFailed),
-    /// The registration as a member of the cluster.
+    /// The broker cannot register as a member of the cluster.
     #[error("this broker cannot register with the control plane: {0}")]
     Register(CallFailed),
-    /// The control plane's address.
+    /// The control plane's URL, roots or credential cannot be used.
     #[error("controlplane_url: {0}")]
     Endpoint(String),
-    /// A listener.
+    /// A listener cannot be opened.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }

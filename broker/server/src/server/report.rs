@@ -50,10 +50,10 @@ pub(super) async fn send_reports(
     }
 }
 
-/// Blocking.
+/// Builds one report. Blocking.
 fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     let survey = shared.survey(cluster);
-    // `unreachable` implies these entries. They only add the lag, so they are sent if there is a lag and room.
+    // `unreachable` already implies these entries. They add only the lag, so send them only if they have a lag and fit.
     let is_implied = |shard: &ShardReport| {
         let mut copies = shard.copies.iter();
         shard.fault.is_none()

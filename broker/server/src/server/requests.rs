@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::logs::cluster::{Cluster, ShardKey, sets_of};
 
-/// The pause after a failed request, and after giving up a shard. Without the second, brokers whose disks are all full
+/// The pause after a failed request, and after a resignation. Without the latter, brokers whose disks are all full
 /// would pass a shard around as fast as they can.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -51,7 +51,7 @@ pub(super) async fn send_requests(
     }
 }
 
-/// Each log of a shard asks for a generation, and does so again whenever the shard is reconciled.
+/// Removes repeated requests for a new generation. Each log of a shard asks for one every time the shard is reconciled.
 fn drop_duplicates(batch: &mut Vec<ShardRequest>) {
     let mut seen = HashSet::new();
     batch.retain(|request| {
@@ -70,7 +70,8 @@ fn key_of(request: &ShardRequest) -> ShardKey {
     }
 }
 
-/// The current sets of a request's shard, if the request is for a generation, a seating or a recall that is still needed.
+/// Returns the shard's current replica sets if the request is a `NewGeneration`, `Seated` or `Recall` that is still
+/// needed.
 ///
 /// Resignations are not repeated, because that would undo their pacing.
 fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
@@ -89,7 +90,8 @@ fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
 async fn send(membership: &Membership, batch: &[ShardRequest]) {
     let mut warned = false;
     while let Err(error) = membership.change_shards(batch).await {
-        // A broker that has restarted since a restore of the control plane notices it only by its shards' sets.
+        // A broker that restarted after the control plane was restored can detect the restore only from its shards'
+        // replica sets.
         if matches!(&error, CallFailed::Refused { code, .. } if code == ClusterConflict::NotRestored.code())
         {
             let _ = membership.report_restore().await;

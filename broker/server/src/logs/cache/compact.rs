@@ -1,4 +1,4 @@
-//! Compaction of a cache's log: when it is worth it, and what stays.
+//! Decides when to compact a cache's log, and which records to keep.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use super::shard::{CacheActor, Fate};
 use super::{CacheHandle, Caches};
 use crate::logs::log::Log;
 
-/// A log below it is left alone: compacting it would save nothing that counts.
+/// A smaller log is not compacted, because that would save too little.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
 
-/// A log is compacted when it is this many times its live bytes. Half of what a log may come to, because writing goes
-/// on while it is compacted.
+/// A log is compacted when it is this many times its live bytes. That is half of its allowed size, because writes
+/// continue during compaction.
 const WORTH_RATIO: u64 = 2;
 
 /// A generous estimate of one counter's checkpoint.
@@ -28,7 +28,7 @@ const CHECKPOINT_BYTES: u64 = 128;
 const BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
 impl Caches {
-    /// Compacts a shard's log if much of it is not needed any more. Blocking, and one after the other.
+    /// Compacts a shard's log if much of it is obsolete. Blocking, so shards are compacted one at a time.
     pub(super) fn compact_if_worth(
         &self,
         handle: &Arc<CacheHandle>,
@@ -50,7 +50,7 @@ impl Caches {
             return;
         }
         if let Err(why) = self.compact(handle, shard, actor, &log) {
-            tracing::warn!(cache = %handle.spec().id, shard = shard.0, %why, "the log of a cache was not compacted");
+            tracing::warn!(cache = %handle.spec().id, shard = shard.0, %why, "failed to compact a cache's log");
         }
     }
 
@@ -77,9 +77,9 @@ impl Caches {
         let end = log.flush().map_err(|error| error.to_string())?;
         actor.report(Input::Flushed { end });
         let below = end.min(actor.marks().committed);
-        // An index older than a deletion that is let go would bring the key back.
+        // Write the index first. An index older than a removed deletion would bring the key back.
         if !self.write_index(handle, shard, actor, log) {
-            return Err("its index could not be written down".into());
+            return Err("its index could not be saved".into());
         }
         let mut keeper = Keeper {
             actor,
@@ -108,7 +108,7 @@ impl Caches {
     }
 }
 
-/// Says what stays, by what the shard knows.
+/// Asks the shard which records to keep.
 struct Keeper<'a> {
     actor: &'a CacheActor,
     pass: Compaction,
@@ -121,7 +121,7 @@ impl Keep for Keeper<'_> {
             let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
             Some((Keyed::read(record).ok()?, record.offset, time))
         };
-        // A batch with anything else in it is none of a cache's and stays as it is.
+        // A batch with any other kind of record was not written by a cache, so it is kept unchanged.
         let Some(forms) = records.iter().map(read).collect::<Option<Vec<_>>>() else {
             return;
         };

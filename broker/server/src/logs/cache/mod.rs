@@ -28,7 +28,7 @@ use super::sync_mode;
 use crate::config::Config;
 use crate::metrics::Metrics;
 
-/// What the catalogue says about a cache, as far as serving it goes.
+/// The catalogue settings that the broker needs to serve a cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CacheSpec {
     pub(crate) id: CacheId,
@@ -38,20 +38,20 @@ pub(crate) struct CacheSpec {
     pub(crate) kind: Kind,
 }
 
-/// Where a cache's entries are.
+/// Whether a cache is durable or in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Durable {
         sync: SyncMode,
     },
     Memory {
-        /// Of each shard.
+        /// The limit for each shard.
         bytes: u64,
     },
 }
 
 impl CacheSpec {
-    /// What serving a cache needs to know of it.
+    /// Builds the spec from the cache's catalogue record.
     pub(crate) fn of(record: &CacheRecord, config: &Config) -> Self {
         let kind = if record.durable {
             Kind::Durable {
@@ -82,7 +82,7 @@ pub(crate) type Caches = Registry<CacheSpec>;
 /// One cache in service.
 pub(crate) type CacheHandle = Handle<CacheSpec>;
 
-/// What spares a shard from rebuilding its index.
+/// Per-shard state that avoids rebuilding the index from the whole log.
 #[derive(Debug, Default)]
 pub(crate) struct IndexState {
     /// The log's size when the index snapshot was last written.
@@ -172,6 +172,5 @@ impl Spec for CacheSpec {
     }
 }
 
-/// Segments of a cache's log. Only closed ones are compacted, and the open one counts against what a log may take
-/// beyond its live bytes.
+/// The segment size of a cache's log. Only closed segments are compacted, so the open one adds to the log's overhead.
 pub(crate) const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;

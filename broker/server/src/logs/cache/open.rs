@@ -17,13 +17,13 @@ use crate::logs::spec::Spec;
 /// The file beside a log that holds its index.
 const INDEX: &str = "index";
 
-/// What a cache in memory keeps of its changes for those who watch, beside its entries.
+/// Bytes of recent changes that an in-memory cache keeps for watches, in addition to its entries.
 const RING_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Batches are handed on at 4 MiB, so one may be this much larger than a record.
+/// A batch is closed once it reaches 4 MiB, so it may exceed the largest record by this much.
 const BATCH_SLACK_BYTES: u64 = 5 * 1024 * 1024;
 
-/// Where the index of a log is: beside the log, so that removing the log's files does not touch it.
+/// The path of a log's index. It is beside the log, so removing the log's files does not remove it.
 pub(crate) fn index_file(log_directory: &Path) -> PathBuf {
     log_directory.with_file_name(INDEX)
 }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_opened_once_everything_is_being_closed() {
+    async fn no_shard_opens_once_shutdown_has_begun() {
         let metrics = Arc::new(Metrics::new());
         let caches = Caches::new(None, metrics);
         let before = caches.handle(spec("c"));

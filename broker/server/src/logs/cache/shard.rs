@@ -22,24 +22,24 @@ use crate::logs::log::Log;
 use crate::logs::readers::{Readable, Readers};
 use crate::logs::timers::Due;
 
-/// Expired entries are deleted together, this often at most.
+/// The shortest time between two deletions of expired entries, which are batched.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
 
 /// A cache shard in service.
 pub(crate) type CacheActor = Driver<Cache>;
 
-/// What becomes of a record when its log is compacted.
+/// Compaction's decision about one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It is needed.
+    /// The record is still needed.
     Stays,
-    /// A newer record of its key says all that counts.
+    /// A newer record of the same key replaces it.
     Superseded,
-    /// It is the newest of its key, a deletion that everybody had time to see.
+    /// The record is its key's newest, and is a deletion that all readers had time to see.
     LastDeletion,
 }
 
-/// One request, and where its answer goes.
+/// One operation and the callback for its outcome.
 pub(crate) struct Request {
     pub(crate) op: CacheOp,
     pub(crate) done: Done,
@@ -48,7 +48,7 @@ pub(crate) struct Request {
 /// An op that the core answered.
 pub(crate) struct Answered {
     pub(crate) done: Done,
-    /// Of a get or a delete.
+    /// The key of a get or a delete.
     pub(crate) key: Option<Bytes>,
     pub(crate) outcome: Result<CacheAnswer, CacheRefused>,
     effect: Effect,
@@ -58,7 +58,7 @@ pub(crate) struct Answered {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
-    /// A put writes unless its answer says otherwise. A delete's answer does not always say.
+    /// A put's answer shows whether it wrote. A delete's answer does not always show that.
     Puts,
     Deletes,
     Adds,
@@ -89,7 +89,8 @@ pub(crate) struct Cache {
     readers: Readers,
     /// The ops of this turn.
     ops: Vec<(CacheTicket, CacheOp)>,
-    /// With the key of a get or a delete, whose value may have to be read.
+    /// Operations that await an answer. A get or delete keeps its key, because its value may have to be read from the
+    /// log.
     waiting: Slab<(Done, Option<Bytes>, Effect)>,
     unconfirmed: Vec<Answered>,
     expired_at: TimeMs,
@@ -231,12 +232,12 @@ impl Cache {
 }
 
 impl CacheActor {
-    /// Carries out ops. Each is answered once what it saw is committed.
+    /// Runs operations. Each is answered once the data that it saw is committed.
     pub(crate) fn ask(self: &Arc<Self>, requests: Vec<Request>) {
         self.request(requests);
     }
 
-    /// Writes some of the checkpoints that counters need; answers where to go on.
+    /// Writes some of the counters' checkpoints. Returns the key to continue after.
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
         self.with(|cache, io| {
             cache.decide_ops(io);
@@ -247,7 +248,8 @@ impl CacheActor {
         })
     }
 
-    /// Where history begins to be whole: below it deletions may be missing, or, of a cache in memory, anything.
+    /// The offset from which the history is complete. Below it a durable cache may lack deletions, and an in-memory
+    /// cache may lack any record.
     pub(crate) fn history_start(&self) -> Offset {
         let floor = self.log().map(|log| log.tombstone_floor());
         self.marks().start.max(floor.unwrap_or_default())
@@ -262,7 +264,7 @@ impl CacheActor {
         self.lock().core.set_value_bytes(bytes);
     }
 
-    /// Some of the committed entries with a prefix, in order, those above `after`.
+    /// Returns up to `limit` committed entries that have the prefix and sort above `after`, in key order.
     pub(crate) fn walk(
         &self,
         prefix: &[u8],
@@ -275,14 +277,14 @@ impl CacheActor {
         rows.map(|(key, entry)| (Key::clone(key), entry)).collect()
     }
 
-    /// Some of the counters, in order, those above `after`.
+    /// Returns up to `limit` counters that sort above `after`, in key order.
     pub(crate) fn counters(&self, after: Option<&Key>, limit: usize) -> Vec<(Key, Sum)> {
         let cache = self.lock();
         let rows = cache.core.counters(after.map(|key| &**key)).take(limit);
         rows.map(|(key, sum)| (Key::clone(key), sum)).collect()
     }
 
-    /// Some of the idempotent adds at or above `from`, by offset.
+    /// Returns up to `limit` idempotent adds at or above `from`, in offset order.
     pub(crate) fn remembered(&self, from: Offset, limit: usize) -> Vec<(Key, Remembered<i64>)> {
         let cache = self.lock();
         let rows = cache.core.remembered(from).take(limit);
@@ -301,12 +303,12 @@ impl CacheActor {
         self.lock().core.value(offset)
     }
 
-    /// Takes a value that was read from the log.
+    /// Caches a value that was read from the log.
     pub(crate) fn learn(&self, key: &[u8], offset: Offset, value: &Bytes) {
         self.lock().core.learn(key, offset, value);
     }
 
-    /// What compaction is to do with records, which are one batch's.
+    /// Decides which records of one batch compaction keeps.
     pub(crate) fn sift(
         &self,
         pass: &mut Compaction,
@@ -319,7 +321,7 @@ impl CacheActor {
             }
             match form {
                 Keyed::Delete { key } if cache.core.entry(key).is_none() => Fate::LastDeletion,
-                // A replica that missed it must not keep the counter.
+                // A replica that missed this deletion must not keep the counter.
                 Keyed::DeleteCounter { key } if !cache.core.has_counter(key) => Fate::LastDeletion,
                 Keyed::Delete { .. }
                 | Keyed::DeleteCounter { .. }
@@ -354,7 +356,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refused_watch_does_not_end_the_watch_that_got_its_number() {
+    async fn a_refused_watch_does_not_end_the_watch_that_reused_its_id() {
         let shard = Shard::new(
             ShardOptions::memory(1024, 1024, Overflow::DropOld),
             ProducerTable::new(0),

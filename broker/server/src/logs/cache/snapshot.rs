@@ -1,4 +1,4 @@
-//! The index of a cache's shard, written down beside its log and read at the next start.
+//! Saves a cache shard's index beside its log, and loads it at the next start.
 
 use std::io;
 use std::io::{IoSlice, Read};
@@ -13,16 +13,16 @@ use felix_model::Offset;
 use super::shard::CacheActor;
 use crate::logs::log::Log;
 
-/// Rows taken at once under the shard's mutex: a fraction of a millisecond.
+/// Rows copied each time the shard's mutex is taken, which holds it for a fraction of a millisecond.
 const ROWS_PER_CHUNK: usize = 2048;
 
-/// Written at once.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// Read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// Why an index was not written down. The one before it still holds.
+/// Why an index was not saved. The previous index is still valid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotWritten {
     #[error(transparent)]
@@ -31,14 +31,14 @@ pub(super) enum NotWritten {
     Flush(#[from] felix_journal::SyncFailed),
 }
 
-/// Writes the index of a shard into `path` while the shard goes on. Blocking.
+/// Writes a shard's index to `path` while the shard keeps serving. Blocking.
 pub(super) fn write(
     actor: &CacheActor,
     log: &Log,
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(), NotWritten> {
-    // One at a time, and what is covered never goes back: compaction relies on the index that it wrote.
+    // The lock keeps an older index from replacing a newer one. Compaction relies on the index that it wrote.
     let index_lock = Arc::clone(&actor.lock().index_lock);
     let _writing = index_lock.lock();
     let covered = actor.marks().committed;
@@ -60,7 +60,7 @@ pub(super) fn write(
     out.write()?;
     let sync = out.file.sync_data();
     sync.map_err(|error| DiskError::new("sync", &temporary, &error))?;
-    // Whatever stands in it must be in the log, also after a power cut.
+    // Everything in the index must also be in the log, even after a power cut.
     log.flush()?;
     durable::rename(disk, &temporary, path)?;
     Ok(())
@@ -133,16 +133,16 @@ impl Out<'_> {
     }
 }
 
-/// The index that was written down, if there is one that is good for a log that ends at `end`. One that is ahead of
-/// its log is removed: once the log has grown past it, nothing would tell that they do not belong together.
+/// Loads the saved index, if it is valid for a log that ends at `end`. An index that is ahead of its log is removed,
+/// because the mismatch could not be detected once the log has grown past it.
 ///
 /// # Errors
-/// Such an index could not be removed.
+/// The index cannot be opened, or it is ahead of its log and cannot be removed.
 pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<Loaded>, DiskError> {
     let file = match disk.open_read_only(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        // Whether it is ahead of the log is not known.
+        // The index may be ahead of the log, so it cannot be ignored.
         Err(error) => return Err(DiskError::new("open", path, &error)),
     };
     let source = Source { file, position: 0 };
@@ -150,10 +150,10 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<L
     match snapshot::read(&mut source) {
         Ok(loaded) => {
             let newest = loaded.newest().map_or(Offset::ZERO, |at| at.plus(1));
-            // A log that ends before its index lost what the index has.
+            // A log that ends before its index has lost records that the index still has.
             let fits = loaded.covered <= end && newest <= end;
             if !fits {
-                tracing::warn!(path = %path.display(), end = end.0, "the index of a cache is ahead of its log, which is read instead");
+                tracing::warn!(path = %path.display(), end = end.0, "a cache's index is ahead of its log; rebuilding it from the log");
                 durable::unlink(disk, path)?;
             }
             Ok(fits.then_some(loaded))
@@ -163,7 +163,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<L
             | SnapshotRefused::Foreign
             | SnapshotRefused::Damaged { .. }),
         ) => {
-            tracing::warn!(path = %path.display(), %why, "the index of a cache is not used; its log is read");
+            tracing::warn!(path = %path.display(), %why, "a cache's index is unreadable; rebuilding it from the log");
             Ok(None)
         }
     }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_is_ahead_of_its_log_is_never_believed_again() {
+    fn an_index_that_is_ahead_of_its_log_is_never_used_again() {
         let path = Path::new("/index");
         for (covered, offset) in [(9, 8), (7, 8)] {
             let disk = SimDisk::new(1);
@@ -214,7 +214,7 @@ mod tests {
             };
             put(&index(covered, offset));
             assert!(read(&disk, path, Offset(8)).unwrap().is_none());
-            // The log has grown past it meanwhile.
+            // The index stays unused after the log has grown past it.
             assert!(read(&disk, path, Offset(20)).unwrap().is_none());
             put(&index(covered, offset));
             assert!(read(&disk, path, Offset(9)).unwrap().is_some());

@@ -12,22 +12,22 @@ use super::{CacheHandle, Caches, IndexState, snapshot};
 use crate::logs::log::Log;
 use crate::logs::spec::Spec;
 
-/// Memory for values that could as well be read from their logs, of all durable caches together.
+/// Memory for the cached values of all durable caches together.
 const VALUE_BYTES_TOTAL: u64 = 512 * 1024 * 1024;
 
-/// A shard's share of it is at least this much.
+/// The smallest share of that memory that a shard gets.
 const VALUE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// A log that grew by this much since its index was written down, and by a share of what the index may take, has it
-/// written down again: what a start after a crash reads is bounded by it.
+/// An index is saved again only after its log has grown by at least this much. A large index needs more growth; see
+/// [`INDEX_BYTES_PER_KEY`]. This bounds the replay after a crash.
 const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 
-/// About what a key takes in an index, divided by how often the index is written while the log grows by its size: a start
-/// reads records more slowly than an index.
+/// Log growth per key that triggers saving the index. A key takes about 64 bytes in the index. The index is saved after
+/// a quarter of that, because replaying records is slower than loading an index.
 const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 
 impl Caches {
-    /// Runs every other second. Blocking.
+    /// Shares out memory, saves indexes and refreshes gauges. Runs every other second. Blocking.
     pub(crate) fn tend(&self) {
         let open = self.open_shards();
         let share = VALUE_BYTES_TOTAL / (open.len() as u64).max(1);
@@ -38,7 +38,8 @@ impl Caches {
         self.refresh_gauges();
     }
 
-    /// Compacts what is worth it: every other second. Blocking, for as long as that takes; nothing else may wait for it.
+    /// Compacts every log that is worth it. Runs every other second. It may block for long, so nothing else may wait
+    /// for it.
     pub(crate) fn compact_all(&self) {
         for (handle, shard, actor) in &self.open_shards() {
             if self.is_stopping() {
@@ -48,7 +49,7 @@ impl Caches {
         }
     }
 
-    /// What the open caches of each namespace hold, in bytes of keys and values.
+    /// The bytes of keys and values in the open caches of each namespace.
     pub(crate) fn held(&self) -> BTreeMap<(TenantId, String), u64> {
         let mut held = BTreeMap::new();
         for (handle, _, actor) in self.open_shards() {
@@ -59,7 +60,7 @@ impl Caches {
         held
     }
 
-    /// Sets the gauges that are read and not counted.
+    /// Samples the current values of the cache metrics.
     pub(crate) fn refresh_gauges(&self) {
         let mut sum = CacheStats::default();
         for (_, _, actor) in self.open_shards() {
@@ -93,7 +94,7 @@ impl Caches {
         let grown = log.reader().bytes();
         let before = snapshot_at.load(Ordering::Relaxed);
         let index_bytes = actor.stats().keys * INDEX_BYTES_PER_KEY;
-        // Compaction makes a log smaller, after which it begins to grow anew.
+        // Compaction shrinks the log, so it may be smaller than at the last save.
         let growth = grown.saturating_sub(before.min(grown));
         if growth < GROWTH_BYTES.max(index_bytes) {
             return;
@@ -103,7 +104,7 @@ impl Caches {
         }
     }
 
-    /// Writes the index of a shard down. `false` when that failed, which was reported.
+    /// Saves a shard's index. Logs a failure and returns `false`.
     pub(super) fn write_index(
         &self,
         handle: &CacheHandle,
@@ -118,7 +119,7 @@ impl Caches {
         match snapshot::write(actor, log, store.disk.as_ref(), &path) {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(cache = %handle.spec().id, shard = shard.0, %error, "the index of a cache was not written down");
+                tracing::warn!(cache = %handle.spec().id, shard = shard.0, %error, "failed to save a cache's index");
                 false
             }
         }

@@ -12,13 +12,13 @@ use super::shard::{Answered, CacheActor};
 use crate::clock::expiry_now;
 use crate::errors::cache_refused;
 
-/// What came of one op. Values are there: what was not in memory was read.
+/// The outcome of one operation, with any values that had to be read from the log.
 pub(crate) type Outcome = Result<CacheAnswer, Failure>;
 
 /// Gets the outcome of an op, on any thread. It must not block.
 pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
 
-/// Lets the answers of a turn go. Those that want values which are not in memory go when these were read.
+/// Delivers the answers of a turn. An answer whose values are not in memory waits until they are read from the log.
 pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let mut to_read = Vec::new();
     for Answered {
@@ -58,7 +58,7 @@ fn wants_values(answer: &CacheAnswer) -> bool {
     }
 }
 
-/// Reads the values that an answer wants. Blocking.
+/// Reads the values that an answer lacks. Blocking.
 fn fill_values(
     actor: &CacheActor,
     log: Option<&LogReader>,
@@ -105,10 +105,10 @@ fn fill_values(
     }
 }
 
-/// How often an entry may be overwritten and compacted away between finding and reading it.
+/// Attempts to read an entry that keeps being overwritten and compacted between the lookup and the read.
 const ATTEMPTS: usize = 16;
 
-/// The entry with its value, or what the key has by now. Blocking.
+/// Returns the entry with its value. If compaction removed that version, returns the key's current entry. Blocking.
 pub(crate) fn read_current(
     actor: &CacheActor,
     log: Option<&LogReader>,
@@ -160,16 +160,16 @@ pub(crate) fn read_value(
     }
 }
 
-/// The value of a record that is to be a key's. An offset is never given to another record, so that one of another key
-/// means that index and log do not belong together.
+/// Returns a record's value after checking its key. Offsets are never reused, so a different key means that the index
+/// does not match the log.
 pub(crate) fn value_of(record: Record, key: &[u8]) -> Result<Option<Bytes>, Failure> {
     if record.key.as_deref() == Some(key) {
         return Ok(record.value);
     }
-    Err(unreadable(record.offset, &"the record is of another key"))
+    Err(unreadable(record.offset, &"the record has a different key"))
 }
 
-/// The log of a cache cannot be read.
+/// The error for a cache log that cannot be read.
 pub(crate) fn unreadable(offset: Offset, why: &dyn std::fmt::Display) -> Failure {
     let message = format!("the log cannot be read at offset {offset}: {why}");
     Failure::new(Code::Storage, message).with_retry(Retry::Retry)

@@ -23,8 +23,8 @@ use super::stream::shard::StreamActor;
 use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
 use crate::errors::closed;
 
-/// The bounds of groups. Those of members are the Kafka broker's own defaults; the first round waits a little, so that
-/// members that start together share out once.
+/// The limits of groups. The member limits are Kafka's defaults. The first rebalance waits briefly, so that members
+/// that start together need only one.
 pub(crate) const OPTIONS: GroupOptions = GroupOptions {
     classic: ClassicOptions {
         session_ms_min: 6_000,
@@ -50,7 +50,7 @@ pub(crate) struct Coordinators {
     opening: tokio::sync::Mutex<()>,
 }
 
-/// The groups' stream. No tenant has it, and its name is none that can be asked for.
+/// The spec of `_groups`. It belongs to no tenant, and clients cannot name it.
 pub(crate) fn spec() -> StreamSpec {
     StreamSpec {
         id: StreamId::kafka_groups(),
@@ -68,7 +68,7 @@ pub(crate) fn spec() -> StreamSpec {
     }
 }
 
-/// What a stream is called where its shards are shared out and where positions in it are stored.
+/// The number that identifies a stream in group assignments and stored positions.
 pub(crate) fn number(stream: &StreamRecord) -> u64 {
     let (namespace, name) = (stream.namespace.as_str(), stream.stream.as_str());
     stream.incarnation.number(namespace, name)
@@ -94,7 +94,7 @@ impl Coordinators {
         self.handle.get_or_init(|| streams.handle(spec()))
     }
 
-    /// The coordinator of a shard, which is opened if need be.
+    /// The coordinator of a shard. Opens the shard if needed.
     pub(crate) async fn of_shard(
         &self,
         streams: &Arc<Streams>,
@@ -104,7 +104,7 @@ impl Coordinators {
         self.of_open_shard(streams, shard, &admission.actor).await
     }
 
-    /// The coordinator of an open shard. After each opening, a new one replays the shard.
+    /// The coordinator of an open shard. Each time the shard is opened, a new coordinator replays it.
     pub(crate) async fn of_open_shard(
         &self,
         streams: &Arc<Streams>,
@@ -125,7 +125,7 @@ impl Coordinators {
             return Ok(coordinator);
         }
         let coordinator = CoordinatorShard::open(actor, OPTIONS, &streams.timers).await?;
-        // A shard that began to close meanwhile may already have told its coordinators.
+        // If the shard began to close meanwhile, this coordinator may have missed the notification.
         if !self.handle(streams).open_actor(shard).is_some_and(is_same) {
             return Err(closed(CloseReason::Reopening));
         }
@@ -176,7 +176,7 @@ mod tests {
             })
             .0
         };
-        // Where these are is on disks.
+        // Data on disk depends on this mapping, so it must never change.
         let shards = [shard("t1", "a"), shard("t1", "b"), shard("t2", "a")];
         assert_eq!(shards, EXPECTED);
         assert!((0..100).all(|group| shard("t", &group.to_string()) < SHARDS));

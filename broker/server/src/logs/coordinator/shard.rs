@@ -1,4 +1,5 @@
-//! The state machine of a coordinator. It writes its groups' changes to a stream shard, and answers once they are committed.
+//! The state machine of a coordinator. It writes its groups' changes to a stream shard, and answers once they are
+//! committed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -121,14 +122,14 @@ impl Coordinating {
         let batch = match draft(&write.changes) {
             Ok(batch) => batch,
             Err(why) => {
-                tracing::error!(%why, "changes of groups cannot be written");
+                tracing::error!(%why, "failed to encode group changes");
                 return self.reply(write, false, io);
             }
         };
         let write = self.writes.insert(write);
         let link = io.link(move |outcome: Result<_, _>| {
             if let Err(refused) = &outcome {
-                tracing::warn!(%refused, "changes of groups were not written");
+                tracing::warn!(%refused, "failed to write group changes");
             }
             Some(Event::Written {
                 write,
@@ -187,7 +188,7 @@ impl CoordinatorShard {
         Ok(coordinator)
     }
 
-    /// The shard that it writes to, until that has closed.
+    /// The stream shard that the coordinator writes to, or `None` once it has closed.
     pub(crate) fn stream(&self) -> Option<Arc<StreamActor>> {
         let machine = self.lock();
         (!machine.is_closed).then(|| Arc::clone(&machine.stream))
@@ -212,7 +213,7 @@ impl CoordinatorShard {
         });
     }
 
-    /// Runs a step whose answer may come from a later one, under the ticket that it is given.
+    /// Runs a step with a new ticket. This step or a later one answers that ticket.
     pub(crate) fn park(
         self: &Arc<Self>,
         step: impl FnOnce(TimeMs, &mut Coordinator, Ticket, &mut Vec<GroupEffect>),
@@ -248,7 +249,8 @@ impl CoordinatorShard {
     }
 
     pub(super) fn sweep(self: &Arc<Self>, exists: &dyn Fn(&str, u64) -> bool) {
-        // Members age by the steady clock and positions by the wall clock. The earlier one deletes nothing too soon.
+        // Members age by the steady clock and positions by the wall clock. Use the earlier, so nothing is deleted too
+        // soon.
         self.write(
             |(), _| {},
             |core| (core.sweep(now().min(steady()), exists), ()),

@@ -1,4 +1,4 @@
-//! Compaction of streams with `cleanup: compact`, in the background, one log at a time.
+//! Compacts streams with `cleanup: compact` in the background, one log at a time.
 
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -30,7 +30,7 @@ pub(crate) enum NotCompacted {
 }
 
 impl Streams {
-    /// Compacts every open shard that is to be compacted and worth it. Blocking, and slow on purpose.
+    /// Compacts every open shard of a compacted stream that is due. Blocking, and rate-limited.
     pub(crate) fn compact(&self) {
         let compacted = self.open_shards_of(|spec| {
             matches!(
@@ -71,7 +71,7 @@ impl Streams {
         }
     }
 
-    /// Whether the last try failed so lately that another would only say the same again.
+    /// Whether the last attempt failed too recently to retry.
     fn failed_lately(&self, name: &(StreamId, u32)) -> bool {
         let mut failed = self.common.not_compacted.lock();
         failed.retain(|_, at| at.elapsed() < COMPACTION_RETRY);
@@ -108,7 +108,7 @@ impl Streams {
         Ok(self.compact_log(log, options, &mut keep)?)
     }
 
-    /// Compacts one log by any rule, until the broker stops; counts what it came to. Blocking.
+    /// Compacts one log with the rule `keep` and updates the metrics. Stops early when the broker stops. Blocking.
     pub(crate) fn compact_log(
         &self,
         log: &Log,
@@ -131,7 +131,7 @@ impl Streams {
     }
 }
 
-/// Lets commits go whose changes and idempotency keys are of no use any more, as records of their keys go.
+/// Compacts by key, and also drops superseded commits whose changes and idempotency keys are no longer needed.
 struct CommitsToo<'a> {
     newest: NewestByKey,
     removed: NeededByState<'a>,
@@ -163,7 +163,8 @@ impl Keep for CommitsToo<'_> {
     }
 }
 
-/// The batches by which producers are recognised, of those that are remembered: producer by producer, in order of offsets.
+/// Splits the known batches into each producer's last one and its earlier ones. `known` must be grouped by producer and
+/// in offset order.
 fn remembered(known: impl IntoIterator<Item = (ProducerId, Offset)>) -> Remembered {
     let mut remembered = Remembered::default();
     let mut before: Option<(ProducerId, Offset)> = None;
@@ -196,7 +197,7 @@ mod tests {
     use super::*;
     use crate::logs::stream::producers::rebuild;
 
-    /// Batch `number` of a producer: three payloads with one key.
+    /// Appends a producer's batch of three payloads with one key.
     fn append(log: &mut Log, table: &mut ProducerTable, producer: u64, sequence: u64, time: i64) {
         let payloads = [sequence, producer, 7].map(|number| number.to_string());
         let payloads: Vec<&[u8]> = payloads.iter().map(String::as_bytes).collect();
@@ -228,13 +229,13 @@ mod tests {
     }
 
     #[test]
-    fn producers_are_recognised_after_compaction_by_their_last_batch_and_by_what_is_recent() {
+    fn compaction_keeps_the_last_and_the_recent_batches_of_each_producer() {
         const HOUR: i64 = 60 * 60 * 1000;
         let path = Path::new("/log");
         let options = LogOptions::default();
         let (mut log, _) = Log::open(Arc::new(SimDisk::new(1)), path, options).unwrap();
         let mut table = ProducerTable::new(10);
-        // The first goes silent early; the second sends until now.
+        // The first producer stops early; the second keeps sending.
         append(&mut log, &mut table, 1, 0, 0);
         append(&mut log, &mut table, 1, 1, 0);
         for sequence in 0..100 {

@@ -1,8 +1,8 @@
 //! Stores the offset below which a shard's records are deleted.
 //!
 //! Some deleted records stay in the log, so the exact start offset is stored in a small file beside it. A second file
-//! holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. A trim's control record
-//! has the value `version u16 (0) | offset u64 | headers`.
+//! holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. A trim's control
+//! record has the value `version u16 (0) | offset u64 | headers`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -23,7 +23,7 @@ const HEADERS: &str = "trim-headers";
 /// The type of a trim's control record, far above those that Kafka uses.
 const TRIM_RECORD: u8 = 100;
 
-/// Requests and replays may race. Deletions are rare enough for one lock.
+/// Keeps requests and replays from writing the files at once. Deletions are rare, so one lock serves all shards.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// The control record of a deletion below `before`.
@@ -33,7 +33,7 @@ pub(crate) fn trim_record(before: Offset, headers: &[u8]) -> Result<Draft, Recov
     Ok(Draft::from_log(batch)?)
 }
 
-/// Stores the highest start that the trim records in a committed range name. Blocking.
+/// Finds the trim records in a committed range, and stores the highest start among them. Blocking.
 pub(crate) fn replay_trims(
     disk: &dyn Disk,
     log_directory: &Path,

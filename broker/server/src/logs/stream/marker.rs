@@ -1,4 +1,4 @@
-//! Small files beside a log that say what is in it, so that only such logs are read through when they are opened.
+//! Writes marker files that say whether a log has producers or commits. Opening replays only the logs that need it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::{StreamHandle, Streams};
 use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 
-/// What a log holds beside plain records.
+/// A kind of content that a log holds in addition to plain records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marker {
     /// Batches of idempotent producers.
@@ -25,7 +25,7 @@ pub(crate) enum Marker {
 /// Which markers of a shard are known to be on disk.
 #[derive(Debug, Default)]
 pub(super) struct Marked {
-    /// Held while a marker is written: the first writers of a shard often come together.
+    /// Held while a marker is written, because a shard's first writers often arrive together.
     writing: Mutex<()>,
     producers: AtomicBool,
     commits: AtomicBool,
@@ -44,7 +44,7 @@ impl Marker {
     /// Every kind.
     pub(crate) const ALL: [Self; 2] = [Self::Producers, Self::Commits];
 
-    /// Where it is: beside the log, so that removing the log's files does not touch it.
+    /// The marker's path. It is beside the log, so removing the log's files does not remove it.
     pub(crate) fn path(self, log_directory: &Path) -> PathBuf {
         log_directory.with_file_name(match self {
             Self::Producers => "producers",
@@ -67,14 +67,14 @@ impl Marker {
 }
 
 impl StreamHandle {
-    /// Whether a marker is known to be on disk. There is none to be written of a shard that does not exist.
+    /// Whether a marker is known to be on disk. Also `true` for a shard that does not exist, which needs no marker.
     fn is_marked(&self, shard: ShardIndex, marker: Marker) -> bool {
         let slot = self.state(shard);
         slot.is_none_or(|slot| slot.marked.of(marker).load(Ordering::Acquire))
     }
 
-    /// Takes away a marker of what a log was found not to hold, while the shard is opened: what would need the marker
-    /// comes to the shard later, and asks for it again. Blocking.
+    /// Removes a marker that recovery found unnecessary. Call it only while the shard is being opened, so that any
+    /// append that needs the marker comes later and writes it again. Blocking.
     pub(super) fn unmark(&self, store: &Store, shard: ShardIndex, marker: Marker) {
         let Some(slot) = self.state(shard) else {
             return;
@@ -83,13 +83,13 @@ impl StreamHandle {
         slot.marked.of(marker).store(false, Ordering::Release);
         let path = marker.path(&self.spec().directory(&store.root, shard));
         if let Err(error) = durable::unlink(store.disk.as_ref(), &path) {
-            tracing::warn!(path = %path.display(), %error, "a marker that is of no use cannot be removed");
+            tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete marker file");
         }
     }
 }
 
 impl Streams {
-    /// Remembers, before the first such append, what the log of a shard holds.
+    /// Writes a shard's marker. Call it before any append of that kind.
     ///
     /// # Errors
     /// `storage` or `overloaded`, retryable: nothing was appended.
@@ -111,7 +111,7 @@ impl Streams {
             }
             let store = shards.store.as_ref()?;
             let directory = handle.spec().directory(&store.root, shard);
-            // Also when it is there: whoever made it may have failed before its name was durable.
+            // Write it even if it exists, because an earlier attempt may have failed before syncing the directory.
             let written = durable::replace(store.disk.as_ref(), &marker.path(&directory), b"");
             if written.is_ok() {
                 slot.marked.of(marker).store(true, Ordering::Release);
@@ -126,10 +126,11 @@ impl Streams {
             Ok(Some(error)) => {
                 Err(Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry))
             }
-            Err(_) => {
-                Err(Failure::new(Code::Internal, "marking was interrupted")
-                    .with_retry(Retry::Retry))
-            }
+            Err(_) => Err(Failure::new(
+                Code::Internal,
+                "writing the shard's marker file was interrupted",
+            )
+            .with_retry(Retry::Retry)),
         }
     }
 }

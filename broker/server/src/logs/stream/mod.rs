@@ -22,7 +22,7 @@ use felix_model::{Incarnation, Routing, StreamId};
 use super::handle::Handle;
 use super::registry::Registry;
 
-/// What the catalogue says about a stream, as far as serving it goes.
+/// The catalogue settings that the broker needs to serve a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StreamSpec {
     pub(crate) id: StreamId,
@@ -30,20 +30,20 @@ pub(crate) struct StreamSpec {
     pub(crate) shards: u32,
     pub(crate) routing: Routing,
     pub(crate) max_record_bytes: u32,
-    /// Whose time records of the Kafka protocol have.
+    /// Whether records from Kafka clients get the producer's time or the broker's.
     pub(crate) timestamps: felix_meta::Timestamps,
     /// An operator has confirmed that retention may remove commits from an older release.
     pub(crate) retention_covers_commits: bool,
     pub(crate) kind: Kind,
 }
 
-/// Where a stream's records are.
+/// Whether a stream is durable or in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Durable {
         sync: SyncMode,
         retention: RetentionPolicy,
-        /// Retention, or compaction in its stead.
+        /// Whether the log is cleaned by retention, compaction or both.
         cleanup: Cleanup,
     },
     Memory {

@@ -12,7 +12,7 @@ use super::{Kind, StreamHandle, Streams, state_snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::spec::Spec;
 
-/// Bound of what an in-memory stream holds per shard.
+/// The most bytes that each shard of an in-memory stream holds.
 const MEMORY_RING_BYTES: u64 = 64 * 1024 * 1024;
 
 impl Streams {
@@ -34,7 +34,7 @@ impl Streams {
         let opened = self.open_log(handle, shard)?;
         let (log, end) = (&opened.log, opened.end);
         let mut options = opened.shard_options();
-        // Followers write their markers late, so the tail of a log in a cluster may hold anything.
+        // Followers write their markers late, so in a cluster a missing marker proves nothing.
         let producers = if self.cluster().is_some() || Marker::Producers.is_at(store, &directory) {
             handle.recover_producers(store, shard, &log.reader(), &options)?
         } else {

@@ -1,7 +1,7 @@
 //! Saves the table of idempotent producers beside a log, so that opening it replays only what came later.
 //!
-//! Followers save it too, which keeps a take-over short. The markers are right for all that a snapshot covers. A
-//! snapshot names a position in its log and is checked like a reader's, so a truncation need not remove it.
+//! Followers save it too, which keeps a take-over short. The marker files are correct for the records that a snapshot
+//! covers. A snapshot's position is checked like a reader's, so truncating the log need not remove the snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -81,7 +81,7 @@ impl Streams {
         match durable::replace(store.disk.as_ref(), &path, &snapshot.encode()) {
             Ok(()) => *saved = snapshot.end,
             Err(error) => {
-                tracing::warn!(%error, "producers not saved; the next opening takes longer")
+                tracing::warn!(%error, "failed to save the producer snapshot; the next recovery will take longer")
             }
         }
     }
@@ -117,8 +117,8 @@ pub(super) fn save_follower(
     Ok(())
 }
 
-/// Loads the snapshot, sets `saved` to its end, replays the log from there and writes the markers for what it holds. A
-/// snapshot that is damaged, or knows records that the log has lost, is removed.
+/// Loads the snapshot, sets `saved` to its end, replays the rest of the log and writes any markers that it needs.
+/// Removes a snapshot that is damaged or covers records that the log has lost.
 fn recover(
     store: &Store,
     directory: &Path,
@@ -135,7 +135,7 @@ fn recover(
             *saved = snapshot.end;
         }
         Some(_) => {
-            tracing::warn!(path = %path.display(), "the producer snapshot does not fit the log, which is read instead");
+            tracing::warn!(path = %path.display(), "the producer snapshot does not match the log; replaying the log instead");
             durable::unlink(disk, &path)?;
         }
         None => {}
@@ -150,7 +150,8 @@ fn recover(
     Ok(producers)
 }
 
-/// Estimates the unsaved bytes from the average record. A closed segment bounds the error.
+/// Whether a snapshot is due. The unsaved bytes are estimated from the average record size. Closing a segment also
+/// makes one due, which bounds the error.
 fn is_due(log: &LogReader, saved: Offset) -> bool {
     let record_bytes = log.bytes().div_ceil(log.end().since(log.start()).max(1));
     saved < log.closed_end()

@@ -32,7 +32,7 @@ pub(super) fn rebuild(
             }
             Ok(None) => has_commits = has_commits || holds_commit(bytes)?,
             Err(error) => {
-                tracing::error!(offset = batch.base.0, %error, "a batch's producer cannot be read; it is forgotten");
+                tracing::error!(offset = batch.base.0, %error, "a batch's producer cannot be read; retries of that batch will not be detected");
             }
         }
         Ok(())
@@ -47,7 +47,7 @@ fn holds_commit(batch: &bytes::Bytes) -> Result<bool, felix_model::BatchRefused>
             .any(|record| !matches!(Commit::read(&record), Ok(None))))
 }
 
-/// Takes note of a batch of a producer of the Kafka protocol. `false` when it is none.
+/// Adds a batch to the table if it is from an idempotent Kafka producer, and returns whether it is.
 fn observe_kafka(
     log: &bytes::Bytes,
     batch: &felix_engine::Batch,
@@ -64,10 +64,10 @@ fn observe_kafka(
     Ok(true)
 }
 
-/// Which batch of which producer this is, if it is an idempotent producer's.
+/// The producer, sequence and digest of a batch, if it is from an idempotent producer.
 fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRefused> {
     let header = BatchHeader::parse(log)?;
-    // Compaction thins only batches that their producers may forget, and the digest of what is left tells nothing.
+    // Compaction thins only batches that need not be recognised again, and a thin batch's digest would not match.
     if header.records() < header.offsets() {
         return Ok(None);
     }

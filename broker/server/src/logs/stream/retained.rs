@@ -18,10 +18,11 @@ use crate::logs::registry::Served;
 use crate::logs::spec::Spec;
 use crate::logs::work_queue::shard::QueueActor;
 
-/// Append times are recorded this often at least. A copy that was catching up may date records late by as much.
+/// The longest time between two recordings of append times. A replica that was catching up may date records this much
+/// too late.
 const DATING_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// With an age limit, they are recorded so many times within it.
+/// With an age limit, append times are recorded this many times within that age.
 const DATINGS_PER_AGE: u64 = 8;
 
 /// A change on its way to the group log.
@@ -30,7 +31,7 @@ pub(super) struct Recording(Log, oneshot::Receiver<Answer>);
 impl Recording {
     fn begin(groups: &Arc<QueueActor>, change: Retained) -> Self {
         let (done, answer) = oneshot::channel();
-        // Nobody waits for a change that has only append times.
+        // The receiver may be gone, because no caller waits for a change that has only append times.
         let reply = Box::new(move |answer| drop(done.send(answer)));
         groups.ask(GroupRequest::Retain(Box::new(change)), reply);
         Self(groups.own_log(), answer)
@@ -47,7 +48,7 @@ impl Recording {
 }
 
 impl Streams {
-    /// Whether every broker that may lead a shard can read these records.
+    /// Whether every broker that may lead a shard can read retention records in the group log.
     pub(crate) fn records_retention(&self) -> bool {
         self.cluster().is_none_or(|cluster| {
             let catalogue = cluster.catalogue.current();
@@ -56,8 +57,8 @@ impl Streams {
         })
     }
 
-    /// Begins to record that a shard starts at `start`, and its append times if they are due. Returns nothing if the
-    /// start needs no record. Blocking.
+    /// Begins to record a shard's new `start`, and its append times if they are due. Returns `None` if the start has
+    /// not moved. Blocking.
     pub(super) fn record_start(
         self: &Arc<Self>,
         (handle, shard, actor): &Served<StreamSpec>,
@@ -76,7 +77,7 @@ impl Streams {
             return Ok(None);
         };
         if let Some(log) = actor.log().filter(|_| !is_replicated) {
-            // After a power cut, the record must not describe offsets that new records take.
+            // Flush first. Otherwise, after a power cut, the record could describe offsets that new records reuse.
             log.flush()?;
         }
         let moves_start = start > actor.retained(|retained| retained.start);
@@ -88,8 +89,8 @@ impl Streams {
         Ok(moves_start.then_some(recording))
     }
 
-    /// Records all append times of a shard that is opened while brokers join its set. Their own times for the records
-    /// are those of the copying. Blocking.
+    /// Records all append times of a shard that opens while brokers join its replica set. Those brokers would otherwise
+    /// know only when they copied each record. Blocking.
     pub(super) fn record_for_newcomers(
         &self,
         spec: &StreamSpec,
@@ -103,7 +104,7 @@ impl Streams {
         });
         if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
             let marks = actor.marks();
-            // The call dates the newest records, and its answer is left to the next sweep.
+            // This call dates the newest records. Its result is ignored, because the next sweep applies retention.
             log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
             if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
                 Recording::begin(&groups, change).wait()?;
@@ -112,8 +113,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Records, before a shard's first commit, that retention applies to its commits. Without that they count as those
-    /// of an older release.
+    /// Records, before a shard's first commit, that retention applies to its commits. Otherwise they would be treated
+    /// as commits from an older release.
     ///
     /// # Errors
     /// When the leader lost its majority. A fault of the group log alone does not stop commits.
@@ -149,15 +150,16 @@ impl Streams {
         Ok(())
     }
 
-    /// What the group log lacks, if it is worth a record: a higher start, or the time of a record that was appended
-    /// before `due_below`. Blocking.
+    /// Builds the next retention record, if one is needed. It is needed for a higher start, or when a record appended
+    /// before `due_below` has no recorded time. Blocking.
     fn change(
         &self,
         actor: &StreamActor,
         start: Offset,
         due_below: Option<TimeMs>,
     ) -> Result<Option<Retained>, RecoveryError> {
-        // The only copy of a standalone broker has its own files for everything but idempotency keys.
+        // A standalone broker keeps everything but idempotency keys in its own files, so it needs a record only for
+        // commits.
         let is_clustered = self.cluster().is_some();
         let is_needed = (is_clustered || actor.has_commits()) && self.records_retention();
         let Some(log) = actor.log().filter(|_| is_needed).map(|log| log.reader()) else {
@@ -185,7 +187,7 @@ impl Streams {
 }
 
 impl StreamActor {
-    /// Looks at what the group log says about retention. A shard without open groups knows nothing.
+    /// Calls `look` with the group log's retention state. Returns the default if the groups are not open.
     pub(super) fn retained<T: Default>(&self, look: impl FnOnce(&Retained) -> T) -> T {
         self.groups()
             .map_or_else(T::default, |groups| groups.retained(look))

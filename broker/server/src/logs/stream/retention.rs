@@ -19,22 +19,23 @@ use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
 use crate::logs::spec::Spec;
 
-/// Said of a shard whose limits are not applied. `felixctl doctor` looks for the first three words.
+/// The message for a shard that is exempt from retention. `felixctl doctor` matches the first three words.
 pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because the shard has commits \
     from an older release; after `felixctl cluster finalize`, confirm with `felixctl stream set \
     STREAM --retention-covers-commits`";
 
-/// The record of a new start, if one is needed.
+/// The pending record of a new start, if one is needed.
 type Begun = Result<Option<Recording>, RecoveryError>;
 
 impl Streams {
-    /// Applies retention to every open durable shard that is not compacted instead. A log without bounds only notes
-    /// when its records were appended, in case it gets some. Blocking.
+    /// Applies retention to every open durable shard, except those that are only compacted. A log without limits only
+    /// notes its append times, in case it gets limits later. Blocking.
     pub(crate) fn retain(self: &Arc<Self>) {
         let warn = |(handle, shard, _): &Served<StreamSpec>, error: RecoveryError| {
             tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
         };
-        // Every record is begun before any is awaited, so a shard without a majority does not delay the others.
+        // Start all group log writes before waiting for any, so that a shard without a majority does not delay the
+        // others.
         let mut begun = Vec::new();
         for served in self.open_shards_of(|spec| spec.retention().is_some()) {
             match self.first_retained(&served) {
@@ -62,10 +63,11 @@ impl Streams {
         headers: &[u8],
     ) -> Result<Offset, RecoveryError> {
         let (_, _, actor) = served;
-        // A caller may delete because a later record replaces these. A power cut must not keep the deletion and lose that.
+        // The caller may be deleting records that a later record replaces. Flush, so that a power cut cannot keep the
+        // deletion and lose the replacement.
         log_of(actor)?.flush()?;
         await_record(actor, self.record_start(served, before))?;
-        // Another request may have begun the same record.
+        // Another request may have started recording the same start, so wait for that write too.
         if let Some(log) = actor.group_log().filter(|log| log.role() != Role::Alone) {
             log.flush()?;
         }
@@ -73,18 +75,18 @@ impl Streams {
         Ok(actor.marks().start)
     }
 
-    /// Whether commits from an older release keep retention from a shard.
+    /// Whether a shard is exempt from retention because it has commits from an older release.
     fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
         actor.has_commits() && (!self.records_retention() || has_uncovered_commits(spec, actor))
     }
 
-    /// Whether that holds for an open shard of a stream.
+    /// Whether any open shard of a stream is exempt from retention.
     pub(crate) fn has_exempt_shard(&self, handle: &StreamHandle) -> bool {
         let (spec, open) = (handle.spec(), handle.open_actors());
         open.iter().any(|(_, actor)| self.is_exempt(&spec, actor))
     }
 
-    /// The streams with limits from which an open shard is exempt.
+    /// The streams that have retention limits and an open shard that is exempt from them.
     pub(crate) fn retention_suspended(&self) -> BTreeSet<String> {
         let bounded = self.open_shards_of(StreamSpec::has_bounds).into_iter();
         bounded
@@ -93,12 +95,12 @@ impl Streams {
             .collect()
     }
 
-    /// Where a shard should start by its limits. Blocking.
+    /// The start offset that a shard's retention limits call for. Blocking.
     fn first_retained(
         &self,
         (handle, shard, actor): &Served<StreamSpec>,
     ) -> Result<Offset, RecoveryError> {
-        // Taken first, so that a commit that arrives meanwhile lies above it.
+        // Read the marks first, so that a commit that arrives meanwhile lies above them.
         let (marks, spec, now) = (actor.marks(), handle.spec(), now());
         let mut policy = spec.retention().unwrap_or_default();
         if spec.has_bounds() && self.is_exempt(&spec, actor) {
@@ -139,7 +141,7 @@ impl Streams {
 }
 
 impl StreamHandle {
-    /// Whether one of its open shards has commits.
+    /// Whether any of the stream's open shards has commits.
     pub(crate) fn has_commits(&self) -> bool {
         self.open_actors()
             .iter()
@@ -148,7 +150,7 @@ impl StreamHandle {
 }
 
 impl StreamSpec {
-    /// Its limits, unless it is in memory or only compacted.
+    /// The stream's retention limits. `None` if it is in memory or only compacted.
     pub(super) fn retention(&self) -> Option<RetentionPolicy> {
         match self.kind {
             Kind::Durable {
@@ -166,14 +168,15 @@ impl StreamSpec {
     }
 }
 
-/// Whether a shard has commits from an older release, and nobody has confirmed that retention may remove them.
+/// Whether a shard has commits from an older release, and no operator has confirmed that retention may remove them.
 pub(super) fn has_uncovered_commits(spec: &StreamSpec, actor: &StreamActor) -> bool {
     actor.has_commits()
         && !spec.retention_covers_commits
         && !actor.retained(|retained| retained.covers_commits)
 }
 
-/// Waits for the record of a new start. A single copy can do without it, because its own file has the start too.
+/// Waits until a new start is in the group log. A single copy ignores a failure, because its own file has the start
+/// too.
 fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> {
     match begun.and_then(|recording| recording.map_or(Ok(()), Recording::wait)) {
         Err(error) if log_of(actor)?.role() == Role::Alone => {
@@ -191,7 +194,8 @@ fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
         return Ok(());
     }
     if actor.has_commits() {
-        // The commit that deleted the last value must not be lost after that value is.
+        // Flush first, so that a power cut cannot lose the commit that deleted the last value once that value is
+        // removed.
         log.flush()?;
     }
     Ok(log.forget_before(start)?)

@@ -30,10 +30,11 @@ pub(crate) type StreamActor = Driver<Stream>;
 /// Gets the outcome of an append and the log's start offset, on any thread. It must not block.
 pub(crate) type Completion = Box<dyn FnOnce(Result<Appended, AppendRefused>, Offset) + Send>;
 
-/// Where the outcome of an append goes.
+/// The recipient of an append's outcome.
 pub(crate) enum Reply {
     Committed(Completion),
-    /// `queued` is called as soon as the batch is queued or refused. If it was queued, `written` gets the outcome later.
+    /// `queued` is called as soon as the batch is queued or refused. If it was queued, `written` gets the outcome
+    /// later.
     Early {
         queued: Completion,
         written: Completion,
@@ -42,7 +43,7 @@ pub(crate) enum Reply {
     Driver(Link<Result<Appended, AppendRefused>>),
 }
 
-/// What clients and other state machines ask of a stream shard.
+/// A request to a stream shard from a client or another state machine.
 pub(crate) enum Request {
     Append {
         batch: Draft,
@@ -52,7 +53,7 @@ pub(crate) enum Request {
     },
     /// Attaches a group's cursor. Its owner detaches it when it ends.
     Feed(FeedId, Offset, Link<ReaderEvent>),
-    /// Lets a cursor deliver once. The link is used if it has to wait for the next commit.
+    /// Asks a cursor for one delivery. The link is notified if the cursor has to wait for the next commit.
     Pull(FeedId, Link<()>),
     Unfeed(FeedId),
     /// Asks to be told when the shard has closed.
@@ -73,7 +74,7 @@ pub(crate) struct Stream {
     /// How many of the records that readers lost have been counted.
     drops_counted: u64,
     waiting: Slab<Reply>,
-    /// The state that commits left; `None` while there never was a commit.
+    /// The entity state. `None` if the shard never had a commit.
     view: Option<Box<StateView>>,
     saved: Saved,
     state_answers: Vec<StateAnswer>,
@@ -216,7 +217,7 @@ impl Stream {
         }
     }
 
-    /// Tells the core whether the disks take the append that it gets next.
+    /// Tells the core whether the disks have room for the next append.
     fn check_space(&mut self, bytes: u64, io: &Io<Self>) {
         if let Some(log) = &io.log {
             self.core.set_full(log.space.refuses(bytes));
@@ -279,7 +280,7 @@ impl Stream {
         let Some(waiting) = self.waiting.get_mut(key) else {
             return;
         };
-        // Stands in the slot only while its two callbacks are taken out.
+        // The placeholder fills the slot only while the two callbacks are moved out.
         let placeholder = Reply::Committed(Box::new(|_, _| {}));
         if let Reply::Early { queued, written } = std::mem::replace(waiting, placeholder) {
             *waiting = Reply::Committed(written);
@@ -313,7 +314,7 @@ impl StreamActor {
         });
     }
 
-    /// Where the last record for readers ends.
+    /// The offset after the last record that readers can see.
     pub(crate) fn visible_end(&self) -> Offset {
         self.lock().core.visible_end()
     }
@@ -341,7 +342,7 @@ impl StreamActor {
         CommitWatch { actor, key }
     }
 
-    /// The committed batches of idempotent producers that are remembered: producer by producer, in order of offsets.
+    /// The remembered committed batches of idempotent producers, grouped by producer and in offset order.
     pub(crate) fn produced(&self) -> Vec<(ProducerId, Offset)> {
         let stream = self.lock();
         let committed = stream.core.committed();
@@ -356,7 +357,7 @@ impl StreamActor {
             .collect()
     }
 
-    /// What the committed batches say about idempotent producers.
+    /// A snapshot of the producer table as of the committed mark.
     pub(super) fn producer_snapshot(&self) -> ProducerSnapshot {
         ProducerSnapshot::of(&self.lock().core)
     }
@@ -372,7 +373,7 @@ impl StreamActor {
         lost.saturating_sub(std::mem::replace(&mut stream.drops_counted, lost))
     }
 
-    /// How far one reader is.
+    /// The progress of one reader.
     pub(crate) fn reader(&self, reader: ReaderId) -> Option<ReaderView> {
         self.lock().core.reader(reader)
     }

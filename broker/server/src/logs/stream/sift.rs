@@ -18,7 +18,7 @@ use crate::logs::registry::Served;
 use crate::logs::stream::shard::Reply;
 
 impl Streams {
-    /// Sifts every open shard in which that frees enough. Blocking, and slow on purpose.
+    /// Compacts below the start of every open shard where that frees enough space. Blocking, and rate-limited.
     pub(crate) fn sift(&self) {
         for served in self.open_shards_of(|spec| spec.retention().is_some()) {
             let (handle, shard, actor) = &served;
@@ -45,7 +45,8 @@ impl Streams {
         }
         let cleaned_to = reader.cleaned_to();
         let done = self.compact_below(served, &log, start)?;
-        // Followers repeat a compaction only if it reached further than the last, which one by key may prevent.
+        // Followers repeat a compaction only if it reached further than the previous one. An earlier compaction by key
+        // may already have reached further, so compact again beyond it.
         if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
             if actor.marks().end <= cleaned_to {
                 actor.append(
@@ -108,7 +109,7 @@ impl Keep for NeededByState<'_> {
         stay.extend(records.iter().map(|record| match Commit::read(record) {
             Ok(Some(commit)) => self.actor.sift(&mut self.sieve, record.offset, &commit),
             Ok(None) => false,
-            // It may hold a value.
+            // An unreadable commit may hold a value, so keep it.
             Err(_) => true,
         }));
     }

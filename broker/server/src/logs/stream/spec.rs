@@ -137,7 +137,7 @@ impl Spec for StreamSpec {
 pub(crate) struct SideFiles {
     /// Held while the state snapshot is written.
     pub(super) saving: Mutex<()>,
-    /// How far the producer snapshot reaches. Held while that is read or written.
+    /// The offset that the producer snapshot covers. Locked while the snapshot is read or written.
     pub(super) producers_saved: Mutex<Offset>,
     /// The start of the shard when it was last sifted.
     pub(super) sifted_to: Mutex<Offset>,

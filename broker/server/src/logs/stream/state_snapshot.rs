@@ -1,5 +1,4 @@
-//! The state of entities on disk: read from its snapshot and the log when a shard is opened, written down from time
-//! to time.
+//! Recovers a shard's entity state from its snapshot and its log, and saves new snapshots periodically.
 
 use std::io;
 use std::io::{IoSlice, Read};
@@ -17,13 +16,13 @@ use crate::logs::log::{Opened, RecoveryError, Store};
 use crate::logs::spec::Spec;
 use crate::logs::standby::Standby;
 
-/// How much of the values of one shard's state may be in memory.
+/// Memory for the cached values of one shard's state.
 const VALUE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// A state is written down once the log grew by this many bytes since. That much log is read in well under a second.
+/// A snapshot is saved once the log has grown by this much. Replaying that much takes well under a second.
 const SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// What the state of a stream's shards is kept with.
+/// The state options for a stream's shards.
 pub(crate) fn options(spec: &StreamSpec) -> StateOptions {
     StateOptions {
         commit_bytes_max: u64::from(spec.max_record_bytes),
@@ -32,10 +31,10 @@ pub(crate) fn options(spec: &StreamSpec) -> StateOptions {
     }
 }
 
-/// The state that the log comes to; `None` when it has no commit.
+/// Recovers a shard's state. `None` if the log has no commits.
 ///
 /// # Errors
-/// When the log cannot be read. A snapshot that cannot be is done without.
+/// The log cannot be read. An unreadable snapshot is not an error, because the log is replayed instead.
 pub(super) fn load(
     store: &Store,
     directory: &Path,
@@ -49,7 +48,7 @@ pub(super) fn load(
         ready
     } else {
         let mut fold = from_snapshot(store.disk.as_ref(), &path(directory), opened.end);
-        // Retention may have removed deletions that the snapshot does not know.
+        // Retention may have removed deletions that are newer than the snapshot.
         if fold.covered() < reader.start().max(reader.tombstone_floor()) {
             fold = StateFold::new(options.once);
         }
@@ -93,10 +92,10 @@ fn from_snapshot(disk: &dyn Disk, path: &Path, end: Offset) -> StateFold {
         .ok()
         .and_then(|loaded| StateFold::from_snapshot(loaded, end, bounds));
     fold.unwrap_or_else(|| {
-        tracing::warn!(path = %path.display(), "the snapshot of a state is not used; the log is read");
-        // Once the log grows past what this one knows, nobody could tell any more that it is of another past.
+        tracing::warn!(path = %path.display(), "the state snapshot is unusable; replaying the log instead");
+        // Remove it now. Once the log grows past the snapshot, the mismatch could no longer be detected.
         if let Err(error) = durable::unlink(disk, path) {
-            tracing::warn!(%error, "a snapshot that is not used cannot be removed");
+            tracing::warn!(%error, "failed to remove an unusable state snapshot");
         }
         StateFold::new(bounds)
     })
@@ -115,13 +114,13 @@ impl Read for FileReader {
     }
 }
 
-/// Beside the log.
+/// The snapshot's path, beside the log.
 fn path(log_directory: &Path) -> PathBuf {
     log_directory.with_file_name("state")
 }
 
 impl Streams {
-    /// Writes down the states to which much was added. Blocking.
+    /// Saves the state of each shard whose log has grown enough. Blocking.
     pub(crate) fn save_states(&self) {
         for handle in self.handles() {
             for (shard, actor) in handle.open_actors() {
@@ -132,12 +131,12 @@ impl Streams {
         }
     }
 
-    /// Writes down the state of one shard, if it has one that is not written down. Blocking.
+    /// Saves one shard's state, if it has unsaved changes. Blocking.
     pub(super) fn save_state(&self, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
         let (Some(store), Some(slot)) = (&self.store, handle.state(shard)) else {
             return;
         };
-        // One after the other: there is one temporary file.
+        // Only one save may run at a time, because they share a temporary file.
         let _saving = slot.saving.lock();
         if actor.state_unsaved().is_none() {
             return;
@@ -145,18 +144,18 @@ impl Streams {
         let spec = handle.spec();
         let path = path(&spec.directory(&store.root, shard));
         if let Err(error) = write(store.disk.as_ref(), &path, actor) {
-            // The log has it all; opening the shard takes longer.
-            tracing::warn!(stream = %spec.id, shard = shard.0, %error, "a state could not be written down");
+            // No data is lost, but the next recovery replays more of the log.
+            tracing::warn!(stream = %spec.id, shard = shard.0, %error, "failed to save a state snapshot");
         }
     }
 }
 
-/// Whether so much log would be read at the next opening that a snapshot pays.
+/// Whether the next recovery would replay enough log to justify a snapshot.
 fn is_worth_saving(unsaved: Option<u64>) -> bool {
     unsaved.is_some_and(|bytes| bytes >= SNAPSHOT_BYTES)
 }
 
-/// Why a state was not written down. The one before it still holds.
+/// Why a snapshot was not saved. The previous snapshot is still valid.
 #[derive(Debug, thiserror::Error)]
 enum NotWritten {
     #[error(transparent)]
@@ -185,7 +184,7 @@ fn write(disk: &dyn Disk, path: &Path, actor: &StreamActor) -> Result<(), NotWri
         piece = actor.state_piece(&mut snapshot);
     }
     file.sync_data().map_err(failed)?;
-    // Whatever stands in it must be in the log, also after a power cut.
+    // Everything in the snapshot must also be in the log, even after a power cut.
     log.flush()?;
     durable::rename(disk, &temporary, path)?;
     actor.state_saved(begun);

@@ -12,11 +12,11 @@ use crate::limits::COMPACT_WHEN_FULL_BYTES;
 use crate::logs::log::Log;
 use crate::logs::stream::Streams;
 
-/// A group log is compacted when it is larger than this, and than so many times what is needed of it.
+/// A group log is compacted when it exceeds both this size and `COMPACT_FACTOR` times its live bytes.
 const COMPACT_FROM_BYTES: u64 = 1 << 20;
 const COMPACT_FACTOR: u64 = 4;
 
-/// Bytes read a second.
+/// The read rate during compaction.
 const COMPACT_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Why a group log was not compacted. It is tried again later.
@@ -31,7 +31,7 @@ enum NotCompacted {
 }
 
 impl Streams {
-    /// Compacts the group logs that have grown beyond what is needed of them. Blocking.
+    /// Compacts the group logs that are much larger than their live data. Blocking.
     pub(crate) fn compact_group_logs(&self) {
         for (handle, shard, actor) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
@@ -63,7 +63,7 @@ impl Streams {
 fn compact(groups: &Arc<QueueActor>, group_log: &Log) -> Result<(u64, u64), NotCompacted> {
     let before = group_log.reader().bytes();
     let keeping = groups.checkpoint();
-    // What is dropped below is superseded by the checkpoint, so that must be there first.
+    // The checkpoint replaces the records that compaction drops, so it must be on disk first.
     group_log.flush().map_err(NotCompacted::Flush)?;
     group_log.roll().map_err(NotCompacted::Roll)?;
     let options = CompactOptions {

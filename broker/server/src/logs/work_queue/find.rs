@@ -4,21 +4,21 @@ use felix_engine::groups::{Found, Groups, LogKind, Want, carried_bytes};
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{Offset, Record, Records};
 
-/// Bytes of a log read at once while single records are looked for.
+/// The size of each page that is read from a log.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// Records that are less than this part of the page they were found in are copied.
+/// Found records are copied out of their page if they make up less than `1 / COPY_BELOW` of it.
 const COPY_BELOW: usize = 4;
 
-/// A page of a log while single records are looked for.
-struct Looked {
+/// A page that was read from a log.
+struct Page {
     place: LogKind,
     records: Vec<Record>,
-    /// Exclusive.
+    /// The offset after the page.
     end: Offset,
     /// Bytes of memory that the records share.
     bytes: usize,
-    /// Where what was found in it begins.
+    /// The index in the results of the first record that was found in this page.
     first: usize,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn find(
 ) -> Vec<(Want, Found)> {
     let mut bytes = 0;
     let mut found = Vec::with_capacity(wants.len());
-    let mut page: Option<Looked> = None;
+    let mut page: Option<Page> = None;
     for want in wants {
         if bytes >= max_bytes && !found.is_empty() {
             break;
@@ -41,14 +41,14 @@ pub(super) fn find(
             .is_some_and(|page| page.place == want.place && want.at < page.end);
         if !held {
             if let Some(page) = page.take() {
-                let_go(&page, &mut found);
+                detach_small_records(&page, &mut found);
             }
             let log = match want.place {
                 LogKind::Data => data,
                 LogKind::Group => group_log,
             };
-            match look(log, want, found.len()) {
-                Ok(looked) => page = Some(looked),
+            match read_page(log, want, found.len()) {
+                Ok(read) => page = Some(read),
                 Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
                     found.push((want, Found::Nothing));
                     continue;
@@ -73,14 +73,14 @@ pub(super) fn find(
         found.push((want, record.map_or(Found::Nothing, Found::Record)));
     }
     if let Some(page) = page {
-        let_go(&page, &mut found);
+        detach_small_records(&page, &mut found);
     }
     found
 }
 
-/// Records that are little of their page are copied out of it, or each of them would keep all of it in memory until it
-/// is answered.
-fn let_go(page: &Looked, found: &mut [(Want, Found)]) {
+/// Copies the found records out of their page if they are a small part of it. Otherwise they would keep the whole page
+/// in memory until they are delivered.
+fn detach_small_records(page: &Page, found: &mut [(Want, Found)]) {
     let found = found.get_mut(page.first..).unwrap_or_default();
     let records = || found.iter().filter_map(|(_, found)| record(found));
     let taken: usize = records().map(carried_bytes).sum();
@@ -101,8 +101,8 @@ fn record(found: &Found) -> Option<&Record> {
     }
 }
 
-/// A page of records from what is wanted on. What is found in it comes after `first` others.
-fn look(log: &LogReader, want: Want, first: usize) -> Result<Looked, ReadRefused> {
+/// Reads a page that begins at the wanted record. `first` is the number of results so far.
+fn read_page(log: &LogReader, want: Want, first: usize) -> Result<Page, ReadRefused> {
     let page = log.read(want.at, PAGE_BYTES, log.end())?;
     let mut records = Vec::new();
     for batch in &page.batches {
@@ -110,9 +110,9 @@ fn look(log: &LogReader, want: Want, first: usize) -> Result<Looked, ReadRefused
             records.extend(read.map_while(Result::ok));
         }
     }
-    // As much was read at once, however little of it is of use.
+    // The read buffer is at least `PAGE_BYTES` large, even if the batches fill little of it.
     let held = page.batches.iter().map(bytes::Bytes::len);
-    Ok(Looked {
+    Ok(Page {
         place: want.place,
         records,
         end: page.next.max(want.at.plus(1)),
@@ -157,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn few_records_of_a_page_do_not_keep_it_and_are_the_same() {
+    fn small_records_are_copied_out_of_a_large_page() {
         let log = log_of(&[b"a", &[7; 200_000], b"c"]);
         let few = found(&log, &[0, 2], usize::MAX);
         let all = found(&log, &[0, 1, 2], usize::MAX);
         assert_eq!(few, [all[0].clone(), all[2].clone()]);
-        // A copy is nobody's but its own; the page is shared by what was found in it.
+        // A copied record owns its memory. Records that were not copied share the page.
         let mut all = all;
         drop(few.clone());
         let alone = |record: Record| record.value.unwrap().is_unique();

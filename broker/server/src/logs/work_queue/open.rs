@@ -21,18 +21,18 @@ use crate::logs::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams, state_snapshot};
 
-/// A segment of a group log. Small, so that what compaction may touch is never far behind.
+/// The segment size of a group log. It is small because compaction handles only closed segments.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How long a group log that failed rests before it is opened again.
+/// The pause before a failed group log is opened again.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
 
-/// How long an opening waits for appends under way, and how often it looks.
+/// How long opening waits for appends in flight, and how often it checks them.
 const APPENDS_WAIT: Duration = Duration::from_secs(5);
-const APPENDS_NAP: Duration = Duration::from_millis(2);
+const APPENDS_POLL: Duration = Duration::from_millis(2);
 
 impl Streams {
-    /// The groups of a shard, opened if need be, and the shard with them.
+    /// Returns a shard's groups. Opens the shard and its groups if needed.
     ///
     /// # Errors
     /// [`OpenFailed`]; the next call tries again.
@@ -46,7 +46,7 @@ impl Streams {
             return Ok(groups);
         }
         let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
-        // A task of its own, for the same reason as the shard's opening.
+        // Open in a separate task, so that a client that disconnects cannot cancel it halfway.
         let opening = self.runtime.spawn(async move {
             let _opening = handle.opening(shard).await;
             match handle.open_actor(shard) {
@@ -65,13 +65,13 @@ impl Streams {
         opening.await.map_err(|_| OpenFailed::Interrupted)?
     }
 
-    /// Opens the groups of a shard that has some. Called under the lock that opens and closes the shard, before
-    /// anything can be appended, so that what the stream's log lost with the power is seen to be lost. When they cannot
-    /// be opened, a single copy writes down the recovered end of the log, `end`, for the later opening.
+    /// Opens a shard's groups, if it has any. It runs under the shard's opening lock, before any append, so that the
+    /// groups notice records lost in a power cut. If the groups cannot be opened, a single copy saves the log's
+    /// recovered `end` for the next attempt.
     ///
     /// # Errors
-    /// They cannot be opened, and that cannot be written down: nothing may be appended. Or the shard is replicated, and
-    /// only its group log says which records were removed.
+    /// The groups cannot be opened, and either `end` cannot be saved or the shard is replicated. Only the group log of
+    /// a replicated shard says which records were removed. In both cases the shard must take no appends.
     pub(crate) fn open_group_log_if_there(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
@@ -98,7 +98,7 @@ impl Streams {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
             actor.lock().owes_groups = error.may_pass();
             if self.role(spec, shard).ok() != Some(Role::Alone) {
-                // The start record marks the end, for whichever broker opens the groups.
+                // The log's start record marks the end, so any broker that opens the groups later will find it.
                 return Ok(());
             }
             let path = cut_path(&group_log);
@@ -223,8 +223,8 @@ impl Streams {
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
-        // Positions above a lost end were just cut back. The cut must be committed before retention can remove the
-        // start record that shows it.
+        // Recovery just moved back the positions that were above a lost tail. That cut must be committed before
+        // retention removes the start record that reveals the loss.
         group_log.wait_for_majority();
         if needs_flush {
             forget_cut(store, &group_log, &cut_path);
@@ -254,8 +254,8 @@ impl Streams {
     }
 }
 
-/// Replays a group log. If the stream's log is `replicated`, the groups forget the records that it lost in the take-over
-/// after their last write, however much was appended since.
+/// Replays a group log. If the stream's log is `replicated`, a take-over after the groups' last write may have lost
+/// records. The groups forget those records, however much was appended since.
 fn replay_groups(
     group_log: &LogReader,
     range: Range<Offset>,
@@ -271,7 +271,7 @@ fn replay_groups(
     if let Some((data, (generation, next))) = replicated.zip(last) {
         let end = data.generation_end(generation, data.start()..data.end())?;
         if ends_single_copy(group_log, next)? {
-            // The group log counted its own generations then, which the stream's log does not know.
+            // A single copy's group log counts its own generations, which do not match those of the stream's log.
             replay.cut(end);
         } else if let Some(kept) = kept_by_takeover(data, generation, end)? {
             replay.cut(kept);
@@ -291,43 +291,42 @@ fn group_log_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf
     data_dir::group_log_dir(&store.root, &spec.id, spec.incarnation, shard)
 }
 
-/// Where it is written down how far the stream's log reached when it was recovered and its groups could not be opened:
-/// beside the group log.
+/// The file beside the group log that holds the recovered end of the stream's log, if the groups could not be opened.
 fn cut_path(group_log: &Path) -> PathBuf {
     group_log.with_file_name("group-cut")
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    // Any two offsets share most of their bytes, so only a single bit counts as damage.
+    // Two valid offsets usually share most of their bytes, so only a difference of one bit counts as damage.
     let is_damaged = |file: &[u8], spare: &[u8]| {
         let bits = file.iter().zip(spare).map(|(a, b)| (a ^ b).count_ones());
         file.len() != spare.len() || bits.sum::<u32>() == 1
     };
     let bytes = spare::read(store.disk.as_ref(), path, is_damaged)?;
-    // It is replaced as a whole; what is no number was never written.
+    // The file is replaced atomically, so content of the wrong length counts as no file.
     let number = bytes.and_then(|bytes| bytes.as_slice().try_into().ok());
     Ok(number.map(u64::from_be_bytes).map(Offset))
 }
 
-/// Once the group log has the cut, what was written down for it goes. If that fails, records are handed out once more
-/// after the next start.
+/// Removes the cut file once the group log has the cut on disk. If that fails, some records are redelivered after the
+/// next start.
 fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
     if let Err(error) = group_log.flush() {
         tracing::warn!(%error, "a group log cannot be flushed");
         return;
     }
     if let Err(error) = spare::unlink(store.disk.as_ref(), path) {
-        tracing::warn!(path = %path.display(), %error, "a file that is of no use cannot be removed");
+        tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete file");
     }
 }
 
-/// Waits until everything that the shard has taken in is committed: an append that the groups before these asked for may
-/// still be under way. Blocking, for a few milliseconds unless the disk is in trouble.
+/// Waits until the shard has committed every append that it accepted. The previous instance of the groups may still
+/// have one in flight. It blocks for a few milliseconds unless the disk is failing.
 fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     let deadline = Instant::now() + APPENDS_WAIT;
-    // What is held has no offset yet, and is let go of within seconds.
+    // Appends that the shard holds back have no offset yet. It releases them within seconds.
     while actor.lock().shard().next_timeout().is_some() && Instant::now() < deadline {
-        std::thread::sleep(APPENDS_NAP);
+        std::thread::sleep(APPENDS_POLL);
     }
     let end = actor.marks().end;
     loop {
@@ -338,14 +337,14 @@ fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
         if actor.lock().shard().is_poisoned() || Instant::now() >= deadline {
             let committed = marks.committed;
             return Err(format!(
-                "the stream's log is taken in up to {end} and committed up to {committed}"
+                "appends are still in flight: the stream's log ends at {end} but is committed only up to {committed}"
             ));
         }
-        std::thread::sleep(APPENDS_NAP);
+        std::thread::sleep(APPENDS_POLL);
     }
 }
 
-/// Which of the scheduled records that are in doubt the stream's log has.
+/// Returns the scheduled records in `doubts` that the stream's log contains.
 fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId>, RecoveryError> {
     let mut found = Vec::new();
     let Some(from) = doubts.iter().map(|doubt| doubt.from).min() else {
@@ -404,18 +403,18 @@ mod tests {
     }
 
     #[test]
-    fn growth_keeps_a_position_whose_generation_only_the_group_log_counted() {
+    fn adding_replicas_keeps_a_position_although_the_logs_had_different_generations() {
         let grown = [(0, None, 10), (1, Some(&[0][..]), 0), (3, Some(&[1]), 0)];
         assert_eq!(position_after(Generation::ZERO, &grown), 10);
         assert_eq!(position(&grown), 0, "a replicated generation was lost");
     }
 
-    /// Where a group that reached offset 10 in generation 2 stands when it is opened on this log.
+    /// Opens a group that reached offset 10 in generation 2 on this log, and returns its position.
     fn position(data: &[Written<'_>]) -> u64 {
         position_after(Generation(2), data)
     }
 
-    /// The same, if the group log's next start record names `continued`.
+    /// Like `position`, but the group log's next start record names `continued`.
     fn position_after(continued: Generation, data: &[Written<'_>]) -> u64 {
         let options = || {
             let mut options = GroupOptions::new(CommitWhen::Written);

@@ -1,4 +1,5 @@
-//! The state machine of a shard's consumer groups and schedules. The inputs of one turn become one batch of the group log.
+//! The state machine of a shard's consumer groups and schedules. The inputs of one turn become one batch of the group
+//! log.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -102,7 +103,7 @@ impl StateMachine for WorkQueue {
     }
 }
 
-/// The time, and how far the stream has come.
+/// The current time and the stream's offsets.
 pub(super) fn moment(stream: &StreamActor) -> Moment {
     let marks = stream.marks();
     Moment {
@@ -120,7 +121,7 @@ impl WorkQueue {
             core,
             group_log,
             stream: Arc::downgrade(stream),
-            // Carries out what recovery decided.
+            // This first input carries out the effects of recovery.
             inputs: vec![Input::Timeout],
             effects: Vec::new(),
             waiting: HashMap::new(),
@@ -171,7 +172,7 @@ impl WorkQueue {
                     };
                     io.send_to(stream, append);
                 }
-                // The batch was built a moment ago.
+                // This should not happen, because the core has just built the batch.
                 Err(error) => tracing::error!(%error, "a scheduled record cannot be appended"),
             },
             Effect::Closed => {}
@@ -230,7 +231,7 @@ impl QueueActor {
         self.lock().core.totals()
     }
 
-    /// Looks at what the group log says about the shard's retention.
+    /// Calls `look` with the group log's retention state.
     pub(crate) fn retained<T>(&self, look: impl FnOnce(&Retained) -> T) -> T {
         look(self.lock().core.retained())
     }
@@ -240,7 +241,7 @@ impl QueueActor {
         self.lock().core.descriptions().collect()
     }
 
-    /// About how many bytes of the group log are needed.
+    /// An estimate of the group log's live bytes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.lock().core.live_bytes()
     }

@@ -45,7 +45,7 @@ pub(crate) struct Forwarded {
     pub(crate) on_answer: OnAnswer,
 }
 
-/// The way to one shard's leader.
+/// A route to one shard's leader.
 pub(crate) struct Leader {
     tunnel: Tunnel,
     pub(super) owner: Owner,
@@ -82,7 +82,7 @@ impl Leader {
         }
     }
 
-    /// Forwards a call of the `requests` extension to a tenant's namespace's stream or cache.
+    /// Forwards a call of the `requests` extension for the named stream or cache.
     pub(super) async fn call(
         &self,
         [tenant, namespace, name]: [&str; 3],

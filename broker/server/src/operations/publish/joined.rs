@@ -1,7 +1,7 @@
 //! Stores small publishes that arrive together as one batch for each shard.
 //!
-//! Each publish is still authorised, measured, charged and answered by itself. Nothing waits for company: a stream submits
-//! what it has gathered as soon as it has no further frame to read.
+//! Each publish is still authorised, measured, charged and answered separately. Joining adds no delay: a stream submits
+//! its gathered publishes as soon as it has no further frame to read.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,10 +32,10 @@ pub(crate) struct Gathered<R>(Vec<(Arc<StreamHandle>, ShardIndex, Joined<R>)>);
 /// Publishes to one shard, in the order in which they arrived.
 struct Joined<R> {
     parts: Vec<(Publish, Size, R)>,
-    /// Of their payloads and keys.
+    /// The total size of the payloads and keys.
     bytes: usize,
     options: Options,
-    /// When the first was read.
+    /// When the first publish was read.
     started: Instant,
 }
 
@@ -48,7 +48,7 @@ impl<R: Respond> Gathered<R> {
         self.0.is_empty()
     }
 
-    /// Admits a publish, and gathers or submits it. `width` is what the client computed its shards with.
+    /// Admits a publish, and gathers or submits it. `width` is the shard count and routing that the client used.
     pub(crate) async fn publish(
         &mut self,
         client: &Arc<Client>,
@@ -101,7 +101,7 @@ impl<R: Respond> Gathered<R> {
         submit(to, alone((publish, size, reply), options, started)).await;
     }
 
-    /// Returns when the publishes are on their way, not when they are answered.
+    /// Submits the gathered publishes, without waiting for their answers.
     pub(crate) async fn submit(&mut self, client: &Arc<Client>) {
         for (handle, shard, joined) in std::mem::take(&mut self.0) {
             let handle = &handle;
@@ -115,7 +115,8 @@ impl<R: Respond> Gathered<R> {
     }
 }
 
-/// Sequences and conditions belong to one batch. An in-memory stream drops and blocks by whole batches.
+/// Whether a publish may be joined. A sequence or condition applies to a whole batch, and an in-memory stream drops or
+/// blocks whole batches, so those publishes stay separate.
 fn is_plain(publish: &Publish, spec: &StreamSpec) -> bool {
     publish.producer.is_none()
         && publish.expected.is_none()
@@ -175,7 +176,7 @@ impl<R: Respond> Request for Joined<R> {
         append.serve(to, actor).await;
     }
 
-    /// The leader joins them again.
+    /// Forwards the publishes one by one. The leader joins them again.
     async fn forward(self, to: Target<'_, StreamSpec>, leader: Leader) {
         for (publish, _, reply) in self.parts {
             super::send_to(&leader, to, publish, move |it| reply.respond(it)).await;

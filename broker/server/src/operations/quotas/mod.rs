@@ -1,8 +1,8 @@
 //! Tracks usage and enforces quotas.
 //!
-//! Bounds come from the catalogue (of a tenant, a namespace, a principal) and, for the rate of a tenant, from this
-//! broker's own configuration. Each counts on its own, and a use is refused when the first is reached. Where nothing is
-//! bounded a request pays one load of an atomic.
+//! The catalogue sets quotas for tenants, namespaces and principals. This broker's configuration can also limit a
+//! tenant's rate. Each quota is counted separately, and a request is refused if it exceeds any. Without quotas, a
+//! request costs one atomic load.
 
 mod scope;
 mod tenant;
@@ -23,38 +23,38 @@ use crate::config::PublishQuota;
 
 pub(crate) use self::tenant::{OpenReader, Present, TenantUse, User};
 
-/// What every tenant uses of this broker.
+/// The usage of every tenant on this broker.
 #[derive(Debug)]
 pub(crate) struct Quotas {
-    /// Rates by this broker's configuration.
+    /// The publish rates from this broker's configuration.
     configured: PublishQuota,
     tenants: Mutex<HashMap<TenantId, Arc<TenantUse>>>,
     started: Instant,
 }
 
-/// Why a use was refused. Nothing was used.
+/// Why a quota refused a request. The request was not charged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Exceeded {
-    /// This broker's own rate for the tenant.
+    /// The tenant is over the rate in this broker's configuration.
     #[error("the tenant is over its publish rate")]
     Configured {
-        /// When it is worth trying again.
+        /// The retry delay.
         wait_ms: u64,
     },
-    /// A bound of the catalogue.
+    /// A quota from the catalogue is used up.
     #[error("the quota of the {scope} allows {bound} of {limit}")]
     Quota {
         scope: QuotaScope,
-        /// The bound's name.
+        /// The name of the quota's setting.
         bound: &'static str,
         limit: u64,
-        /// When it is worth trying again.
+        /// The retry delay.
         wait_ms: u64,
     },
 }
 
 impl Exceeded {
-    /// Whether waiting this long at most makes up for it. Where nothing at all is allowed, no waiting does.
+    /// Whether the quota allows more within `patience_ms`. A quota of zero never does.
     fn is_over_within(&self, patience_ms: u64) -> bool {
         match self {
             Self::Configured { wait_ms } => *wait_ms <= patience_ms,
@@ -90,7 +90,7 @@ impl Quotas {
         }
     }
 
-    /// What a tenant uses, under the quotas that the catalogue of now has for it.
+    /// Returns a tenant's usage. On first use, it takes the tenant's quotas from `catalogue`.
     pub(crate) fn of(&self, tenant: &TenantId, catalogue: &Catalogue) -> Arc<TenantUse> {
         let mut tenants = self.lock();
         if let Some(known) = tenants.get(tenant) {
@@ -112,7 +112,7 @@ impl Quotas {
         made
     }
 
-    /// Takes over the quotas of a changed catalogue.
+    /// Applies the quotas of a changed catalogue.
     pub(crate) fn follow(&self, catalogue: &Catalogue) {
         self.lock().retain(|tenant, held| {
             match catalogue.tenant(tenant.as_str()) {
@@ -124,7 +124,7 @@ impl Quotas {
         });
     }
 
-    /// Takes over what the caches of each namespace hold.
+    /// Stores the measured cache sizes of each namespace.
     pub(crate) fn measured(&self, held: &BTreeMap<(TenantId, String), u64>) {
         for (tenant, used) in self.lock().iter() {
             let of_tenant = held.iter().filter(|((owner, _), _)| owner == tenant);
@@ -132,7 +132,7 @@ impl Quotas {
         }
     }
 
-    /// Everything in use, by tenant.
+    /// Lists the usage of each tenant.
     pub(crate) fn listing(&self) -> Vec<ListedTenant> {
         let mut listed: Vec<_> = self.lock().values().map(|used| used.listing()).collect();
         listed.sort_by(|a, b| a.tenant.cmp(&b.tenant));
@@ -148,17 +148,17 @@ impl Quotas {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ListedTenant {
     pub(crate) tenant: String,
-    /// Uses that were refused since the start.
+    /// Requests that were refused since the broker started.
     pub(crate) refused: u64,
     #[serde(flatten)]
     pub(crate) all: ListedScope,
     pub(crate) namespaces: Vec<ListedScope>,
     pub(crate) principals: Vec<ListedScope>,
-    /// More principals are there than are listed.
+    /// Whether some principals were left out of the list.
     pub(crate) truncated: bool,
 }
 
-/// One scope in the operator's listing. What is not counted for a scope is absent.
+/// One scope in the operator's listing. Values that the scope does not track are omitted.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ListedScope {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -168,6 +168,6 @@ pub(crate) struct ListedScope {
     pub(crate) subscriptions: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cache_bytes: Option<u64>,
-    /// What bounds it.
+    /// The scope's quotas.
     pub(crate) limits: felix_meta::QuotaLimits,
 }

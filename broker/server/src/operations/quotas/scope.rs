@@ -1,4 +1,4 @@
-//! One tenant, namespace or principal: its bounds and what it uses.
+//! Tracks the quotas and usage of one tenant, namespace or principal.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use super::{Exceeded, ListedScope};
 use crate::limits::QUOTA_RETRY_MS;
 use crate::operations::fair_queue::RateLimit;
 
-/// Bounds and use.
+/// The quotas and usage of one scope.
 #[derive(Debug)]
 pub(super) struct Scope {
     limits: QuotaLimits,
-    /// Present where a rate is bounded.
+    /// Set if the scope has a rate limit.
     rate: Option<RateLimit>,
     pub(super) subscriptions: u64,
     pub(super) connections: u64,
-    /// What its caches held at the last measurement, and what was written since: no less than what they hold.
+    /// The caches' size at the last measurement, plus the bytes written since. It is never below their real size.
     pub(super) cache_bytes: u64,
 }
 
@@ -31,7 +31,7 @@ impl Scope {
         }
     }
 
-    /// Takes over other bounds. A rate that stays keeps what it owes.
+    /// Applies new quotas. If the rates are unchanged, the buckets keep their debt.
     pub(super) fn set(&mut self, limits: QuotaLimits, now: Duration) {
         let rates = |limits: &QuotaLimits| {
             (
@@ -53,12 +53,12 @@ impl Scope {
         self.limits
     }
 
-    /// Whether it may be forgotten.
+    /// Whether the scope has no quotas and no usage, so that it can be dropped.
     pub(super) fn is_idle(&self) -> bool {
         self.limits.is_unlimited() && self.subscriptions == 0 && self.connections == 0
     }
 
-    /// For how long its rate allows nothing, and what then bounds it.
+    /// Fails if a rate is used up. The error names the rate and the time to wait.
     pub(super) fn wait(&mut self, of: &QuotaScope, now: Duration) -> Result<(), Exceeded> {
         let nothing = [
             (

@@ -1,4 +1,4 @@
-//! What one tenant uses, altogether, in its namespaces, and by its principals.
+//! Tracks one tenant's usage in total, by namespace and by principal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use super::{Exceeded, ListedTenant};
 use crate::limits::{AHEAD_MS_MAX, PRINCIPALS_LISTED_MAX};
 use crate::operations::fair_queue::RateLimit;
 
-/// What one tenant uses of this broker.
+/// One tenant's usage of this broker.
 #[derive(Debug)]
 pub(crate) struct TenantUse {
     tenant: TenantId,
     started: Instant,
-    /// Some rate bounds somebody here. While it does not, no request takes the lock.
+    /// Whether any scope has a rate limit. If none does, writes skip the lock.
     rated: AtomicBool,
-    /// What caches hold is bounded for somebody here.
+    /// Whether any scope has a `cache_bytes` quota.
     caches_bounded: AtomicBool,
     refused: AtomicU64,
     inner: Mutex<Inner>,
@@ -29,7 +29,7 @@ pub(crate) struct TenantUse {
 
 #[derive(Debug)]
 struct Inner {
-    /// By this broker's configuration.
+    /// The rate limit from this broker's configuration.
     configured: Option<RateLimit>,
     quotas: felix_meta::Quotas,
     all: Scope,
@@ -37,7 +37,7 @@ struct Inner {
     principals: BTreeMap<Arc<str>, Scope>,
 }
 
-/// Who uses something, and where.
+/// The namespace and principal that a request is charged to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct User<'a> {
     pub(crate) namespace: &'a str,
@@ -45,7 +45,7 @@ pub(crate) struct User<'a> {
 }
 
 impl TenantUse {
-    /// Rates are bytes and messages a second by configuration; 0 is no bound.
+    /// `bytes` and `messages` are the configured rates per second. 0 means no limit.
     pub(super) fn new(tenant: TenantId, (bytes, messages): (u64, u64), started: Instant) -> Self {
         let now = started.elapsed();
         let configured = (bytes > 0 || messages > 0).then(|| RateLimit::new(bytes, messages, now));
@@ -65,7 +65,7 @@ impl TenantUse {
         }
     }
 
-    /// Takes over other bounds.
+    /// Applies new quotas.
     pub(super) fn set(&self, quotas: &felix_meta::Quotas) {
         let now = self.now();
         let mut inner = self.lock();
@@ -103,7 +103,7 @@ impl TenantUse {
         self.caches_bounded.store(bounded, Ordering::Relaxed);
     }
 
-    /// Counts a write against every rate that bounds its author.
+    /// Charges a write to every rate limit that applies to it.
     pub(crate) fn write(&self, by: User<'_>, bytes: u64, records: u64) -> Result<(), Exceeded> {
         if !self.rated.load(Ordering::Relaxed) {
             return Ok(());
@@ -116,8 +116,8 @@ impl TenantUse {
         })
     }
 
-    /// Counts a write of somebody who waits afterwards: he may be ahead of his rate by [`AHEAD_MS_MAX`]. Gives how long he
-    /// has to wait until he is not, in milliseconds.
+    /// Charges a write for a client that pauses afterwards, and so may be up to [`AHEAD_MS_MAX`] ahead of its rate.
+    /// Returns the pause in milliseconds.
     pub(crate) fn write_ahead(
         &self,
         by: User<'_>,
@@ -140,7 +140,7 @@ impl TenantUse {
         Ok(owed_ms)
     }
 
-    /// Counts a write to a cache against every rate, and what it may add against what caches may hold.
+    /// Charges a cache write to every rate limit, and charges `adds` bytes to the `cache_bytes` quotas.
     pub(crate) fn write_to_cache(
         &self,
         by: User<'_>,
@@ -161,7 +161,7 @@ impl TenantUse {
         Ok(())
     }
 
-    /// Takes a place for a subscription or a watch.
+    /// Counts a subscription or a watch against the quotas.
     pub(crate) fn open_reader(self: &Arc<Self>, by: User<'_>) -> Result<OpenReader, Exceeded> {
         let now = self.now();
         self.judge(|inner| {
@@ -199,7 +199,7 @@ impl TenantUse {
         })
     }
 
-    /// Takes over what the caches of its namespaces hold.
+    /// Stores the measured cache sizes of the tenant's namespaces.
     pub(super) fn measured(&self, held: impl Iterator<Item = (String, u64)>) {
         let now = self.now();
         let mut inner = self.lock();
@@ -288,7 +288,7 @@ impl Inner {
         })
     }
 
-    /// What bounds a write at this moment; of several, what does so for longest.
+    /// The rate limit that blocks a write now. If several do, returns the one with the longest wait.
     fn waits(&mut self, by: User<'_>, now: Duration) -> Option<Exceeded> {
         let configured = self.configured.as_mut().and_then(|rate| {
             let (of_bytes, of_records) = rate.waits(now);
@@ -343,7 +343,7 @@ impl Inner {
 }
 
 fn scope_of_namespace(name: &str) -> QuotaScope {
-    // A name that no namespace can have bounds nothing, and is refused before it gets here.
+    // The fallback is never used, because invalid names are refused earlier.
     name.parse()
         .map_or(QuotaScope::Tenant, QuotaScope::Namespace)
 }
@@ -352,7 +352,7 @@ fn scope_of_principal(id: &str) -> QuotaScope {
     QuotaScope::Principal(id.to_owned())
 }
 
-/// Counts while a subscription or watch is open.
+/// Counts a subscription or watch until it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenReader {
     used: Arc<TenantUse>,
@@ -373,7 +373,7 @@ impl Drop for OpenReader {
     }
 }
 
-/// Counts while a connection is open on which somebody of the tenant authenticated.
+/// Counts a connection against a tenant's quotas until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Present {
     used: Arc<TenantUse>,
@@ -381,17 +381,17 @@ pub(crate) struct Present {
 }
 
 impl Present {
-    /// Of whom it counts.
+    /// The tenant that the connection counts against.
     pub(crate) fn tenant(&self) -> &TenantId {
         &self.used.tenant
     }
 
-    /// What is used altogether.
+    /// The tenant's total usage.
     pub(crate) fn used(&self) -> &Arc<TenantUse> {
         &self.used
     }
 
-    /// Counts it for a principal too, once.
+    /// Also counts the connection against a principal's quota, once for each principal.
     pub(crate) fn speaks_for(&mut self, principal: &Arc<str>) -> Result<(), Exceeded> {
         if self.principals.contains(principal) {
             return Ok(());

@@ -15,7 +15,7 @@ fn by<'a>(namespace: &'a str, principal: &'a Arc<str>) -> User<'a> {
     }
 }
 
-/// Whose bound was reached, and which.
+/// The scope and the name of the exceeded quota.
 fn bound<T: std::fmt::Debug>(judged: Result<T, Exceeded>) -> (QuotaScope, &'static str) {
     match judged {
         Err(Exceeded::Quota { scope, bound, .. }) => (scope, bound),
@@ -24,7 +24,7 @@ fn bound<T: std::fmt::Debug>(judged: Result<T, Exceeded>) -> (QuotaScope, &'stat
 }
 
 #[test]
-fn a_rate_of_each_scope_counts_on_its_own_and_a_refused_write_counts_for_none() {
+fn each_scope_has_its_own_rate_and_a_refused_write_is_not_charged() {
     let used = used(
         (0, 0),
         json!({
@@ -38,7 +38,7 @@ fn a_rate_of_each_scope_counts_on_its_own_and_a_refused_write_counts_for_none() 
     let of_small = QuotaScope::Principal("p:small".into());
     let refused = used.write(by("slow", &small), 1, 1);
     assert_eq!(bound(refused), (of_small, "publish_bytes_per_second"));
-    // What was refused took nothing of the namespace.
+    // The refused write was not charged to the namespace.
     used.write(by("slow", &other), 1, 1).unwrap();
     let of_slow = QuotaScope::Namespace("slow".parse().unwrap());
     let refused = used.write(by("slow", &other), 1, 1);
@@ -48,24 +48,24 @@ fn a_rate_of_each_scope_counts_on_its_own_and_a_refused_write_counts_for_none() 
 }
 
 #[test]
-fn the_brokers_own_rate_is_told_by_its_own_word() {
+fn the_configured_rate_refuses_with_the_reason_tenant_quota() {
     let used = used((1, 0), json!({}));
-    let somebody: Arc<str> = "p".into();
-    used.write(by("n", &somebody), 100, 1).unwrap();
-    let refused = Failure::from(used.write(by("n", &somebody), 1, 1).unwrap_err());
+    let principal: Arc<str> = "p".into();
+    used.write(by("n", &principal), 100, 1).unwrap();
+    let refused = Failure::from(used.write(by("n", &principal), 1, 1).unwrap_err());
     assert_eq!(refused.reason(), Some("tenant_quota"));
     assert!(refused.retry_after_ms() > Some(0));
 }
 
 #[test]
-fn who_waits_afterwards_is_told_for_how_long_and_is_not_refused_until_he_is_far_ahead() {
+fn a_throttled_client_gets_a_pause_and_is_refused_only_when_far_ahead() {
     let limits = json!({"tenant": {"publish_bytes_per_second": 1_000}});
     let used = used((0, 0), limits);
     let me: Arc<str> = "p:me".into();
     assert_eq!(used.write_ahead(by("n", &me), 500, 1), Ok(0));
     let owed_ms = used.write_ahead(by("n", &me), 5_500, 1).unwrap();
     assert!((1..=5_001).contains(&owed_ms), "{owed_ms}");
-    // Whoever does not wait is refused, and counts for nothing.
+    // A client that does not pause is refused, and is not charged.
     used.write(by("n", &me), 1, 1).unwrap_err();
     let more_ms = used.write_ahead(by("n", &me), 9_000_000, 1).unwrap();
     assert!(more_ms > owed_ms, "{more_ms}");
@@ -74,15 +74,15 @@ fn who_waits_afterwards_is_told_for_how_long_and_is_not_refused_until_he_is_far_
 }
 
 #[test]
-fn a_rate_of_nothing_lets_nothing_through() {
+fn a_rate_of_zero_refuses_every_write() {
     let used = used((0, 0), json!({"tenant": {"publish_records_per_second": 0}}));
-    let somebody: Arc<str> = "p".into();
-    let refused = Failure::from(used.write(by("n", &somebody), 1, 1).unwrap_err());
+    let principal: Arc<str> = "p".into();
+    let refused = Failure::from(used.write(by("n", &principal), 1, 1).unwrap_err());
     assert_eq!(refused.reason(), Some("quota_exceeded"));
 }
 
 #[test]
-fn subscriptions_and_connections_are_counted_while_they_are_open_also_before_they_are_bounded() {
+fn a_new_quota_counts_subscriptions_and_connections_that_are_already_open() {
     let used = used((0, 0), json!({}));
     let (alice, bob): (Arc<str>, Arc<str>) = ("p:alice".into(), "p:bob".into());
     let first = used.open_reader(by("n", &alice)).unwrap();
@@ -114,7 +114,7 @@ fn subscriptions_and_connections_are_counted_while_they_are_open_also_before_the
         (listed.all.connections, listed.all.subscriptions),
         (Some(0), 0)
     );
-    // Who uses nothing and is bounded by nothing is forgotten.
+    // A principal with no usage and no quotas is dropped.
     let names: Vec<_> = listed
         .principals
         .iter()
@@ -124,17 +124,17 @@ fn subscriptions_and_connections_are_counted_while_they_are_open_also_before_the
 }
 
 #[test]
-fn caches_take_what_was_measured_and_what_was_written_since_and_deleting_is_always_possible() {
+fn the_cache_quota_counts_writes_since_the_last_measurement_and_allows_deletes() {
     let used = used((0, 0), json!({"namespaces": {"n": {"cache_bytes": 100}}}));
-    let somebody: Arc<str> = "p".into();
-    used.write_to_cache(by("n", &somebody), 60, 60).unwrap();
-    let refused = used.write_to_cache(by("n", &somebody), 60, 60);
+    let principal: Arc<str> = "p".into();
+    used.write_to_cache(by("n", &principal), 60, 60).unwrap();
+    let refused = used.write_to_cache(by("n", &principal), 60, 60);
     let of_n = QuotaScope::Namespace("n".parse().unwrap());
     assert_eq!(bound(refused), (of_n, "cache_bytes"));
-    used.write_to_cache(by("n", &somebody), 3, 0).unwrap();
-    used.write_to_cache(by("other", &somebody), 600, 600)
+    used.write_to_cache(by("n", &principal), 3, 0).unwrap();
+    used.write_to_cache(by("other", &principal), 600, 600)
         .unwrap();
-    // What was overwritten or deleted is seen at the next measurement.
+    // The next measurement accounts for overwritten and deleted entries.
     used.measured([("n".to_owned(), 10)].into_iter());
-    used.write_to_cache(by("n", &somebody), 60, 60).unwrap();
+    used.write_to_cache(by("n", &principal), 60, 60).unwrap();
 }

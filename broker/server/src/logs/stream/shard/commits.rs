@@ -1,4 +1,4 @@
-//! The commits of a shard, and the state they left.
+//! Handles a stream shard's commits and its entity state.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use felix_model::forms::Commit;
 use super::{Reply, StreamActor};
 use crate::logs::log::Log;
 
-/// Hears what became of a commit, on whatever thread finished it. It must not block.
+/// Gets the outcome of a commit, on any thread. It must not block.
 pub(crate) type Done = Box<dyn FnOnce(Result<Committed, CommitRefused>) + Send>;
 
-/// What an append came to, as the answer to a commit.
+/// Converts the outcome of an append into the outcome of a commit.
 pub(super) fn outcome(
     outcome: Result<Appended, AppendRefused>,
 ) -> Result<Committed, CommitRefused> {
@@ -38,18 +38,18 @@ pub(super) fn outcome(
     }
 }
 
-/// The state of a shard as it was read when the shard was opened.
+/// A shard's entity state, as recovered when the shard was opened.
 pub(crate) struct KeptState {
     pub(crate) view: StateView,
     pub(crate) saved: Saved,
 }
 
-/// How much of a log the state on disk has: the rest is read when the shard is opened.
+/// How much of a log the state snapshot covers. The rest is replayed when the shard is opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Saved {
-    /// Everything below. Exclusive.
+    /// The snapshot covers every offset below this one.
     pub(crate) covered: Offset,
-    /// Bytes of log from there on, of commits and of what is not part of the state alike.
+    /// The bytes of log after `covered`, including records that are not commits.
     pub(crate) bytes_since: u64,
 }
 
@@ -63,15 +63,15 @@ impl Saved {
 pub(crate) type Row = (Bytes, StateFound);
 
 impl StreamActor {
-    /// Judges and appends a commit. The marker that says that this shard has commits must be on disk.
+    /// Checks and appends a commit. The shard's commit marker must already be on disk.
     pub(crate) fn commit(self: &Arc<Self>, op: CommitOp, options: StateOptions, done: Done) {
         self.with(|stream, io| {
             let ticket = Ticket(stream.waiting.insert(Reply::Commit(done)) as u64);
             stream.check_space(op.size(), io);
             let now = stream.now();
             let view = stream.view.get_or_insert_with(|| {
-                // This is the first commit, or opening the shard would have found the marker. The next opening reads the
-                // whole log.
+                // This is the shard's first commit, or recovery would have built a view. There is no snapshot yet, so
+                // the next recovery replays the whole log.
                 stream.saved = Saved {
                     covered: Offset::ZERO,
                     bytes_since: io.log.as_ref().map_or(0, |log| log.reader().bytes()),
@@ -113,14 +113,14 @@ impl StreamActor {
         }
     }
 
-    /// Takes the values of a commit that was read from the log.
+    /// Caches the values of a commit that was read from the log.
     pub(crate) fn state_learn(&self, offset: Offset, commit: &Commit) {
         if let Some(view) = &mut self.lock().view {
             view.learn(offset, commit);
         }
     }
 
-    /// Whether the log of this shard has commits, or is about to. One that was refused leaves none.
+    /// Whether the shard's log has commits, or has one in flight. A refused commit does not count.
     pub(crate) fn has_commits(&self) -> bool {
         let stream = self.lock();
         stream.view.as_ref().is_some_and(|view| view.has_commits())
@@ -146,7 +146,7 @@ impl StreamActor {
         }
     }
 
-    /// Takes over the start and the idempotency keys that the group log has.
+    /// Applies the start offset and the idempotency keys that the group log recorded.
     pub(crate) fn adopt(self: &Arc<Self>, retained: &Retained, options: StateOptions) {
         self.trimmed(retained.start);
         if !retained.keys.is_empty() {
@@ -165,7 +165,7 @@ impl StreamActor {
             .is_some_and(|view| view.keeps(offset, commit))
     }
 
-    /// Bytes of log that the state on disk does not have; `None` when it has everything that is committed, or there is
+    /// The bytes of log that the state snapshot does not cover. `None` if it covers every committed record, or there is
     /// no state.
     pub(crate) fn state_unsaved(&self) -> Option<u64> {
         let stream = self.lock();
@@ -174,8 +174,8 @@ impl StreamActor {
         is_behind.then_some(stream.saved.bytes_since)
     }
 
-    /// Begins a snapshot of the state: its front, what gives the rest, and what is then to be said to
-    /// [`StreamActor::state_saved`].
+    /// Begins a snapshot of the state. Returns its header, a cursor for the rest, and the value to pass to
+    /// [`StreamActor::state_saved`] afterwards.
     pub(crate) fn state_snapshot(&self) -> Option<(Vec<u8>, StateSnapshot, Saved)> {
         let stream = self.lock();
         let covered = stream.core.committed();
@@ -188,20 +188,20 @@ impl StreamActor {
         Some((front, snapshot, saved))
     }
 
-    /// The snapshot that was begun with this is on disk.
+    /// Records that the snapshot that began with `begun` is on disk.
     pub(crate) fn state_saved(&self, begun: Saved) {
         let saved = &mut self.lock().saved;
         saved.covered = begun.covered;
         saved.bytes_since = saved.bytes_since.saturating_sub(begun.bytes_since);
     }
 
-    /// The next piece of a snapshot. Commits go on between two pieces.
+    /// The next piece of a snapshot. The shard keeps taking commits between pieces.
     pub(crate) fn state_piece(&self, snapshot: &mut StateSnapshot) -> Option<Vec<u8>> {
         snapshot.next(self.lock().view.as_ref()?)
     }
 }
 
-/// The commit whose record stands at `offset`; `None` when there is none. Blocking.
+/// Reads the commit at `offset`, or `None` if there is none. Blocking.
 ///
 /// # Errors
 /// When the log cannot be read there.
