@@ -48,10 +48,10 @@ pub(crate) struct Known {
     learned: Vec<String>,
 }
 
-/// Why one address gave no result.
+/// Why the request to one address failed.
 #[derive(Debug)]
 enum Failed {
-    /// Every other member would say the same.
+    /// The request was rejected. Every other member would reject it too.
     Refused(String),
     Unavailable(String),
     Unreachable(String),
@@ -74,7 +74,7 @@ impl Account {
             match (self.ask(&build).await, pauses.next()) {
                 (Ok(answer), _) => {
                     let token = answer.get("felix_token").and_then(Value::as_str);
-                    let token = token.ok_or("the control plane's answer holds no token")?;
+                    let token = token.ok_or("the control plane's answer contains no token")?;
                     return Ok(token.to_owned());
                 }
                 (Err(Failed::Unavailable(_)), Some(pause)) => sleep(pause).await,
@@ -104,7 +104,7 @@ impl Account {
         let uses_tls = self.given().iter().any(|url| url.starts_with("https://"));
         let urls = answer.get("controlplane").and_then(Value::as_array);
         let urls = urls.into_iter().flatten().filter_map(Value::as_str);
-        // Members behind a proxy that ends TLS name `http` addresses.
+        // Members behind a TLS-terminating proxy advertise `http` addresses, which must not replace `https` ones.
         let urls = urls.filter(|url| url.starts_with("https://") || !uses_tls);
         self.known.lock().learned = urls.map(str::to_owned).collect();
         Ok(())
@@ -127,7 +127,7 @@ impl Account {
                 urls.push(url);
             }
         }
-        // A given address that the cluster no longer names is probably a lost host.
+        // A configured address that the cluster no longer lists is probably a lost host, so it goes last.
         urls.sort_by_key(|url| {
             (
                 known.last_good.as_ref() != Some(url),
@@ -207,7 +207,7 @@ async fn send(request: RequestBuilder) -> Result<Value, Failed> {
         (400..=404, Some(message)) => Err(Failed::Refused(message.to_owned())),
         (_, Some(message)) => Err(Failed::Unavailable(message.to_owned())),
         (status, None) => Err(Failed::Unreachable(format!(
-            "status {status}, and no answer of a control plane"
+            "status {status}, but the answer is not from a control plane"
         ))),
     }
 }

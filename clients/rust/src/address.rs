@@ -1,14 +1,14 @@
-//! Where a broker is, and under which name it proves to be one.
+//! A broker's address, and the name that its certificate must carry.
 
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-/// The name in development certificates. It stands for any IP address.
+/// The name in development certificates. It is accepted for any IP address.
 pub(crate) const DEFAULT_SERVER_NAME: &str = "localhost";
 
-/// `host:port`, as it was configured or learned. IPv6 numbers stand in brackets.
+/// `host:port`, as configured or discovered. IPv6 addresses are in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Address {
     host: Host,
@@ -64,8 +64,8 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// The name that the broker's certificate is checked against. A configured one is for the brokers that were
-    /// configured and for those known by number only; a broker learned by its own name is held to that name.
+    /// The name to check the broker's certificate against. A configured name applies to configured brokers and to IP
+    /// addresses. A broker discovered by DNS name must present that name.
     pub(crate) fn server_name(&self, configured: Option<&str>, learned: bool) -> String {
         // `localhost` is only an alias, so that certificates without it work too.
         let configured = configured.filter(|name| *name != DEFAULT_SERVER_NAME);
@@ -85,7 +85,7 @@ impl Address {
         }
     }
 
-    /// Looks the name up; IPv4 first, which is what brokers listen on.
+    /// Resolves the name. IPv4 addresses come first, because brokers listen on IPv4.
     pub(crate) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let mut found = match &self.host {
             Host::Number(ip) => vec![SocketAddr::new(*ip, self.port)],
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_they_are_written() {
+    fn valid_addresses_round_trip_and_invalid_ones_are_refused() {
         for text in ["127.0.0.1:5000", "[::1]:5000", "broker-1.example.org:5000"] {
             assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
         }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learned_name_is_held_to_itself_and_a_number_to_the_configured_name() {
+    fn the_configured_server_name_applies_except_to_discovered_dns_names() {
         let name: Address = "b.example:1".parse().unwrap();
         let number: Address = "10.0.0.1:1".parse().unwrap();
         assert_eq!(name.server_name(Some("felix"), true), "b.example");
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_needs_no_look_up() {
+    async fn an_ip_address_needs_no_dns_lookup() {
         let number: Address = "10.0.0.1:7".parse().unwrap();
         assert_eq!(
             number.resolve().await.unwrap(),

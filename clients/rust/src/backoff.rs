@@ -1,11 +1,11 @@
-//! How long to wait before the next attempt. Pure: the caller brings randomness and does the waiting.
+//! Computes the wait before the next attempt. Pure: the caller supplies the randomness and does the waiting.
 
 use std::time::Duration;
 
-/// How a lost connection is sought again.
+/// How the client retries after it loses a connection.
 ///
-/// The n-th wait is drawn evenly from zero to `first * 2^n`, at most `longest` (full jitter): after a broker's
-/// restart its clients come back spread out instead of together.
+/// The n-th wait is drawn uniformly from zero to `first * 2^n`, capped at `longest` (full jitter). This keeps clients
+/// from all reconnecting at once after a broker restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReconnectPolicy {
@@ -51,7 +51,7 @@ impl ReconnectPolicy {
         self
     }
 
-    /// Sets how long attempts go on.
+    /// Sets how long the client keeps trying.
     #[must_use]
     pub fn give_up_after(mut self, give_up_after: Duration) -> Self {
         self.give_up_after = give_up_after;
@@ -71,8 +71,8 @@ impl Backoff {
         Self { policy, attempt: 0 }
     }
 
-    /// The next wait, or `None` when the series has gone on for long enough. `random` is any 64 bits;
-    /// `at_least` is what the broker asked for.
+    /// The next wait, or `None` when it is time to give up. `random` is any 64 bits, and `at_least` is the delay that
+    /// the broker asked for.
     pub(crate) fn next(
         &mut self,
         elapsed: Duration,
@@ -96,7 +96,7 @@ impl Backoff {
     }
 }
 
-/// 64 bits nobody can foresee, so that clients started together do not wait alike.
+/// 64 random bits, so that clients that start together do not retry together.
 pub(crate) fn random() -> u64 {
     getrandom::u64().unwrap_or(0)
 }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_up_to_the_longest_and_every_one_is_drawn_below_its_bound() {
+    fn the_bound_of_each_wait_doubles_up_to_the_maximum() {
         let mut backoff = Backoff::new(policy());
         for bound in [200u64, 400, 800, 1_600, 2_000, 2_000] {
             let mut peek = backoff.clone();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_end_when_the_time_is_over_and_the_last_wait_does_not_reach_past_it() {
+    fn attempts_and_waits_end_at_the_deadline() {
         let mut backoff = Backoff::new(policy());
         let late = Duration::from_millis(9_990);
         assert_eq!(

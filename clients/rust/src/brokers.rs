@@ -1,8 +1,8 @@
-//! The brokers a client knows, the connections it has to them, and how it comes by another when one is lost.
+//! Tracks the known brokers and the connections to them, and reconnects after a loss.
 //!
-//! The broker that answered first is the entry broker; requests go there unless a route or a redirect says otherwise.
-//! Brokers given by the user stay candidates for good; those learned from a broker are replaced by what is learned
-//! next. A broker that failed is tried last.
+//! The broker that answered first is the entry broker. Requests go there unless a route or a redirect says otherwise.
+//! Configured brokers always remain candidates, but each discovery replaces the discovered ones. A broker that failed
+//! is tried last.
 
 mod discovery;
 mod liveness;
@@ -32,14 +32,14 @@ use crate::error::{Attempt, CallFailed, ConnectFailed};
 use crate::flight::{Finally, Flight};
 use crate::link::{Link, PUBLISHES, PipeLimits};
 use crate::publish::Pipe;
-use crate::session::{Granted, NotAsked, Opened, is_about_token, open, with_token};
+use crate::session::{Granted, Opened, RequestFailed, is_about_token, open, with_token};
 use crate::token::TokenUsed;
 use crate::transport::{Connection, Dialer, SILENCE_CAUSES};
 
 /// Pause before the next address is dialled beside one that has not answered.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Connections by what they are for, and their making.
+/// Opens and holds a client's connections, by broker and slot.
 #[derive(Debug)]
 pub(crate) struct Brokers {
     pub(crate) config: Config,
@@ -50,18 +50,18 @@ pub(crate) struct Brokers {
     advertised: watch::Sender<BTreeSet<Address>>,
 }
 
-type Made = Result<Arc<Link>, ConnectFailed>;
-type Making<'a> = Pin<Box<dyn Future<Output = Made> + Send + 'a>>;
+type ConnectResult = Result<Arc<Link>, ConnectFailed>;
+type ConnectFuture<'a> = Pin<Box<dyn Future<Output = ConnectResult> + Send + 'a>>;
 
 #[derive(Debug, Default)]
 struct State {
     candidates: Candidates,
     /// Every live connection, by broker and slot.
     links: BTreeMap<(Address, usize), Arc<Link>>,
-    /// The entry broker's, by slot.
+    /// The connections to the entry broker, by slot.
     entry: BTreeMap<usize, Arc<Link>>,
-    seeking: BTreeMap<usize, Flight<Made>>,
-    dialling: BTreeMap<(Address, usize), Flight<Made>>,
+    seeking: BTreeMap<usize, Flight<ConnectResult>>,
+    dialling: BTreeMap<(Address, usize), Flight<ConnectResult>>,
     closed: bool,
 }
 
@@ -72,9 +72,9 @@ impl State {
     }
 }
 
-/// Whether a failure ends the search.
+/// Why a dial failed, and whether to try other brokers.
 enum DialFailed {
-    /// The token was refused, or there is none: no other broker will judge differently.
+    /// The token was refused or is missing, so no other broker would accept the client either.
     Final(ConnectFailed),
     Attempt(Attempt),
 }
@@ -95,8 +95,8 @@ impl Brokers {
         })
     }
 
-    /// A connection to the entry broker, waiting as long as the reconnect policy says.
-    pub(crate) async fn entry(self: &Arc<Self>, slot: usize) -> Made {
+    /// Returns a connection to the entry broker, retrying as long as the reconnect policy allows.
+    pub(crate) async fn entry(self: &Arc<Self>, slot: usize) -> ConnectResult {
         let flight = {
             let mut state = self.lock();
             if state.closed {
@@ -105,7 +105,7 @@ impl Brokers {
             if let Some(link) = state.entry.get(&slot).filter(|link| link.is_alive()) {
                 return Ok(Arc::clone(link));
             }
-            // A broker that is cut off from its cluster sends clients away, but would take them back.
+            // A broker that is cut off from its cluster closes connections but still accepts new ones, so try it last.
             if let Some(lost) = state.entry.remove(&slot) {
                 state.candidates.put_last(&lost.broker);
             }
@@ -129,7 +129,7 @@ impl Brokers {
         }
     }
 
-    /// A connection for a request: to `at`, or to the entry broker, which may know who took over from it.
+    /// Connects to `at` for a request. Falls back to the entry broker, which may know the new leader.
     pub(crate) async fn reach(
         self: &Arc<Self>,
         at: Option<Address>,
@@ -142,7 +142,7 @@ impl Brokers {
         let reach = async {
             match at {
                 Some(address) => match self.to(address, slot).await {
-                    Err(failed) if failed.may_pass() => self.entry(slot).await,
+                    Err(failed) if failed.is_transient() => self.entry(slot).await,
                     reached => reached,
                 },
                 None => self.entry(slot).await,
@@ -154,7 +154,7 @@ impl Brokers {
         })??)
     }
 
-    /// What the entry broker grants.
+    /// The features and extensions that the entry broker grants.
     pub(crate) async fn granted(self: &Arc<Self>, slot: usize) -> Result<Granted, CallFailed> {
         let deadline = Instant::now() + self.config.request_timeout;
         Ok(self.reach(None, slot, deadline).await?.granted)
@@ -163,7 +163,7 @@ impl Brokers {
     /// Makes the first connection. Every candidate is tried once.
     pub(crate) async fn first(self: &Arc<Self>) -> Result<(), ConnectFailed> {
         let candidates = self.lock().candidates.in_order();
-        let link = self.pass(candidates, 0).await?;
+        let link = self.dial_any(candidates, 0).await?;
         let Granted {
             features,
             extensions,
@@ -181,7 +181,7 @@ impl Brokers {
             self.is_direct.store(!is_alone, Ordering::Relaxed);
         }
         let Some(live) = live else {
-            self.entered(0, &link);
+            self.set_entry(0, &link);
             return Ok(());
         };
         let (link, live) = Box::pin(self.confirm_entry(link, live)).await;
@@ -197,8 +197,8 @@ impl Brokers {
         self.is_direct.load(Ordering::Relaxed)
     }
 
-    /// A connection to one broker, for a redirect. Tried once.
-    pub(crate) async fn to(self: &Arc<Self>, address: Address, slot: usize) -> Made {
+    /// Connects to one specific broker, as for a redirect. Tries only once.
+    pub(crate) async fn to(self: &Arc<Self>, address: Address, slot: usize) -> ConnectResult {
         let candidate = Candidate {
             address,
             learned: true,
@@ -206,8 +206,8 @@ impl Brokers {
         self.to_candidate(candidate, slot).await
     }
 
-    /// As [`Self::to`]. The box ends a recursion: a connection of somebody else's is come by in the same way.
-    fn to_candidate(self: &Arc<Self>, candidate: Candidate, slot: usize) -> Making<'_> {
+    /// Like [`Self::to`]. Boxed because it is recursive: a client that borrows connections calls it on their owner.
+    fn to_candidate(self: &Arc<Self>, candidate: Candidate, slot: usize) -> ConnectFuture<'_> {
         Box::pin(async move {
             let key = (candidate.address.clone(), slot);
             let flight = {
@@ -228,7 +228,7 @@ impl Brokers {
         })
     }
 
-    async fn dial_once(self: Arc<Self>, candidate: Candidate, slot: usize) -> Made {
+    async fn dial_once(self: Arc<Self>, candidate: Candidate, slot: usize) -> ConnectResult {
         let key = (candidate.address.clone(), slot);
         let _landed = Finally(|| drop(self.lock().dialling.remove(&key)));
         let address = &candidate.address;
@@ -241,7 +241,7 @@ impl Brokers {
         };
         let link = dialled.map_err(|failed| match failed {
             DialFailed::Final(failed) => failed,
-            DialFailed::Attempt(attempt) => ConnectFailed::nowhere(vec![attempt]),
+            DialFailed::Attempt(attempt) => ConnectFailed::from_attempts(vec![attempt]),
         })?;
         if !self.advertised.borrow().contains(address) {
             self.learn(&link);
@@ -262,7 +262,7 @@ impl Brokers {
             };
             let wait = backoff.next(started.elapsed(), Duration::ZERO, backoff::random());
             let Some(wait) = wait else {
-                return Err(ConnectFailed::nowhere(vec![attempt]));
+                return Err(ConnectFailed::from_attempts(vec![attempt]));
             };
             sleep(wait).await;
         }
@@ -282,7 +282,7 @@ impl Brokers {
         opened.map_err(|error| failed_at(&link.broker, error))
     }
 
-    async fn seek(self: Arc<Self>, slot: usize) -> Made {
+    async fn seek(self: Arc<Self>, slot: usize) -> ConnectResult {
         let _landed = Finally(|| drop(self.lock().seeking.remove(&slot)));
         let started = Instant::now();
         let mut backoff = Backoff::new(self.config.reconnect);
@@ -296,12 +296,12 @@ impl Brokers {
                 self.lock().candidates.add(brokers, false);
             }
             let candidates = self.lock().candidates.in_order();
-            let failed = match self.pass(candidates, slot).await {
+            let failed = match self.dial_any(candidates, slot).await {
                 Ok(link) => {
-                    self.entered(slot, &link);
+                    self.set_entry(slot, &link);
                     return Ok(link);
                 }
-                Err(failed) if failed.may_pass() => failed,
+                Err(failed) if failed.is_transient() => failed,
                 Err(failed) => return Err(failed),
             };
             let wait = backoff.next(started.elapsed(), Duration::ZERO, backoff::random());
@@ -311,8 +311,8 @@ impl Brokers {
         }
     }
 
-    /// Tries every candidate once, each a little after the one before or as soon as that one failed.
-    async fn pass(self: &Arc<Self>, candidates: Vec<Candidate>, slot: usize) -> Made {
+    /// Tries every candidate once. Each dial starts shortly after the previous one, or as soon as that one fails.
+    async fn dial_any(self: &Arc<Self>, candidates: Vec<Candidate>, slot: usize) -> ConnectResult {
         let mut left = candidates.into_iter();
         let mut dials = JoinSet::new();
         let mut attempts = Vec::new();
@@ -331,7 +331,7 @@ impl Brokers {
                 biased;
                 Some(dialled) = dials.join_next() => dialled,
                 () = pause, if more => continue,
-                else => return Err(ConnectFailed::nowhere(attempts)),
+                else => return Err(ConnectFailed::from_attempts(attempts)),
             };
             match dialled {
                 Ok((address, Ok(link))) => {
@@ -397,7 +397,7 @@ impl Brokers {
         };
         let address = &candidate.address;
         let name = address.server_name(self.config.server_name.as_deref(), candidate.learned);
-        // A broker that the user named may be the only one within reach, as at the end of a tunnel.
+        // A configured broker may be the only reachable one, for example through a tunnel. It can relay to the others.
         let given = &self.config.brokers;
         let via = given
             .iter()
@@ -435,7 +435,7 @@ impl Brokers {
         opened.await.map_err(|error| failed_at(address, error))
     }
 
-    fn entered(self: &Arc<Self>, slot: usize, link: &Arc<Link>) {
+    fn set_entry(self: &Arc<Self>, slot: usize, link: &Arc<Link>) {
         tracing::debug!(broker = %link.broker, slot, "connected");
         self.lock().entry.insert(slot, Arc::clone(link));
         if slot == 0 {
@@ -443,7 +443,7 @@ impl Brokers {
         }
     }
 
-    /// Asks the broker for the others. Not knowing them is no failure.
+    /// Asks the broker for the list of live brokers, in the background. A failure is ignored.
     fn learn(self: &Arc<Self>, link: &Arc<Link>) {
         if link.granted.features.contains(Features::TOPOLOGY) {
             let (this, link) = (Arc::clone(self), Arc::clone(link));
@@ -464,7 +464,7 @@ impl Brokers {
             .collect()
     }
 
-    /// Refuses what comes, and closes every connection.
+    /// Closes every connection and refuses new requests.
     pub(crate) fn close(&self) {
         let links = {
             let mut state = self.lock();
@@ -477,19 +477,19 @@ impl Brokers {
         }
     }
 
-    pub(crate) async fn said_goodbye(&self) {
-        // Connections that are not one's own stay.
+    pub(crate) async fn wait_closed(&self) {
+        // Borrowed connections stay open, so there is nothing to wait for.
         if let Way::Dial(dialer) = &self.way {
             dialer.drained().await;
         }
     }
 
-    /// The entry broker at this moment, if its connection lives.
+    /// The current entry broker, if its connection is alive.
     pub(crate) fn current(&self) -> Option<Address> {
         Some(self.open_link(None, 0)?.broker.clone())
     }
 
-    /// Which connection to the entry broker it is at this moment; another number after every reconnection.
+    /// The id of the current connection to the entry broker. It changes with every reconnection.
     pub(crate) fn current_connection(&self) -> Option<usize> {
         Some(self.open_link(None, 0)?.connection.id())
     }
@@ -500,8 +500,8 @@ impl Brokers {
 }
 
 impl DialFailed {
-    /// With what the broker said when it closed the connection. It judges a client's certificate after the client takes
-    /// its handshake for done, so that this is first heard by whoever reads from a stream.
+    /// Adds the broker's reason for closing the connection. The broker checks a client certificate after the client
+    /// considers the handshake complete, so a rejection only shows on the first read from a stream.
     fn explained(self, connection: &Connection) -> Self {
         match self {
             Self::Attempt(attempt) => Self::Attempt(Attempt {
@@ -521,18 +521,18 @@ fn attempt(address: &Address, why: String) -> DialFailed {
     })
 }
 
-fn failed_at(address: &Address, error: NotAsked) -> DialFailed {
+fn failed_at(address: &Address, error: RequestFailed) -> DialFailed {
     match error {
-        NotAsked::Unwelcome(failure) if is_about_token(&failure) => {
+        RequestFailed::AuthRefused(failure) if is_about_token(&failure) => {
             DialFailed::Final(ConnectFailed::Refused(failure.into()))
         }
-        NotAsked::Unwelcome(failure) => attempt(address, failure.to_string()),
-        NotAsked::SameToken(_) => {
+        RequestFailed::AuthRefused(failure) => attempt(address, failure.to_string()),
+        RequestFailed::SameToken(_) => {
             let failure = Failure::new(Code::Unauthenticated, "the token was refused");
             DialFailed::Final(ConnectFailed::Refused(failure.into()))
         }
-        NotAsked::NoToken(failed) => DialFailed::Final(failed.into()),
-        NotAsked::Lost { why, .. } => attempt(address, why),
-        NotAsked::Protocol { what } => attempt(address, what),
+        RequestFailed::NoToken(failed) => DialFailed::Final(failed.into()),
+        RequestFailed::Lost { why, .. } => attempt(address, why),
+        RequestFailed::Protocol { what } => attempt(address, what),
     }
 }

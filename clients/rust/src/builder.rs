@@ -1,4 +1,4 @@
-//! What a client is told before it connects.
+//! Collects a client's settings and connects.
 
 mod environment;
 
@@ -25,7 +25,7 @@ use crate::token::{FailureHandler, TokenFailed, TokenSource};
 use crate::transport::{Dialer, Transport};
 use crate::trust::{Aliases, Trust, Verifier};
 
-/// Collects what a client needs; made by [`Client::builder`](crate::Client::builder).
+/// The settings for a new client. Made by [`Client::builder`](crate::Client::builder).
 #[derive(Clone)]
 pub struct Builder {
     brokers: Vec<String>,
@@ -53,7 +53,7 @@ pub struct Builder {
     near: Option<Arc<dyn Near>>,
 }
 
-/// Who the client is in the handshake.
+/// The client certificate to present in the TLS handshake.
 #[derive(Clone)]
 enum Presented {
     Nobody,
@@ -62,7 +62,7 @@ enum Presented {
 }
 
 impl Client {
-    /// Begins to describe a connection.
+    /// Returns a builder with the default settings.
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
@@ -98,7 +98,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Adds a broker to begin with, `host:port`. More are learned from it; those given stay candidates for good.
+    /// Adds a seed broker, as `host:port`. The client discovers the others from it, and always keeps it as a candidate.
     #[must_use]
     pub fn broker(mut self, address: impl Into<String>) -> Self {
         self.brokers.push(address.into());
@@ -127,22 +127,22 @@ impl Builder {
         self
     }
 
-    /// The namespace in which names are meant. `default` when not called.
+    /// The namespace of the streams and caches that the client names. The default is `default`.
     #[must_use]
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = Some(namespace.into());
         self
     }
 
-    /// One token for good.
+    /// Uses one fixed token, which is never renewed.
     #[must_use]
     pub fn token(mut self, token: impl Into<Arc<str>>) -> Self {
         self.token = Some(TokenSource::fixed(token));
         self
     }
 
-    /// Asks `provider` for a token on first use, again after two thirds of its life, and when a broker refused it.
-    /// A provider's failure is final for the request that needed it. See [`TokenSource`].
+    /// Asks `provider` for a token on first use, after two thirds of the token's life, and when a broker refuses it. If
+    /// the provider fails, so does the request that needed the token. See [`TokenSource`].
     #[must_use]
     pub fn token_provider<F, Fut, E>(mut self, provider: F) -> Self
     where
@@ -154,15 +154,15 @@ impl Builder {
         self
     }
 
-    /// A source that several clients share.
+    /// Uses a token source, which several clients may share.
     #[must_use]
     pub fn token_source(mut self, source: TokenSource) -> Self {
         self.token = Some(source);
         self
     }
 
-    /// Calls `handler` every few seconds while the token cannot be renewed, instead of logging a warning. The client goes on with the
-    /// token that it has; once that expires, requests fail with the code `no_token`.
+    /// Calls `handler` every few seconds while the token cannot be renewed, instead of logging a warning. The client
+    /// keeps using its current token. Once that expires, requests fail with the code `no_token`.
     #[must_use]
     pub fn on_token_failure(
         mut self,
@@ -200,9 +200,8 @@ impl Builder {
         self
     }
 
-    /// Presents the certificate of these PEM files, as [`Builder::client_identity_pem`] does. They are read when
-    /// connecting and again for every connection made later, so that a certificate renewed on disk needs no restart;
-    /// files that cannot be read then leave the certificate as it was.
+    /// Like [`Builder::client_identity_pem`], but from PEM files. They are read again for every connection, so a
+    /// renewed certificate needs no restart. If they become unreadable, the client keeps the previous certificate.
     #[must_use]
     pub fn client_identity_files(
         mut self,
@@ -214,52 +213,51 @@ impl Builder {
         self
     }
 
-    /// The name brokers' certificates must carry. Without it, a certificate must carry the name or IP address that was
-    /// dialled, or the first broker's name; `localhost` also stands for any IP address.
+    /// The name that brokers' certificates must carry. By default, a certificate must carry the dialled name or IP
+    /// address, or the first broker's name. `localhost` is also accepted for any IP address.
     #[must_use]
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
     }
 
-    /// How long one broker may take to be dialled and to accept the token. 10 s when not called.
+    /// The time limit for dialling one broker and authenticating with it. 10 s by default.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long a request, and the acknowledgement of a publish, may take. 30 s when not called.
+    /// How long a request, and the acknowledgement of a publish, may take. 30 s by default.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How a lost connection is sought again.
+    /// How the client retries after it loses a connection.
     #[must_use]
     pub fn reconnect(mut self, policy: ReconnectPolicy) -> Self {
         self.reconnect = policy;
         self
     }
 
-    /// How many connections to keep to a broker; publishers and subscriptions take turns among them. One when
-    /// not called; more help only where one core cannot encrypt enough.
+    /// How many connections to keep to each broker; 1 by default. Publishers and subscriptions are spread across them.
+    /// More only help when one core cannot encrypt fast enough.
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {
         self.connections = connections.max(1);
         self
     }
 
-    /// Bytes of payload that may be published and not answered yet, per connection; more has to wait. 4 MiB when
-    /// not called.
+    /// The limit on unacknowledged payload bytes per connection; 4 MiB by default. Further publishes wait.
     #[must_use]
     pub fn inflight_bytes(mut self, bytes: u32) -> Self {
         self.inflight_bytes = bytes.max(1);
         self
     }
 
-    /// Bytes a subscription may have received and not read; then the broker waits. 4 MiB when not called.
+    /// The limit on unread bytes per subscription; 4 MiB by default. At the limit, the broker pauses delivery.
     #[must_use]
     pub fn subscription_window(mut self, bytes: u32) -> Self {
         self.subscription_window = bytes.max(64 * 1024);
@@ -274,7 +272,7 @@ impl Builder {
         self
     }
 
-    /// Chooses QUIC or TCP. When not called, `FELIX_TRANSPORT` does (`auto`, `quic` or `tcp`), also without
+    /// Chooses QUIC or TCP. The default comes from `FELIX_TRANSPORT` (`auto`, `quic` or `tcp`), even without
     /// [`with_env`](Self::with_env).
     #[must_use]
     pub fn transport(mut self, transport: Transport) -> Self {
@@ -282,16 +280,16 @@ impl Builder {
         self
     }
 
-    /// Sends calls to a broker in this process without a connection; those that belong elsewhere follow its redirects.
-    /// Publishes and subscriptions use connections all the same, which are made when first needed.
+    /// Sends calls directly to a broker in this process, and follows its redirects to other brokers. Publishes and
+    /// subscriptions still use connections, which are opened on first use.
     #[must_use]
     pub fn near(mut self, broker: Arc<dyn Near>) -> Self {
         self.near = Some(broker);
         self
     }
 
-    /// Connects to the first broker that answers and accepts the token. Each is tried once, the next one 250 ms
-    /// after the one before; the reconnect policy is for later losses.
+    /// Connects to the first broker that answers and accepts the token. Brokers are tried once each, 250 ms apart. The
+    /// reconnect policy only applies to connections that are lost later.
     ///
     /// # Errors
     /// [`ConnectFailed`] names every broker that was tried.
@@ -413,14 +411,14 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_configuration_is_taken() {
+    fn a_complete_configuration_is_accepted() {
         let config = builder().config().unwrap();
         assert_eq!(config.namespace.as_str(), "default");
         assert_eq!(config.connections, 1);
     }
 
     #[test]
-    fn what_is_missing_or_misspelt_is_named() {
+    fn the_error_names_the_missing_or_invalid_setting() {
         let refused = |builder: Builder| builder.config().unwrap_err();
         assert_eq!(refused(Builder::default()), BadConfig::NoBroker);
         assert!(

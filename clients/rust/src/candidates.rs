@@ -2,7 +2,7 @@
 
 use crate::address::Address;
 
-/// Addresses in the order of trying. Pure.
+/// Broker addresses in the order in which to try them. Pure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidates {
     order: Vec<Candidate>,
@@ -11,7 +11,7 @@ pub(crate) struct Candidates {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) address: Address,
-    /// Told by a broker, not by the user.
+    /// Discovered from a broker, not configured by the user.
     pub(crate) learned: bool,
 }
 
@@ -42,7 +42,7 @@ impl Candidates {
             .sort_by_key(|candidate| candidate.address == *address);
     }
 
-    /// Replaces what was learned before; what the user gave stays.
+    /// Replaces the discovered addresses and keeps the configured ones.
     pub(crate) fn learn(&mut self, addresses: Vec<Address>) {
         self.order
             .retain(|candidate| !candidate.learned || addresses.contains(&candidate.address));

@@ -1,4 +1,4 @@
-//! The client: what a program holds.
+//! The client handle that applications hold.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,21 +20,21 @@ use crate::line::Line;
 use crate::token::TokenSource;
 use crate::transport::Dialer;
 
-/// A connection to a cluster, in the name of one tenant.
+/// A connection to a cluster, for one tenant.
 ///
-/// Cheap to clone; clones share connections, and the last one to go closes them. [`close`](Self::close) first
-/// waits for what is in flight.
+/// Cheap to clone. Clones share connections, and dropping the last clone closes them. [`close`](Self::close) first
+/// waits for publishes in flight.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
     pub(crate) namespace: Namespace,
 }
 
-/// What all handles of one client share.
+/// The state that all clones of a client share.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) brokers: Arc<Brokers>,
-    /// The line to the broker in this process, once there was one to send.
+    /// The call channel to the broker in this process, opened by the first call.
     pub(crate) near: tokio::sync::Mutex<Option<Line>>,
     pub(crate) routes: Routes,
     slots: AtomicUsize,
@@ -47,7 +47,7 @@ impl Client {
         // With a broker in this process, the first call checks the token.
         if brokers.config.near.is_none() {
             brokers.first().await?;
-            // A client with one token for good does not live long.
+            // A client with a fixed token is short-lived, so it needs no discovery.
             if !brokers.config.token.is_fixed() {
                 tokio::spawn(Brokers::discover(Arc::downgrade(&brokers)));
             }
@@ -58,10 +58,10 @@ impl Client {
         })
     }
 
-    /// The same client for somebody else: it shares this one's connections, and what it asks is asked with tokens of
-    /// `source`. This is for gateways: a broker judges each stream by its own token, so many people can be served over
-    /// few connections. Its publishes and cache calls are [forwarded](crate::Builder::forward).
-    /// Closing or dropping it ends what is its own and no connection.
+    /// Returns a client that shares this one's connections but authenticates with tokens from `source`. Brokers
+    /// authorise each stream by its own token, so a gateway can serve many users over few connections. The new client's
+    /// publishes and cache calls are [forwarded](crate::Builder::forward). Closing or dropping it ends its own streams
+    /// and leaves the connections open.
     ///
     /// # Errors
     /// [`ConnectFailed`] when the broker does not accept the token, or cannot be reached.
@@ -74,10 +74,10 @@ impl Client {
         })
     }
 
-    /// The same client for names in another namespace.
+    /// Returns a clone of this client that uses another namespace.
     ///
     /// # Errors
-    /// When no namespace can have this name.
+    /// When the namespace name is invalid.
     pub fn in_namespace(&self, namespace: &str) -> Result<Self, BadConfig> {
         let namespace = Namespace::new(namespace).map_err(|why| BadConfig::Name {
             what: "namespace",
@@ -99,8 +99,8 @@ impl Client {
             .map(|address| address.to_string())
     }
 
-    /// Waits until every publish in flight is answered (30 s at most), and closes all connections. Whatever is
-    /// asked of the client afterwards fails; subscriptions end.
+    /// Waits up to 30 s for publishes in flight, then closes all connections. Subscriptions end, and later requests
+    /// fail.
     pub async fn close(&self) {
         let drained = async {
             for pipe in self.inner.brokers.pipes() {
@@ -108,10 +108,10 @@ impl Client {
             }
         };
         if timeout(CLOSE_TIMEOUT, drained).await.is_err() {
-            tracing::warn!("closing with publishes that are not answered");
+            tracing::warn!("closing with unanswered publishes");
         }
         self.inner.brokers.close();
-        let _ = timeout(GOODBYE_TIMEOUT, self.inner.brokers.said_goodbye()).await;
+        let _ = timeout(GOODBYE_TIMEOUT, self.inner.brokers.wait_closed()).await;
     }
 
     /// The full name of a stream to publish to.
@@ -124,7 +124,7 @@ impl Client {
         Ok(Names::new(tenant, self.namespace.as_str(), stream)?)
     }
 
-    /// The full name of a stream or cache to ask about. An invalid name is not found.
+    /// The full name of a stream or cache for a call. An invalid name gives `not_found`.
     pub(crate) fn named(&self, name: &str) -> Result<Names, CallFailed> {
         self.target(name).map_err(|why| {
             let failure = Failure::new(Code::NotFound, format!("no such stream: {why}"));
@@ -132,7 +132,7 @@ impl Client {
         })
     }
 
-    /// Sends a message that may be repeated to a broker with these features, and returns its answer.
+    /// Sends a retryable message and returns its answer. The broker must have `features`.
     pub(crate) async fn query(
         &self,
         request: impl Into<Message>,

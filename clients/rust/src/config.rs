@@ -1,4 +1,4 @@
-//! The settings of a connected client, and the errors of making them.
+//! The settings of a connected client, and configuration errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::credentials_file::WatchedFile;
 use crate::in_process::Near;
 use crate::token::TokenSource;
 
-/// What every part of a client reads.
+/// The validated settings that all parts of a client share.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) brokers: Vec<Address>,
@@ -30,12 +30,12 @@ pub(crate) struct Config {
     pub(crate) connections: usize,
     pub(crate) inflight_bytes: u32,
     pub(crate) forward: bool,
-    /// The entry broker of calls, where it is in this process.
+    /// The broker in this process, if any. Calls go to it first.
     pub(crate) near: Option<Arc<dyn Near>>,
 }
 
 impl Config {
-    /// How long to wait for a better broker than the entry broker, before going on without it.
+    /// How long to try a leader or a second broker before falling back to the entry broker.
     pub(crate) fn detour_timeout(&self) -> Duration {
         (self.request_timeout / 8).min(Duration::from_secs(2))
     }
@@ -51,48 +51,48 @@ pub enum BadConfig {
     /// An address is not `host:port`.
     #[error("{address:?} is not an address of the form host:port")]
     Address {
-        /// As it was given.
+        /// The invalid address.
         address: String,
     },
-    /// A tenant or namespace that cannot exist.
-    #[error("{what} {name:?} is not a name: {why}")]
+    /// The tenant or namespace name is invalid.
+    #[error("{what} {name:?} is not a valid name: {why}")]
     Name {
         /// `tenant` or `namespace`.
         what: &'static str,
-        /// As it was given.
+        /// The invalid name.
         name: String,
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
     /// Neither a token nor a provider was given.
     #[error("pass a token, or a provider to fetch one")]
     NoToken,
     /// The certificates to trust could not be read.
-    #[error("no certificates from {source_name}: {why}")]
+    #[error("cannot load certificates from {source_name}: {why}")]
     Certificates {
-        /// Where they should have come from.
+        /// The file or other source of the certificates.
         source_name: String,
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
     /// The certificate to present, or its key, could not be read.
-    #[error("no client certificate from {source_name}: {why}")]
+    #[error("cannot load the client certificate from {source_name}: {why}")]
     Identity {
-        /// Where it should have come from.
+        /// The file or other source of the certificate.
         source_name: String,
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
     /// The TLS library refused the configuration.
     #[error("TLS: {why}")]
     Tls {
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
     /// The environment or the `felixctl` context is incomplete or cannot be read.
     #[error("{why}")]
     Environment {
-        /// What is wrong, and what to do.
+        /// The problem and how to fix it.
         why: String,
     },
 }

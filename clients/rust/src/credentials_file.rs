@@ -11,7 +11,7 @@ use crate::address::Address;
 use crate::config::BadConfig;
 use crate::{text, tls};
 
-/// The key that marks a file as ours, and the version of its format.
+/// The TOML key that marks a credentials file, and the format version.
 const MARK: (&str, i64) = ("felix_credentials", 1);
 
 /// The contents of a credentials file. `Debug` hides the key.
@@ -226,7 +226,7 @@ impl WatchedFile {
         Ok(Self { path, last_valid })
     }
 
-    /// Reads the file again. One that is half written, or gone, changes nothing.
+    /// Reads the file again. If it is missing or half written, returns the last valid contents.
     pub(crate) fn current(&self) -> CredentialsFile {
         match CredentialsFile::read(&self.path) {
             Ok(file) => *self.last_valid.lock() = file,
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_client_takes_a_new_file_and_ignores_a_damaged_one() {
+    fn a_running_client_reloads_a_new_file_and_ignores_a_damaged_one() {
         let directory = tempfile::tempdir().unwrap();
         let (path, renewed) = (directory.path().join("worker.felix"), sample());
         std::fs::write(&path, sample().to_text()).unwrap();

@@ -1,7 +1,7 @@
-//! Why something did not work, and whether trying again can help.
+//! The client's errors, and whether a retry can help.
 //!
-//! Each operation has its own enum; all of them answer `code()` (a stable word, for programs and exit codes) and
-//! `retry()` (a [`Retry`], for loops). [`enum@Error`] holds any of them.
+//! Each operation has its own enum, and [`enum@Error`] holds any of them. All have `code()`, a stable string for
+//! programs and exit codes, and `retry()`, a [`Retry`] for retry loops.
 
 mod readings;
 
@@ -14,7 +14,7 @@ pub use self::readings::{CacheFailed, CommitFailed, SettleFailed};
 use crate::config::BadConfig;
 use crate::token::TokenFailed;
 
-/// What trying again may do. The names are those of the wire.
+/// Whether a failed request may be retried. The names match the wire protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retry {
@@ -26,33 +26,32 @@ pub enum Retry {
     Redirect,
     /// It may have been applied: trying again may do it twice.
     OutcomeUnknown,
-    /// It will never work like this.
+    /// Retrying the same request will not help.
     Fatal,
 }
 
 impl Retry {
-    /// Whether the same request may simply be sent again without doing anything twice.
+    /// Whether the request can be retried without the risk of applying it twice.
     #[must_use]
     pub fn is_safe(self) -> bool {
         matches!(self, Self::Retry | Self::RetryAfter(_) | Self::Redirect)
     }
 }
 
-/// A broker's refusal: nothing this client decided.
+/// An error that a broker returned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}{}", Because(reason.as_deref()))]
 #[non_exhaustive]
 pub struct Refused {
-    /// The code of the protocol, for example `not_found`. A code this client does not know is kept as it came.
+    /// The protocol's error code, for example `not_found`. Unknown codes are passed through.
     pub code: String,
-    /// For people; never to be parsed.
+    /// A human-readable explanation. Do not parse it.
     pub message: String,
-    /// The class the broker gave, or the code's own.
+    /// The retry class from the broker, or else the default for the code.
     pub retry: Retry,
-    /// A finer word under the code, for example `moving` under `shard_unavailable`.
+    /// A more specific cause, for example `moving` for `shard_unavailable`.
     pub reason: Option<String>,
-    /// The number that the reason is about: the current version under `version_mismatch`, the next offset under
-    /// `offset_mismatch`.
+    /// The current version for `version_mismatch`, or the next offset for `offset_mismatch`.
     pub number: Option<u64>,
 }
 
@@ -100,28 +99,28 @@ impl fmt::Display for Because<'_> {
     }
 }
 
-/// One broker that was tried, and what happened there.
+/// A failed attempt to connect to one broker.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{broker}: {why}")]
 #[non_exhaustive]
 pub struct Attempt {
     /// The address as it was configured or learned.
     pub broker: String,
-    /// For people.
+    /// A human-readable explanation.
     pub why: String,
-    /// What the broker says of the certificate of this client, if that is what it is about.
+    /// Set if the broker rejected the client's certificate.
     pub certificate: Option<CertificateRefused>,
 }
 
-/// What a broker says of the certificate a client presents.
+/// Why a broker rejected the client's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateRefused {
-    /// It demands one, and none was presented.
-    #[error("demands a client certificate, and this client presents none")]
+    /// The broker requires a certificate, and the client presented none.
+    #[error("requires a client certificate, but this client has none")]
     Missing,
-    /// It does not take the one that was presented.
-    #[error("does not take this client's certificate: {0}")]
+    /// The broker does not accept the certificate that the client presented.
+    #[error("rejected this client's certificate: {0}")]
     Unfit(&'static str),
 }
 
@@ -132,26 +131,26 @@ pub enum ConnectFailed {
     /// The configuration cannot work.
     #[error(transparent)]
     Config(#[from] BadConfig),
-    /// No broker could be reached, or those that were are leaving.
+    /// Every broker was unreachable or shutting down.
     #[error("no broker answered ({})", List(attempts))]
     NoBroker {
-        /// In the order of trying.
+        /// The attempts, in the order in which they failed.
         attempts: Vec<Attempt>,
     },
-    /// A broker was reached and did not take this client's certificate, or the lack of one; no other took it either.
+    /// A broker rejected the client's certificate or required one, and no other broker accepted the client.
     #[error(
         "broker {broker} {why}; present one that was signed by an authority the broker trusts (its tls_client_ca)"
     )]
     Certificate {
         /// The address as it was configured or learned.
         broker: String,
-        /// What it says.
+        /// The broker's reason.
         why: CertificateRefused,
     },
-    /// A broker looked at the token and said no.
+    /// A broker refused the token.
     #[error("the token was refused: {0}")]
     Refused(Refused),
-    /// There was no token to show.
+    /// The token source could not supply a token.
     #[error(transparent)]
     Token(#[from] TokenFailed),
     /// [`close`](crate::Client::close) was called.
@@ -171,7 +170,7 @@ impl fmt::Display for List<'_> {
     }
 }
 
-/// Why a request was not answered with what it asked for.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallFailed {
@@ -181,21 +180,21 @@ pub enum CallFailed {
     /// The connection was lost before anything was sent.
     #[error("not sent: {why}")]
     NotSent {
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
-    /// The broker said no.
+    /// The broker refused the request.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// It was sent, and then the connection was lost or time ran out.
     #[error("sent, but the answer never came: {why}")]
     Unanswered {
-        /// For people.
+        /// A human-readable explanation.
         why: String,
         /// Whether the request changes anything. If not, it may be sent again.
         changes: bool,
     },
-    /// The broker does not offer what this needs. Nothing was sent.
+    /// The broker lacks a feature that the request needs. Nothing was sent.
     #[error("this broker does not support {feature}")]
     Unsupported {
         /// The feature's or extension's name in the protocol.
@@ -204,7 +203,7 @@ pub enum CallFailed {
     /// The broker answered something the protocol does not allow here.
     #[error("the broker broke the protocol: {what}")]
     Protocol {
-        /// For people.
+        /// A human-readable explanation.
         what: String,
     },
 }
@@ -213,8 +212,8 @@ pub enum CallFailed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishFailed {
-    /// Larger than a frame can carry. Nothing was sent.
-    #[error("{bytes} bytes do not fit a frame of at most {limit}")]
+    /// The batch is larger than a frame can carry. Nothing was sent.
+    #[error("the publish is {bytes} bytes, but a frame holds at most {limit}")]
     TooLarge {
         /// Bytes of the whole frame.
         bytes: usize,
@@ -224,12 +223,12 @@ pub enum PublishFailed {
     /// A name, key or header that cannot be written on the wire. Nothing was sent.
     #[error("{what} cannot be sent: {why}")]
     Malformed {
-        /// Which part.
+        /// The invalid part.
         what: &'static str,
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
-    /// A conditional publish found another end of the shard. Nothing was appended.
+    /// The shard's next offset is not the one that a conditional publish expected. Nothing was appended.
     #[error("the shard's next offset is {next}, not {expected}")]
     OffsetMismatch {
         /// The shard's next offset (exclusive end) at that moment.
@@ -237,18 +236,19 @@ pub enum PublishFailed {
         /// The offset that was expected.
         expected: u64,
     },
-    /// The idempotent producer cannot go on: its place in the sequence is lost. Earlier acknowledgements stand.
+    /// The idempotent producer lost its place in the sequence and cannot continue. Acknowledged batches stay in the
+    /// log.
     #[error("the idempotent producer ended: {why}")]
     ProducerEnded {
-        /// For people.
+        /// A human-readable explanation.
         why: String,
     },
-    /// As any request.
+    /// A failure that any request can have.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }
 
-/// Why reading could not begin or go on.
+/// Why a read could not start or continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadFailed {
@@ -272,7 +272,7 @@ pub enum ReadFailed {
     /// [`stop_on_reset`](crate::Subscribe::stop_on_reset).
     #[error("the log was {cause}, so offset {from} is no longer valid; resume at offset {at}")]
     Reset {
-        /// What happened to the log.
+        /// Whether the log was truncated or recreated.
         cause: crate::ResetCause,
         /// The offset that was asked for.
         from: u64,
@@ -282,12 +282,12 @@ pub enum ReadFailed {
     /// The broker ended a running subscription.
     #[error("the subscription was ended: {0}")]
     Ended(Refused),
-    /// As any request.
+    /// A failure that any request can have.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }
 
-/// Anything this crate reports.
+/// Any error of this crate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -315,7 +315,7 @@ pub enum Error {
 }
 
 impl ConnectFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -343,8 +343,8 @@ impl ConnectFailed {
         }
     }
 
-    /// What it comes to that none of these brokers took the client.
-    pub(crate) fn nowhere(attempts: Vec<Attempt>) -> Self {
+    /// The error to report when none of these brokers accepted the client.
+    pub(crate) fn from_attempts(attempts: Vec<Attempt>) -> Self {
         let about_certificate = attempts
             .iter()
             .find_map(|attempt| Some((attempt.broker.clone(), attempt.certificate?)));
@@ -354,15 +354,14 @@ impl ConnectFailed {
         }
     }
 
-    /// Whether it is about brokers and may be otherwise a moment later, without anybody doing anything here: one may come
-    /// back, and a certificate may be renewed on disk.
-    pub(crate) const fn may_pass(&self) -> bool {
+    /// Whether the failure may clear up by itself: a broker may come back, or a certificate may be renewed on disk.
+    pub(crate) const fn is_transient(&self) -> bool {
         matches!(self, Self::NoBroker { .. } | Self::Certificate { .. })
     }
 }
 
 impl CallFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -389,7 +388,7 @@ impl CallFailed {
 }
 
 impl PublishFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -415,7 +414,7 @@ impl PublishFailed {
 }
 
 impl ReadFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -439,7 +438,7 @@ impl ReadFailed {
 }
 
 impl Error {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -538,22 +537,22 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_wants_another_certificate_is_told_apart_from_one_that_is_away() {
+    fn a_rejected_certificate_and_an_unreachable_broker_have_different_codes() {
         let attempt = |certificate| Attempt {
             broker: "a:1".to_owned(),
             why: "lost".to_owned(),
             certificate,
         };
-        let away = ConnectFailed::nowhere(vec![attempt(None)]);
+        let away = ConnectFailed::from_attempts(vec![attempt(None)]);
         assert_eq!((away.code(), away.retry()), ("unreachable", Retry::Retry));
         let wanted = [attempt(None), attempt(Some(CertificateRefused::Missing))];
-        let wanted = ConnectFailed::nowhere(wanted.into());
+        let wanted = ConnectFailed::from_attempts(wanted.into());
         assert_eq!(
             (wanted.code(), wanted.retry()),
             ("certificate_required", Retry::Fatal)
         );
         let expired = CertificateRefused::Unfit("it has expired");
-        let refused = ConnectFailed::nowhere(vec![attempt(Some(expired))]);
+        let refused = ConnectFailed::from_attempts(vec![attempt(Some(expired))]);
         assert_eq!(refused.code(), "certificate_refused");
         assert!(refused.to_string().contains("tls_client_ca"), "{refused}");
     }

@@ -1,11 +1,11 @@
-//! One attempt that many wait for.
+//! Runs one attempt whose result many callers share (single flight).
 
 use std::future::Future;
 
 use tokio::sync::watch;
 
-/// Work that runs in a task of its own and whose result everybody who joined receives. Nobody's cancellation
-/// ends it, so a caller that polls with short deadlines still makes progress.
+/// Work that runs in its own task and gives its result to every waiter. Cancelling a waiter does not cancel the work,
+/// so a caller that polls with short deadlines still makes progress.
 #[derive(Debug)]
 pub(crate) struct Flight<T>(watch::Receiver<Option<T>>);
 
@@ -16,7 +16,7 @@ impl<T> Clone for Flight<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Flight<T> {
-    /// Begins the work.
+    /// Spawns the work.
     pub(crate) fn launch(work: impl Future<Output = T> + Send + 'static) -> Self {
         let (landing, flight) = watch::channel(None);
         tokio::spawn(async move {
@@ -33,7 +33,7 @@ impl<T: Clone + Send + Sync + 'static> Flight<T> {
     }
 }
 
-/// Does something when the scope ends, however it ends: a flight that panicked must not be joined for ever.
+/// Runs a closure on drop, even after a panic. Owners use it to remove a flight, so later callers start a new one.
 pub(crate) struct Finally<F: FnMut()>(pub(crate) F);
 
 impl<F: FnMut()> Drop for Finally<F> {
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_work_goes_on_when_those_who_wait_give_up() {
+    async fn the_work_continues_when_a_waiter_is_cancelled() {
         let go = Arc::new(Notify::new());
         let flight = Flight::launch({
             let go = Arc::clone(&go);

@@ -1,5 +1,4 @@
-//! Frames off a stream: taken out of the received datagram where they lie in one piece, put together once where
-//! they do not.
+//! Reads frames from a stream. A payload that arrives in one chunk is not copied; others are copied once.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,13 +13,13 @@ use felix_wire::message::{Message, MessageRefused};
 use crate::limits::{CHUNKS_PER_READ, FRAME_FIRST_BYTES};
 use crate::transport::{RecvStream, StreamLost};
 
-/// Why no further frame comes off a stream.
+/// Why no more frames can be read from a stream.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum FramesEnded {
-    /// What came is no frame, or one that is not allowed here.
+    /// The bytes are not a frame, or the frame is not allowed here.
     #[error("{0}")]
     Refused(#[from] FrameRefused),
-    /// The message in it cannot be read.
+    /// The frame's message cannot be decoded.
     #[error("{0}")]
     Message(#[from] MessageRefused),
     /// The stream ended inside a payload.
@@ -39,7 +38,7 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// `extensions` says whether frames of our own extensions may come.
+    /// `extensions` says whether extension frames are allowed.
     pub(crate) fn new(stream: RecvStream, extensions: bool) -> Self {
         Self {
             stream,
@@ -50,12 +49,12 @@ impl Frames {
         }
     }
 
-    /// Allows frames of our own extensions from here on.
+    /// Allows extension frames from now on.
     pub(crate) fn allow_extensions(&mut self) {
         self.assembler.extensions = true;
     }
 
-    /// The next frame; `None` when the stream ended between two. Nothing is lost when the caller stops polling.
+    /// The next frame, or `None` if the stream ended between frames. Cancel-safe.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -109,7 +108,7 @@ impl Frames {
     }
 }
 
-/// Chunks in, frames out. Holds what was received and at most one frame's worth beyond it.
+/// Assembles chunks into frames. Holds the received chunks and at most one partial frame.
 #[derive(Debug, Default)]
 struct Assembler {
     extensions: bool,
@@ -128,7 +127,7 @@ struct PartialHeader {
 struct Body {
     head: Head,
     length: usize,
-    /// Parts so far, when the payload does not lie in one chunk.
+    /// The bytes so far, when the payload spans several chunks.
     parts: BytesMut,
 }
 
@@ -138,7 +137,7 @@ enum Head {
     Extension(ExtensionHead),
 }
 
-/// The header of a frame of ours, behind its magic.
+/// The header of an extension frame, without its magic bytes.
 #[derive(Clone, Copy, Debug)]
 struct ExtensionHead {
     kind: u16,
@@ -190,7 +189,7 @@ impl Assembler {
         }))
     }
 
-    /// A stream that ends before or inside a header ended cleanly, as far as the protocol is concerned.
+    /// The protocol treats a stream that ends before or inside a header as cleanly ended.
     fn is_inside_payload(&self) -> bool {
         self.body.is_some()
     }
@@ -235,7 +234,7 @@ impl PartialHeader {
         Header::decode(bytes).map(|header| Some(Head::Published(header)))
     }
 
-    /// Both kinds of header begin with four bytes of magic; only then is known how long it is.
+    /// The number of header bytes needed. The first four, the magic, determine the header's length.
     fn wanted(&self) -> usize {
         match self.have {
             0..4 => frame::MAGIC.len(),
@@ -357,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_alone_takes_no_memory_and_too_long_a_frame_is_refused() {
+    fn a_declared_length_is_not_allocated_up_front_and_an_oversized_one_is_refused() {
         let header = |length| {
             Bytes::copy_from_slice(
                 &Header {
@@ -382,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_extensions_come_only_where_they_were_agreed_upon() {
+    fn extension_frames_are_accepted_only_when_negotiated() {
         let sent = ExtensionFrame {
             kind: 1,
             flags: 2,

@@ -13,11 +13,11 @@ use rustls::sign::CertifiedKey;
 use crate::config::BadConfig;
 use crate::tls::plain_pem;
 
-/// A chain and its key, as they are shown in the next handshake.
+/// The certificate chain and key for the next handshake.
 #[derive(Debug)]
 pub(crate) struct ClientIdentity {
     shown: RwLock<Arc<CertifiedKey>>,
-    /// Where a newer one may be.
+    /// The files to reload them from, if any.
     files: Option<Files>,
 }
 
@@ -28,7 +28,7 @@ struct Files {
 }
 
 impl ClientIdentity {
-    /// One identity for good.
+    /// A fixed identity that is never reloaded.
     pub(crate) fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, BadConfig> {
         let shown = certified(chain, key, "the PEM given")?;
         Ok(Self {
@@ -37,7 +37,7 @@ impl ClientIdentity {
         })
     }
 
-    /// Whatever the files hold when a handshake begins. They must hold a good identity now.
+    /// An identity that is reloaded for each handshake. The files must be valid now.
     pub(crate) fn from_files(chain: PathBuf, key: PathBuf) -> Result<Self, BadConfig> {
         let files = Files { chain, key };
         Ok(Self {
@@ -46,13 +46,13 @@ impl ClientIdentity {
         })
     }
 
-    /// What is shown now, after a look at the files. A pair that is half written, or gone, changes nothing.
-    fn look(&self) -> Arc<CertifiedKey> {
+    /// Reloads the files and returns the identity. If they are missing or half written, returns the previous one.
+    fn reload(&self) -> Arc<CertifiedKey> {
         if let Some(files) = &self.files {
             match files.read() {
                 Ok(read) => *self.shown.write() = read,
                 Err(error) => {
-                    tracing::warn!(%error, "the client certificate on disk is not usable; the one read before is shown");
+                    tracing::warn!(%error, "the client certificate on disk is not usable; using the previous one");
                 }
             }
         }
@@ -72,7 +72,7 @@ impl Files {
 
 impl ResolvesClientCert for ClientIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.look())
+        Some(self.reload())
     }
 
     fn has_certs(&self) -> bool {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_whose_key_is_another_ones_is_refused() {
+    fn a_chain_with_the_wrong_key_is_refused() {
         let ((chain, key), (_, other)) = (made(), made());
         ClientIdentity::from_pem(chain.as_bytes(), key.as_bytes()).unwrap();
         for (chain, key) in [(&chain, &other), (&key, &key), (&chain, &chain)] {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_renewed_on_disk_is_shown_next_and_what_is_half_written_is_not() {
+    fn a_renewed_certificate_is_loaded_and_a_half_written_one_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let (chain_file, key_file) = (directory.path().join("chain"), directory.path().join("key"));
         let write = |(chain, key): &(String, String)| {
@@ -135,12 +135,12 @@ mod tests {
         let (first, second) = (made(), made());
         write(&first);
         let identity = ClientIdentity::from_files(chain_file.clone(), key_file.clone()).unwrap();
-        let shown = identity.look();
+        let shown = identity.reload();
         write(&second);
-        let renewed = identity.look();
+        let renewed = identity.reload();
         assert_ne!(shown.cert, renewed.cert);
         std::fs::write(&chain_file, &first.0).unwrap();
-        assert_eq!(identity.look().cert, renewed.cert);
+        assert_eq!(identity.reload().cert, renewed.cert);
         let missing =
             ClientIdentity::from_files(directory.path().join("no"), key_file).unwrap_err();
         assert!(missing.to_string().contains("/no"), "{missing}");

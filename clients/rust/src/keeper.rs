@@ -1,8 +1,8 @@
-//! Keeps what is open on a connection open while tokens come and go.
+//! Renews tokens on a connection, so that its streams outlive them.
 //!
-//! A broker that serves the `reauth` extension says on one stream, before it happens, that a token runs out, and takes the
-//! next one for everything that was opened with it. One task per connection hears that and asks the token source. With
-//! another broker there is nothing to keep: what ends is begun again.
+//! A broker with the `reauth` extension warns before a token expires, and accepts a new one for all streams that were
+//! opened with it. One task per connection reads these warnings and asks the token source. With other brokers, streams
+//! end when their token expires and are reopened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,20 +16,20 @@ use tokio::time::{Instant, sleep};
 
 use crate::frames::Frames;
 use crate::limits::TOKEN_RETRY_MS;
-use crate::session::{KEEPS, NotAsked, Opened, is_about_token, open};
+use crate::session::{Opened, RequestFailed, TOKEN_RENEWALS, is_about_token, open};
 use crate::token::TokenSource;
 use crate::transport::{Connection, SendStream};
 
-/// A stream that was kept this long was a good one.
+/// A renewal stream that lasted this long counts as having worked.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Begins to keep a connection. Ends with it, or when the handle says so.
+/// Starts the renewal task. It ends with the connection, or when the handle aborts it.
 pub(crate) fn start(
     connection: Connection,
     tenant: String,
     source: TokenSource,
 ) -> Option<AbortHandle> {
-    // One token for good has no next one.
+    // A fixed token cannot be renewed.
     if source.is_fixed() {
         return None;
     }
@@ -47,19 +47,19 @@ struct Keeper {
     source: TokenSource,
 }
 
-/// Why a stream is not kept any more.
+/// Why the renewal stream ended.
 enum Ended {
     /// Another stream may be opened.
     Lost,
     /// The broker ended it because of its token.
     Refused,
-    /// The broker does not do this.
+    /// The broker lacks the `reauth` extension.
     Unknown,
 }
 
 impl Keeper {
     async fn run(self) {
-        // Another token is tried at once, but not one after the other.
+        // After a refusal, try a new token at once. Pause after two refusals in quick succession.
         let mut refused = false;
         while !self.connection.is_closed() {
             let began = Instant::now();
@@ -82,10 +82,10 @@ impl Keeper {
         let Ok(token) = self.source.token().await else {
             return Ended::Lost;
         };
-        let auth = KEEPS.auth(&self.tenant, &token);
+        let auth = TOKEN_RENEWALS.auth(&self.tenant, &token);
         let opened = match open(&self.connection, auth).await {
             Ok(opened) => opened,
-            Err(NotAsked::Unwelcome(failure)) if is_about_token(&failure) => {
+            Err(RequestFailed::AuthRefused(failure)) if is_about_token(&failure) => {
                 self.source.invalidate(&token);
                 return Ended::Lost;
             }
@@ -100,32 +100,32 @@ impl Keeper {
             ..
         } = opened;
         loop {
-            match heard(&mut frames).await {
-                Some(Heard::Expiring { identity }) => {
+            match read_notice(&mut frames).await {
+                Some(Notice::Expiring { identity }) => {
                     if self.renew(identity, &mut send, &mut frames).await.is_none() {
                         return Ended::Lost;
                     }
                 }
-                // An answer to something that was given up.
-                Some(Heard::Renewed | Heard::Refused(_)) => {}
-                Some(Heard::Over(failure)) if is_about_token(&failure) => {
-                    // Whoever was revoked learns it from his token source now, and not at his next request.
+                // A late answer to an abandoned renewal.
+                Some(Notice::Renewed | Notice::Refused(_)) => {}
+                Some(Notice::Over(failure)) if is_about_token(&failure) => {
+                    // Asking the token source again reveals a revocation now, not at the next request.
                     self.source.invalidate(&token);
                     return Ended::Refused;
                 }
-                Some(Heard::Over(_)) | None => return Ended::Lost,
+                Some(Notice::Over(_)) | None => return Ended::Lost,
             }
         }
     }
 
-    /// Brings the next token for an identity. `None` when the stream is lost.
+    /// Sends a new token for an identity. Returns `None` if the stream is lost.
     async fn renew(&self, identity: u64, send: &mut SendStream, frames: &mut Frames) -> Option<()> {
         let mut also: Vec<u64> = vec![identity];
         let mut refused: Option<Arc<str>> = None;
         while let Some(identity) = also.pop() {
             let token = match self.source.token().await {
                 Ok(token) if refused.as_ref() != Some(&token) => token,
-                // Without a token the identity ends, and what was open under it begins again when there is one.
+                // Without a token the identity expires. Its streams are reopened once there is a new token.
                 Ok(_) | Err(_) => continue,
             };
             let renew = Renew {
@@ -134,10 +134,10 @@ impl Keeper {
             };
             send.write_all(&mut [renew.encode(identity)?]).await.ok()?;
             loop {
-                match heard(frames).await? {
-                    Heard::Renewed => break,
-                    Heard::Refused(failure) => {
-                        tracing::debug!(%failure, "a token was not taken for what is open");
+                match read_notice(frames).await? {
+                    Notice::Renewed => break,
+                    Notice::Refused(failure) => {
+                        tracing::debug!(%failure, "the broker refused the renewed token");
                         if refused.is_none() && is_about_token(&failure.failure) {
                             self.source.invalidate(&token);
                             refused = Some(token);
@@ -145,8 +145,8 @@ impl Keeper {
                         }
                         break;
                     }
-                    Heard::Expiring { identity } => also.push(identity),
-                    Heard::Over(_) => return None,
+                    Notice::Expiring { identity } => also.push(identity),
+                    Notice::Over(_) => return None,
                 }
             }
         }
@@ -154,8 +154,8 @@ impl Keeper {
     }
 }
 
-/// What a broker says on such a stream.
-enum Heard {
+/// A message from the broker on the renewal stream.
+enum Notice {
     Expiring {
         identity: u64,
     },
@@ -165,27 +165,27 @@ enum Heard {
     Over(Failure),
 }
 
-/// The next thing that is said; `None` when nothing more is.
-async fn heard(frames: &mut Frames) -> Option<Heard> {
+/// Reads the next notice, or `None` at the end of the stream.
+async fn read_notice(frames: &mut Frames) -> Option<Notice> {
     let granted: Extensions = [Extension::Reauth].into_iter().collect();
     loop {
         let frame = match frames.frame().await.ok()?? {
             Incoming::Extension(frame) => frame,
             Incoming::Published(frame) => {
                 let said = Message::decode(&frame.payload);
-                tracing::debug!(?said, "the broker ends the stream that keeps tokens");
+                tracing::debug!(?said, "the broker ended the token renewal stream");
                 return match said {
-                    Ok(Message::Error(failure)) => Some(Heard::Over(failure)),
+                    Ok(Message::Error(failure)) => Some(Notice::Over(failure)),
                     _ => None,
                 };
             }
         };
         let identity = frame.correlation;
         match frame.answer(granted) {
-            Ok(Answer::Expiring(_)) => return Some(Heard::Expiring { identity }),
-            Ok(Answer::Renewed(_)) => return Some(Heard::Renewed),
-            Ok(Answer::Refused(refused)) => return Some(Heard::Refused(refused)),
-            // Nothing else is asked for here.
+            Ok(Answer::Expiring(_)) => return Some(Notice::Expiring { identity }),
+            Ok(Answer::Renewed(_)) => return Some(Notice::Renewed),
+            Ok(Answer::Refused(refused)) => return Some(Notice::Refused(refused)),
+            // This stream makes no other requests, so other frames are ignored.
             Ok(_) | Err(_) => {}
         }
     }

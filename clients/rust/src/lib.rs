@@ -1,13 +1,13 @@
-//! The Rust client: publishing to streams and reading them over QUIC or TCP, on which everything else of ours is built.
+//! The Rust client for Felix, over QUIC or TCP. The other clients and tools are built on it.
 //!
-//! What lives here: connections and how they are found again, authentication of every stream, publishing (plain,
-//! conditional, idempotent), subscriptions that go on after a loss, the other readings of the log (caches, counters,
-//! watches, consumer groups, commits, scheduled records), and the questions one can ask a broker. What never does: creating and deleting streams, tenants and rights (that is the control plane's HTTP interface),
-//! and metrics.
+//! It handles connections, reconnection and authentication. It offers publishing (plain, conditional and idempotent),
+//! subscriptions that resume after a lost connection, caches, counters, watches, consumer groups, commits, scheduled
+//! records and broker queries. It has no metrics, and does not manage streams, tenants or permissions: use the control
+//! plane's HTTP API for that.
 //!
-//! Begin with [`connect`] or [`Client::builder`]; then [`Client::publish`] and [`Client::subscribe`]. Inside, read `publish/pipe.rs`
-//! for the way out, `calls/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
-//! when a connection is lost.
+//! Begin with [`connect`] or [`Client::builder`], then [`Client::publish`] and [`Client::subscribe`]. In the source,
+//! read `publish/pipe.rs` for publishing, `calls/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for
+//! receiving, and `brokers.rs` for reconnection.
 //!
 //! ```no_run
 #![doc = include_str!("../examples/quickstart.rs")]

@@ -19,24 +19,24 @@ use crate::frames::Frames;
 use crate::in_process::NearCall;
 use crate::limits::{ANSWERS_PER_TURN_MIN, CALL_BYTES, CALLS_UNANSWERED};
 use crate::publish::Outbox;
-use crate::session::{NotAsked, Opened, ran_out};
+use crate::session::{Opened, RequestFailed, is_token_expired};
 use crate::token::TokenUsed;
 use crate::transport::SendStream;
 
-/// A way for calls. Clones share it.
+/// A channel for calls to one broker. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) enum Line {
-    /// A stream; it ends with its connection.
+    /// A stream on a connection. It ends with the connection.
     Stream(Arc<Shared>),
-    /// Into a broker of this process.
+    /// A channel to a broker in this process.
     Near(Arc<InProcessLine>),
 }
 
-/// The way into a broker of this process.
+/// The call channel to a broker in this process.
 #[derive(Debug)]
 pub(crate) struct InProcessLine {
     calls: mpsc::Sender<NearCall>,
-    /// The token ran out.
+    /// The token expired, or the client was closed.
     over: AtomicBool,
     key: TokenUsed,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     wake: Notify,
     /// `next_deadline` moved forward, or the stream is lost.
     wake_timer: Notify,
-    /// Calls that may be unanswered, and the bytes of their frames.
+    /// Limit the number of unanswered calls (`window`) and their total bytes (`room`).
     window: Arc<Semaphore>,
     room: Arc<Semaphore>,
 }
@@ -81,7 +81,7 @@ impl Hasher for CorrelationHasher {
     }
 }
 
-/// A call that is not answered yet. Its room is free as soon as it is, whether or not anybody has looked at the answer.
+/// An unanswered call. Its permits are freed when the answer arrives, even if the caller has not read it.
 #[derive(Debug)]
 struct Pending {
     answer: oneshot::Sender<Result<Reply, Refused>>,
@@ -90,7 +90,7 @@ struct Pending {
     _room: OwnedSemaphorePermit,
 }
 
-/// A call on its way. Forgotten when it is dropped.
+/// A call in flight. Dropping it discards the answer.
 #[derive(Debug)]
 pub(crate) struct Sent {
     over: Over,
@@ -108,7 +108,7 @@ enum Over {
 
 impl Sent {
     /// Waits for the answer. Returns `None` at the call's deadline.
-    pub(crate) async fn answer(&mut self) -> Result<Option<Result<Reply, Refused>>, NotAsked> {
+    pub(crate) async fn answer(&mut self) -> Result<Option<Result<Reply, Refused>>, RequestFailed> {
         let why = match &self.over {
             Over::Stream { shared, .. } => match (&mut self.answered).await {
                 Ok(answer) => return Ok(Some(answer)),
@@ -117,15 +117,15 @@ impl Sent {
             Over::Near(line, deadline) => {
                 match Box::pin(timeout_at(*deadline, &mut self.answered)).await {
                     Ok(Ok(answer)) => {
-                        line.look(&answer);
+                        line.check_expiry(&answer);
                         return Ok(Some(answer));
                     }
-                    Ok(Err(_)) => Some("the broker ended the line".to_owned()),
+                    Ok(Err(_)) => Some("the broker closed the call channel".to_owned()),
                     Err(_) => None,
                 }
             }
         };
-        why.map_or(Ok(None), |why| Err(NotAsked::Lost { sent: true, why }))
+        why.map_or(Ok(None), |why| Err(RequestFailed::Lost { sent: true, why }))
     }
 }
 
@@ -143,10 +143,10 @@ impl Drop for Sent {
 }
 
 impl InProcessLine {
-    async fn send(self: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
+    async fn send(self: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, RequestFailed> {
         let (answer, answered) = oneshot::channel();
         let sent = self.calls.send((call.clone(), answer)).await;
-        sent.map_err(|closed| NotAsked::Lost {
+        sent.map_err(|closed| RequestFailed::Lost {
             sent: false,
             why: closed.to_string(),
         })?;
@@ -156,9 +156,9 @@ impl InProcessLine {
         })
     }
 
-    fn look(&self, answer: &Result<Reply, Refused>) {
+    fn check_expiry(&self, answer: &Result<Reply, Refused>) {
         if let Err(refused) = answer
-            && ran_out(&refused.failure)
+            && is_token_expired(&refused.failure)
             && !self.key.source.is_fixed()
         {
             self.key.source.invalidate(&self.key.token);
@@ -184,7 +184,7 @@ impl Line {
         Self::Stream(shared)
     }
 
-    /// A way into a broker of this process.
+    /// Wraps a channel to a broker in this process.
     pub(crate) fn near(calls: mpsc::Sender<NearCall>, key: TokenUsed) -> Self {
         Self::Near(Arc::new(InProcessLine {
             calls,
@@ -204,13 +204,13 @@ impl Line {
     pub(crate) fn end(&self) {
         match self {
             Self::Stream(shared) => shared.lose("the client was closed".to_owned()),
-            // Its calls go with the client that made them.
+            // Its pending calls are dropped together with the client that made them.
             Self::Near(line) => line.over.store(true, Ordering::Relaxed),
         }
     }
 
     /// Sends a call as soon as there is room, behind those that were sent before. `deadline` is for its answer.
-    pub(crate) async fn send(&self, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
+    pub(crate) async fn send(&self, call: &Call, deadline: Instant) -> Result<Sent, RequestFailed> {
         match self {
             Self::Stream(shared) => Shared::send(shared, call, deadline).await,
             Self::Near(line) => Box::pin(line.send(call, deadline)).await,
@@ -219,9 +219,13 @@ impl Line {
 }
 
 impl Shared {
-    async fn send(shared: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
-        let unsent = |why: String| NotAsked::Lost { sent: false, why };
-        let (mut frame, behind) = encode(call).map_err(|error| NotAsked::Protocol {
+    async fn send(
+        shared: &Arc<Self>,
+        call: &Call,
+        deadline: Instant,
+    ) -> Result<Sent, RequestFailed> {
+        let unsent = |why: String| RequestFailed::Lost { sent: false, why };
+        let (mut frame, behind) = encode(call).map_err(|error| RequestFailed::Protocol {
             what: error.to_string(),
         })?;
         let bytes = u32::try_from(frame.len() + behind.len()).unwrap_or(CALL_BYTES);
@@ -269,7 +273,7 @@ impl Shared {
     }
 }
 
-/// A call as a frame: its beginning, and what is sent behind that from where it is.
+/// Encodes a call in two parts: the start of the frame, and a raw batch that follows without being copied.
 fn encode(call: &Call) -> Result<(BytesMut, Bytes), PublishTooLong> {
     if let Ask::RawAppend(append) = &call.ask {
         let head = append.head(&call.names, 0)?;
@@ -286,16 +290,15 @@ impl Shared {
         let mut state = self.lock();
         tracing::debug!(%why, "call stream ended");
         state.lost.get_or_insert(why);
-        // Whoever waits sees its sender dropped.
+        // Waiting callers see their senders dropped.
         state.pending.clear();
         drop(state);
         self.wake.notify_one();
         self.wake_timer.notify_one();
     }
 
-    /// The token of the stream ran out: calls go elsewhere from here on, and those sent behind the one that was refused
-    /// are as well as refused.
-    fn ran_out(&self, correlation: u64, refused: &Refused) {
+    /// Handles an expired token: new calls use another stream, and calls sent after the refused one are refused too.
+    fn handle_expiry(&self, correlation: u64, refused: &Refused) {
         let behind: Vec<_> = {
             let mut state = self.lock();
             state.lost.get_or_insert_with(|| refused.to_string());
@@ -325,7 +328,7 @@ async fn write(shared: Arc<Shared>, mut send: SendStream) {
             std::mem::swap(&mut outbox, &mut state.outbox);
         }
         if let Err(error) = send.write_all(outbox.chunks()).await {
-            // A broker that refuses to go on says why, and the other task reads it.
+            // A broker that stops reading sends its reason, and the read task reports that.
             if !error.is_stopped {
                 shared.lose(error.to_string());
             }
@@ -368,13 +371,13 @@ async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key:
             Err(error) => return shared.lose(error.to_string()),
         };
         if let Err(refused) = &outcome
-            && ran_out(&refused.failure)
+            && is_token_expired(&refused.failure)
             && !key.source.is_fixed()
         {
             key.source.invalidate(&key.token);
-            shared.ran_out(correlation, refused);
+            shared.handle_expiry(correlation, refused);
         }
-        // An answer nobody waits for any more is to a call that was given up.
+        // An answer with no pending entry belongs to an abandoned call.
         let (waiting, unanswered) = {
             let mut state = shared.lock();
             (state.pending.remove(&correlation), state.pending.len())
@@ -394,7 +397,7 @@ async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key:
     }
 }
 
-/// The answer in a frame, and what it answers. The error says why the stream cannot go on.
+/// Decodes a frame into a correlation id and its answer. An error ends the stream.
 fn answer_in(
     frame: Incoming,
     granted: Extensions,
@@ -404,7 +407,7 @@ fn answer_in(
         Incoming::Published(frame) => {
             return Err(match Message::decode(&frame.payload) {
                 Ok(Message::Error(failure)) => failure.to_string(),
-                _ => "a frame that is no answer came on a call stream".to_owned(),
+                _ => "unexpected frame on a call stream".to_owned(),
             });
         }
     };
@@ -414,7 +417,7 @@ fn answer_in(
         Ok(Answer::Refused(refused)) => Ok((correlation, Err(refused))),
         Ok(
             Answer::Published(_) | Answer::Deliver(_) | Answer::Expiring(_) | Answer::Renewed(_),
-        ) => Err("a frame of another extension came on a call stream".to_owned()),
+        ) => Err("unexpected extension frame on a call stream".to_owned()),
         Err(refused) => Err(refused.to_string()),
     }
 }

@@ -14,7 +14,7 @@ use crate::flight::Flight;
 use crate::line::Line;
 use crate::publish::Pipe;
 use crate::router::Router;
-use crate::session::{Granted, NotAsked, Opened, Wants, open};
+use crate::session::{Granted, Opened, RequestFailed, Wants, open};
 use crate::token::TokenUsed;
 use crate::transport::Connection;
 
@@ -25,7 +25,7 @@ pub(crate) struct Link {
     pub(crate) broker: Address,
     pub(crate) granted: Granted,
     pub(crate) router: Arc<Router>,
-    /// The stream for calls, once there was one to send.
+    /// The call stream, opened by the first call.
     pub(crate) line: tokio::sync::Mutex<Option<Line>>,
     carrier: Option<Carrier>,
     pipe: Arc<PipeSlot>,
@@ -34,14 +34,14 @@ pub(crate) struct Link {
     retirement: AbortHandle,
 }
 
-/// A connection that is somebody else's, with what was started on it for us.
+/// A borrowed connection, and the token renewal task that this client started on it.
 #[derive(Debug)]
 pub(crate) struct Carrier {
     pub(crate) link: Arc<Link>,
     pub(crate) keeper: Option<AbortHandle>,
 }
 
-/// Which connection to which broker, and whose.
+/// A connection, its broker and its owner.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) connection: Connection,
@@ -50,7 +50,7 @@ pub(crate) struct Place {
     pub(crate) carrier: Option<Carrier>,
 }
 
-/// What every publish stream of a connection is bounded by.
+/// The limits of each publish stream on a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PipeLimits {
     pub(crate) inflight_bytes: u32,
@@ -72,9 +72,9 @@ struct PipeSlot {
 
 #[derive(Debug)]
 enum PipeState {
-    /// Perhaps lost by now.
+    /// The stream was opened, but may have been lost since.
     Open(Pipe),
-    Opening(Flight<Result<Pipe, NotAsked>>),
+    Opening(Flight<Result<Pipe, RequestFailed>>),
     Failed,
 }
 
@@ -87,7 +87,7 @@ impl Link {
             carrier,
         } = place;
         let granted = opened.granted;
-        // Whoever owns the connection hears what the broker opens on it.
+        // The connection's owner accepts all streams that the broker opens, so a borrower shares its router.
         let router = match &carrier {
             None => Router::start(connection.clone()),
             Some(carrier) => Arc::clone(&carrier.link.router),
@@ -115,8 +115,8 @@ impl Link {
         !self.connection.is_closed() && !self.pipe.is_retired.load(Ordering::Acquire)
     }
 
-    /// The publish stream; a new one, opened with this token, when the last has ended.
-    pub(crate) async fn pipe(&self, tenant: &str, key: TokenUsed) -> Result<Pipe, NotAsked> {
+    /// Returns the publish stream. If it has ended, opens a new one with this token.
+    pub(crate) async fn pipe(&self, tenant: &str, key: TokenUsed) -> Result<Pipe, RequestFailed> {
         let flight = {
             let mut state = self.pipe.lock();
             match &*state {
@@ -130,20 +130,20 @@ impl Link {
             }
         };
         flight.landed().await.unwrap_or_else(|| {
-            Err(NotAsked::Lost {
+            Err(RequestFailed::Lost {
                 sent: false,
                 why: "the stream was not opened".to_owned(),
             })
         })
     }
 
-    fn open_another(&self, auth: Auth, key: TokenUsed) -> Flight<Result<Pipe, NotAsked>> {
+    fn open_another(&self, auth: Auth, key: TokenUsed) -> Flight<Result<Pipe, RequestFailed>> {
         let connection = self.connection.clone();
         let (slot, limits) = (Arc::clone(&self.pipe), self.limits);
         Flight::launch(async move {
             let pipe = match tokio::time::timeout(limits.timeout, open(&connection, auth)).await {
                 Ok(opened) => opened.map(|opened| limits.start(opened, key)),
-                Err(_) => Err(NotAsked::Lost {
+                Err(_) => Err(RequestFailed::Lost {
                     sent: false,
                     why: "timed out".to_owned(),
                 }),
@@ -155,12 +155,12 @@ impl Link {
         })
     }
 
-    /// The publish stream as it is, if it is open.
+    /// The current publish stream, if it is open.
     pub(crate) fn open_pipe(&self) -> Option<Pipe> {
         self.pipe.open()
     }
 
-    /// Closes the connection, or what is ours on somebody else's.
+    /// Closes the connection. On a borrowed connection, ends only this client's streams.
     pub(crate) fn close(&self) {
         let Some(carrier) = &self.carrier else {
             return self.connection.close("");
@@ -179,12 +179,12 @@ impl Link {
     }
 }
 
-/// What a publish stream asks for.
+/// The options that a publish stream requests.
 pub(crate) const PUBLISHES: Wants = Wants {
     records: true,
     publishers: false,
     timestamps: false,
-    // Not used there: what the broker grants here tells what to open another stream for.
+    // Not used on this stream. The broker's answer shows which extensions other streams can use.
     requests: true,
     raw: true,
     reauth: true,
@@ -201,7 +201,7 @@ impl PipeSlot {
         }
     }
 
-    /// Sends later requests to another broker, but only when no publish can be overtaken any more.
+    /// On `goaway`, sends later requests to another broker. Waits for publishes in flight first, so none is overtaken.
     async fn retire_on(self: Arc<Self>, mut goaway: watch::Receiver<bool>) {
         if goaway.wait_for(|told| *told).await.is_err() {
             return;

@@ -13,14 +13,14 @@ use crate::calls::{Width, answer, ask_owners, ask_width, next_request_id, owned,
 use crate::client::Client;
 use crate::error::{CallFailed, ReadFailed};
 
-/// What a page of records may hold; 0 stands for the broker's own limit.
+/// The limits of a page of records. 0 means the broker's own limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageLimits {
     /// Exclusive end; `None` for the committed end of the log.
     pub end: Option<u64>,
-    /// Most records.
+    /// The maximum number of records.
     pub records: u32,
-    /// Most payload bytes; a single record may exceed it.
+    /// The maximum payload bytes. A single record may exceed it.
     pub bytes: u64,
 }
 
@@ -28,9 +28,9 @@ pub struct PageLimits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// Ascending.
+    /// The records, in offset order.
     pub records: Vec<StreamRecord>,
-    /// Where the next page begins; may pass over offsets that hold no event.
+    /// The first offset of the next page. It may skip offsets that hold no event.
     pub next_offset: u64,
 }
 
@@ -40,14 +40,14 @@ pub struct Page {
 pub struct Subscriptions {
     /// The broker that answered, which lists only its own.
     pub node_id: String,
-    /// By shard, then by subscriber.
+    /// The subscriptions, ordered by shard and then by subscriber.
     pub subscriptions: Vec<SubscriptionView>,
-    /// Where the next page begins; `None` on the last one.
+    /// The cursor for the next page; `None` on the last one.
     pub next: Option<SubscriptionCursor>,
 }
 
 impl Client {
-    /// The brokers that take new clients, as the entry broker knows them.
+    /// The brokers that accept new clients, according to the entry broker.
     pub async fn topology(&self) -> Result<Vec<BrokerAddress>, CallFailed> {
         let answer = self
             .query(Message::Topology, Features::TOPOLOGY, "topology")
@@ -58,7 +58,7 @@ impl Client {
         Ok(view.brokers)
     }
 
-    /// How many shards a stream has and how keys choose one.
+    /// A stream's shard count, and how keys map to shards.
     ///
     /// # Errors
     /// [`CallFailed::Refused`] with `not_found` when the stream is unknown.
@@ -66,7 +66,7 @@ impl Client {
         ask_width(&self.inner.brokers, &self.named(stream)?).await
     }
 
-    /// Which broker leads each shard of a stream, in shard order. A broker that stands alone names nobody.
+    /// The leader of each shard of a stream, in shard order. A standalone broker names no leaders.
     pub async fn shard_owners(&self, stream: &str) -> Result<Vec<ShardOwner>, CallFailed> {
         ask_owners(
             &self.inner.brokers,
@@ -138,7 +138,7 @@ impl Client {
         })
     }
 
-    /// How the entry broker sees one shard of a stream from the inside. Needs the right to view nodes.
+    /// The entry broker's internal view of one shard. Needs the permission to view nodes.
     pub async fn inspect_shard(&self, stream: &str, shard: u32) -> Result<ShardView, CallFailed> {
         let (tenant_id, namespace, name) = owned(&self.named(stream)?);
         let request_id = next_request_id();
@@ -155,8 +155,8 @@ impl Client {
         answer!(answer, ShardInspection, request_id).map(|inspection| *inspection.view)
     }
 
-    /// One page of the entry broker's live subscriptions: `limit` of them, or as many as the broker likes for
-    /// `None`. Needs the right to view nodes.
+    /// One page of the entry broker's live subscriptions. Without `limit`, the broker chooses the page size. Needs the
+    /// permission to view nodes.
     pub async fn subscriptions(
         &self,
         filter: SubscriptionFilter,
@@ -204,7 +204,7 @@ impl From<SubscribeCursorError> for ReadFailed {
     }
 }
 
-/// Unix microseconds; times before 1970 are as old as everything.
+/// Converts to Unix microseconds. Times before 1970 become 0.
 fn micros(time: SystemTime) -> u64 {
     let since: Duration = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

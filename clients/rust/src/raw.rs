@@ -1,9 +1,8 @@
-//! Record batches as they stand in the log, and groups of the Kafka protocol: what a listener of that protocol is
-//! built on. Needs a broker with the `raw` extension.
+//! Low-level calls for building a Kafka listener: record batches as stored in the log, and Kafka groups. Needs a broker
+//! with the `raw` extension.
 //!
-//! The calls and replies are those of the wire and are given out as they are; their fields are described there.
-//! Whatever a call needs to know of order: calls are sent in the order in which [`RawStream::send_append`] returned, and are
-//! answered in any order.
+//! The calls and replies are the wire crate's types, and their fields are documented there. Calls are sent in the order
+//! in which [`RawStream::send_append`] returned, and may be answered in any order.
 
 mod leaders;
 
@@ -22,7 +21,7 @@ use crate::calls::{Dispatched, How, Repeat};
 use crate::client::Client;
 use crate::error::{CallFailed, ConnectFailed, Retry};
 
-/// Raw calls in the name of the client's tenant. Cheap to make and to clone.
+/// Makes raw calls for the client's tenant. Cheap to make and to clone.
 #[derive(Clone, Debug)]
 pub struct Raw {
     client: Client,
@@ -30,7 +29,7 @@ pub struct Raw {
     broker: Option<Address>,
 }
 
-/// One stream that raw calls are about. Worth keeping: it is encoded once.
+/// Makes raw calls about one stream. Reuse it, because it encodes the stream's name only once.
 #[derive(Clone, Debug)]
 pub struct RawStream {
     raw: Raw,
@@ -38,7 +37,7 @@ pub struct RawStream {
     underway: Underway,
 }
 
-/// An append on its way. Dropped, it may be carried out all the same.
+/// An append in flight. The broker may apply it even if this is dropped.
 #[derive(Debug)]
 pub struct Appending {
     stream: RawStream,
@@ -54,23 +53,23 @@ struct Underway(Arc<Mutex<HashMap<u32, OfShard>>>);
 #[derive(Debug, Default)]
 struct OfShard {
     unanswered: u32,
-    /// How many were begun since the first of them.
+    /// How many appends have started since the shard was last idle.
     begun: u64,
-    /// Closed once the append that was sent on to another broker is answered.
+    /// Closed once the redirected append is answered.
     redirected: Option<watch::Receiver<()>>,
 }
 
-/// One append's place among those of its shard.
+/// Counts one append as in flight on its shard.
 #[derive(Debug)]
 struct Flight {
     underway: Underway,
     shard: u32,
-    /// Nothing was on its way before it.
+    /// No other append was in flight when this one started.
     is_first: bool,
 }
 
 impl Client {
-    /// Raw calls. Each of these handles uses one of the client's connections.
+    /// Returns a handle for raw calls. Each handle uses one of the client's connections.
     #[must_use]
     pub fn raw(&self) -> Raw {
         Raw {
@@ -97,7 +96,7 @@ impl Raw {
         })
     }
 
-    /// A stream in a namespace of the tenant. Whether it exists is seen by the first call.
+    /// Returns a handle for a stream. The first call checks whether the stream exists.
     ///
     /// # Errors
     /// When a name is too long to be sent.
@@ -109,10 +108,10 @@ impl Raw {
         })
     }
 
-    /// Fetches whole batches of many shards; waits as long as the call says. Cancel-safe.
+    /// Fetches whole batches from many shards, waiting up to `max_wait_ms`. Cancel-safe.
     ///
     /// # Errors
-    /// [`CallFailed`]; what is wrong with one shard stands in the reply.
+    /// [`CallFailed`]; errors of individual shards are in the reply.
     pub async fn fetch(&self, fetch: RawFetch) -> Result<RawFetched, CallFailed> {
         let patience = Duration::from_millis(fetch.max_wait_ms.into());
         self.ask(fetch, Repeat::Always, patience).await
@@ -123,17 +122,16 @@ impl Raw {
         self.ask(describe, Repeat::Always, Duration::ZERO).await
     }
 
-    /// A producer id of one's own, or the next epoch of one.
+    /// Gets a new producer id, or the next epoch of an existing one.
     pub async fn producer_id(&self, ask: RawProducerId) -> Result<RawProducerGiven, CallFailed> {
         self.ask(ask, Repeat::Always, Duration::ZERO).await
     }
 
-    /// A call about a group, or about groups. `wait` is how long the broker may take beyond a request's usual time:
-    /// a join is answered when the other members have joined. Sent once: members of the Kafka protocol try again by
-    /// themselves.
+    /// Sends a call about groups. `wait` is added to the request timeout, because a join is answered only when the
+    /// other members have joined. It is not retried after a lost answer, because Kafka clients retry by themselves.
     ///
     /// # Errors
-    /// [`CallFailed`]; what is wrong with the group or member stands in the reply.
+    /// [`CallFailed`]; errors of the group or member are in the reply.
     pub async fn group<A: Asks>(&self, ask: A, wait: Duration) -> Result<A::Reply, CallFailed> {
         self.ask(ask, Repeat::Unapplied, wait).await
     }
@@ -171,17 +169,17 @@ impl Raw {
 }
 
 impl RawStream {
-    /// Appends a batch and waits for the answer. It is not repeated, as what was sent behind it would overtake it. Alone on
-    /// its way to its shard it goes on to the broker that leads it, if the one that was asked names that.
+    /// Appends a batch and waits for the answer. It is not retried, because later appends would overtake it. It follows
+    /// a redirect to the leader only if no other append to its shard is in flight.
     ///
     /// # Errors
-    /// [`CallFailed`]; [`CallFailed::raw_error`] says what it is in the Kafka protocol.
+    /// [`CallFailed`]; [`CallFailed::raw_error`] gives the Kafka error code.
     pub async fn append(&self, append: RawAppend) -> Result<RawAppended, CallFailed> {
         self.send_append(append).await?.answer().await
     }
 
-    /// Puts a batch on its way behind those before it, as soon as there is room for it. While an earlier batch of its shard
-    /// goes on to another broker, it waits for that one's answer.
+    /// Queues a batch behind the earlier ones as soon as there is room. If an earlier batch of its shard is being
+    /// redirected, waits for that batch's answer first.
     pub async fn send_append(&self, append: RawAppend) -> Result<Appending, CallFailed> {
         let how = self.raw.how(Repeat::Never, Duration::ZERO);
         let inner = &self.raw.client.inner;
@@ -197,23 +195,23 @@ impl RawStream {
         })
     }
 
-    /// Looks for offsets, by time or by their place.
+    /// Looks up offsets by time, or at the start or end of the log.
     ///
     /// # Errors
-    /// [`CallFailed`]; what is wrong with one shard stands in the reply.
+    /// [`CallFailed`]; errors of individual shards are in the reply.
     pub async fn offsets(&self, ask: RawOffsets) -> Result<RawOffsetsFound, CallFailed> {
         self.ask(ask).await
     }
 
-    /// Asks where generations ended.
+    /// Looks up the end offsets of generations.
     ///
     /// # Errors
-    /// [`CallFailed`]; what is wrong with one shard stands in the reply.
+    /// [`CallFailed`]; errors of individual shards are in the reply.
     pub async fn epoch_end(&self, ask: RawEpochEnd) -> Result<RawEpochEnded, CallFailed> {
         self.ask(ask).await
     }
 
-    /// Forgets the records below an offset.
+    /// Deletes the records below an offset.
     pub async fn delete_records(
         &self,
         ask: RawDeleteRecords,
@@ -228,10 +226,10 @@ impl RawStream {
 }
 
 impl Appending {
-    /// Waits for the answer. Cancel-safe: the batch may be appended all the same.
+    /// Waits for the answer. If this is cancelled, the batch may still be appended.
     ///
     /// # Errors
-    /// [`CallFailed`]; [`CallFailed::raw_error`] says what it is in the Kafka protocol.
+    /// [`CallFailed`]; [`CallFailed::raw_error`] gives the Kafka error code.
     pub async fn answer(self) -> Result<RawAppended, CallFailed> {
         let (failed, leader) = match self.sent.answer().await {
             Ok(appended) => return Ok(appended),
@@ -280,7 +278,7 @@ impl Underway {
 }
 
 impl Flight {
-    /// Holds back later appends until the result is dropped. `None` if another append was on its way at the same time.
+    /// Blocks later appends until the result is dropped. Returns `None` if another append overlapped with this one.
     fn redirect(&self) -> Option<watch::Sender<()>> {
         let mut shards = self.underway.0.lock();
         let of_shard = shards.get_mut(&self.shard)?;
@@ -305,12 +303,12 @@ impl Drop for Flight {
 }
 
 impl CallFailed {
-    /// What it is in the Kafka protocol. Never a number after which a producer takes a batch for lost that may be in
-    /// the log.
+    /// The matching Kafka error code. If the batch may be in the log, the code never tells the producer that it was
+    /// lost.
     #[must_use]
     pub fn raw_error(&self) -> RawError {
         match self {
-            // Nothing that whoever asks does will help: an operator must give another certificate.
+            // No retry can help: an operator must install another certificate.
             Self::Connect(ConnectFailed::Certificate { .. }) => {
                 RawError::ClusterAuthorizationFailed
             }
@@ -325,7 +323,7 @@ impl CallFailed {
         }
     }
 
-    /// How long the broker wants to be left alone, in milliseconds.
+    /// The delay in milliseconds that the broker requested before a retry.
     #[must_use]
     pub fn throttled_ms(&self) -> Option<u64> {
         match self {

@@ -1,10 +1,11 @@
-//! What is published.
+//! The record type for publishing.
 
 use bytes::Bytes;
 
-/// One record: a payload and what may go with it.
+/// A payload with an optional key, headers and timestamp.
 ///
-/// Anything that becomes [`Bytes`] is a record without key and headers, so `publish("orders", "hello")` works.
+/// Strings and byte buffers such as [`Bytes`] convert to a record without key or headers, so
+/// `publish("orders", "hello")` works.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     pub(crate) payload: Bytes,
@@ -34,7 +35,8 @@ impl Record {
         }
     }
 
-    /// Records with the same key go to the same shard, in order. An empty key is a key; without one, shard 0.
+    /// Sets the key. Records with the same key go to the same shard, in order. An empty key counts as a key. Records
+    /// without a key go to shard 0.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
@@ -55,7 +57,7 @@ impl Record {
         self
     }
 
-    /// When it happened, in Unix milliseconds, instead of when it is appended. Needs a broker with the `records`
+    /// Sets the event time in Unix milliseconds, in place of the append time. Needs a broker with the `records`
     /// extension.
     #[must_use]
     pub fn timestamp_ms(mut self, timestamp_ms: i64) -> Self {

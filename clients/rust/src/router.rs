@@ -1,7 +1,7 @@
-//! Brings the event streams a broker opens to the subscriptions they belong to.
+//! Matches the event streams that a broker opens to their subscriptions.
 //!
-//! A stream says in its first frame whose it is. Each is listened to on its own, so that one whose hello is late
-//! holds up no other. From then on the subscription reads the stream itself: events pass through nobody's hands.
+//! A stream's first frame, the hello, names its subscription. Each stream has its own task until then, so a late hello
+//! delays no other stream. After that the subscription reads the stream directly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Router {
     pub(crate) goaway: watch::Sender<bool>,
 }
 
-/// A stream that is there, or will be.
+/// An event stream that has arrived, or a channel on which it will arrive.
 #[derive(Debug)]
 enum Claim<T> {
     Here(T),
@@ -34,7 +34,7 @@ enum Claim<T> {
     Later(oneshot::Receiver<T>),
 }
 
-/// Who waits for which stream, and which stream for whom. Pure.
+/// The subscriptions that wait for a stream, and the streams that wait for a subscription. Pure.
 #[derive(Debug)]
 struct Routes<T> {
     waiting: BTreeMap<u64, oneshot::Sender<T>>,
@@ -79,12 +79,12 @@ impl Router {
     async fn accept(self: Arc<Self>, connection: Connection) {
         while let Some(stream) = connection.accept_uni().await {
             let router = Arc::clone(&self);
-            tokio::spawn(async move { router.hear(Frames::new(stream, false)).await });
+            tokio::spawn(async move { router.read_hello(Frames::new(stream, false)).await });
         }
         self.routes.lock().close();
     }
 
-    async fn hear(&self, mut frames: Frames) {
+    async fn read_hello(&self, mut frames: Frames) {
         match timeout(HELLO_TIMEOUT, frames.message()).await {
             Ok(Ok(Some(Message::EventStreamHello(hello)))) => {
                 frames.allow_extensions();
@@ -95,7 +95,7 @@ impl Router {
             Ok(Ok(Some(Message::Error(notice)))) if notice.code() == Some(Code::Draining) => {
                 self.goaway.send_replace(true);
             }
-            // Dropping the stream tells the broker that nobody reads it.
+            // Dropping the stream tells the broker to stop sending on it.
             Ok(Ok(_)) => tracing::debug!("a stream of the broker did not begin with a hello"),
             Ok(Err(error)) => tracing::debug!(%error, "a stream of the broker ended early"),
             Err(_) => tracing::debug!("a stream of the broker sent no hello"),
@@ -103,7 +103,7 @@ impl Router {
     }
 }
 
-/// A stream nobody has claimed for this long belongs to a subscribe that was given up.
+/// A stream that stays unclaimed for this long belongs to a cancelled subscribe request.
 const UNCLAIMED_TTL: Duration = Duration::from_secs(60);
 
 impl<T> Routes<T> {
@@ -120,7 +120,7 @@ impl<T> Routes<T> {
 
     fn arrive(&mut self, id: u64, stream: T, now: Instant) {
         if let Some(waiting) = self.waiting.remove(&id) {
-            // A subscription that was given up meanwhile leaves its stream to be dropped here.
+            // If the subscription was cancelled meanwhile, its stream is dropped here.
             let _ = waiting.send(stream);
             return;
         }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_who_waits_hears_of_the_end() {
+    fn closing_fails_current_and_later_waiters() {
         let mut routes = Routes::<&str>::default();
         let Claim::Later(mut before) = routes.claim(1) else {
             panic!("nothing arrived")
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_nobody_claims_are_dropped_and_their_number_is_bounded() {
+    fn unclaimed_streams_expire_and_their_number_is_bounded() {
         let mut routes = Routes::default();
         let start = Instant::now();
         routes.arrive(1, "old", start);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_was_given_up_leaves_nothing_behind() {
+    fn a_cancelled_claim_leaves_no_state_behind() {
         let mut routes = Routes::default();
         drop(routes.claim(1));
         routes.arrive(1, "stream", Instant::now());

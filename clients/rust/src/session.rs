@@ -1,4 +1,4 @@
-//! Streams to a broker: each begins with the token, and the broker says what it grants.
+//! Opens authenticated streams. Each starts with the token, and the broker answers with the features that it grants.
 
 use std::sync::Arc;
 
@@ -15,30 +15,30 @@ use crate::limits::PUBLISH_WINDOW;
 use crate::token::{TokenFailed, TokenSource, TokenUsed};
 use crate::transport::{Connection, SendStream};
 
-/// What a stream is meant to carry besides what every stream may.
+/// The optional features to request for a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wants {
     /// Whole records with key, headers and time.
     pub(crate) records: bool,
-    /// Who published each event.
+    /// The publisher of each event.
     pub(crate) publishers: bool,
-    /// When each event was appended.
+    /// The append time of each event.
     pub(crate) timestamps: bool,
-    /// Calls in binary.
+    /// Binary calls.
     pub(crate) requests: bool,
-    /// Batches as they stand in the log, and what goes with them.
+    /// Batches as stored in the log, and the related calls.
     pub(crate) raw: bool,
-    /// To be told of tokens that run out.
+    /// Notices before a token expires.
     pub(crate) reauth: bool,
-    /// To learn which log an offset belongs to.
+    /// The id of the log that an offset belongs to.
     pub(crate) positions: bool,
-    /// To be told before the broker exits.
+    /// A notice before the broker exits.
     pub(crate) goaway: bool,
     /// Acknowledgements that do not wait for those of other shards.
     pub(crate) early_acks: bool,
 }
 
-/// What a stream for calls asks for.
+/// The options that a call stream requests.
 pub(crate) const CALLS: Wants = Wants {
     records: false,
     publishers: false,
@@ -51,8 +51,8 @@ pub(crate) const CALLS: Wants = Wants {
     early_acks: false,
 };
 
-/// What the stream that keeps tokens asks for.
-pub(crate) const KEEPS: Wants = Wants {
+/// The options that the token renewal stream requests.
+pub(crate) const TOKEN_RENEWALS: Wants = Wants {
     records: false,
     publishers: false,
     timestamps: false,
@@ -96,7 +96,7 @@ impl Wants {
     }
 }
 
-/// What a broker granted on a stream.
+/// The features, extensions and publish window that a broker granted on a stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Granted {
     pub(crate) features: Features,
@@ -118,26 +118,26 @@ pub(crate) struct Opened {
     pub(crate) granted: Granted,
 }
 
-/// Why there is no stream, or no answer on it.
+/// Why a stream could not be opened, or a request on it got no answer.
 #[derive(Clone, Debug)]
-pub(crate) enum NotAsked {
-    /// The broker refused the token, or anybody's.
-    Unwelcome(Failure),
+pub(crate) enum RequestFailed {
+    /// The broker refused this token, or is refusing all clients.
+    AuthRefused(Failure),
     /// The broker refused the token, and its source has no other.
     SameToken(Failure),
-    /// There was no token to show.
+    /// The token source could not supply a token.
     NoToken(TokenFailed),
     /// The connection or the stream was lost.
     Lost { sent: bool, why: String },
-    /// The broker answered something that is no answer.
+    /// The broker sent an invalid answer.
     Protocol { what: String },
 }
 
-impl NotAsked {
-    /// The error of a request, which `changes` something or not.
+impl RequestFailed {
+    /// Converts to a [`CallFailed`]. `changes` says whether the request is a write.
     pub(crate) fn into_failure(self, changes: bool) -> CallFailed {
         match self {
-            Self::Unwelcome(failure) | Self::SameToken(failure) => Refused::from(failure).into(),
+            Self::AuthRefused(failure) | Self::SameToken(failure) => Refused::from(failure).into(),
             Self::NoToken(failed) => ConnectFailed::from(failed).into(),
             Self::Lost { sent: false, why } => CallFailed::NotSent { why },
             Self::Lost { sent: true, why } => CallFailed::Unanswered { why, changes },
@@ -146,7 +146,7 @@ impl NotAsked {
     }
 }
 
-impl From<FramesEnded> for NotAsked {
+impl From<FramesEnded> for RequestFailed {
     fn from(ended: FramesEnded) -> Self {
         match ended {
             FramesEnded::Lost(_) | FramesEnded::Cut => Self::Lost {
@@ -161,22 +161,22 @@ impl From<FramesEnded> for NotAsked {
 }
 
 /// Runs `attempt` with the current token. If the broker refuses that, runs it once more with a different one.
-pub(crate) async fn with_token<T, F: Future<Output = Result<T, NotAsked>>>(
+pub(crate) async fn with_token<T, F: Future<Output = Result<T, RequestFailed>>>(
     source: &TokenSource,
     attempt: impl Fn(TokenUsed) -> F,
-) -> Result<T, NotAsked> {
+) -> Result<T, RequestFailed> {
     let mut refused: Option<(Arc<str>, Failure)> = None;
     loop {
-        let token = source.token().await.map_err(NotAsked::NoToken)?;
+        let token = source.token().await.map_err(RequestFailed::NoToken)?;
         if let Some((_, failure)) = refused.take_if(|(rejected, _)| *rejected == token) {
-            return Err(NotAsked::SameToken(failure));
+            return Err(RequestFailed::SameToken(failure));
         }
         let key = TokenUsed {
             source: source.clone(),
             token: Arc::clone(&token),
         };
         match attempt(key).await {
-            Err(NotAsked::Unwelcome(failure))
+            Err(RequestFailed::AuthRefused(failure))
                 if refused.is_none() && is_about_token(&failure) && source.invalidate(&token) =>
             {
                 refused = Some((token, failure));
@@ -187,7 +187,7 @@ pub(crate) async fn with_token<T, F: Future<Output = Result<T, NotAsked>>>(
 }
 
 /// Opens a stream that stays open.
-pub(crate) async fn open(connection: &Connection, auth: Auth) -> Result<Opened, NotAsked> {
+pub(crate) async fn open(connection: &Connection, auth: Auth) -> Result<Opened, RequestFailed> {
     let (send, mut frames) = begin(connection, &[auth.into()]).await?;
     let granted = welcome(&mut frames).await?;
     if !granted.extensions.is_empty() {
@@ -200,13 +200,13 @@ pub(crate) async fn open(connection: &Connection, auth: Auth) -> Result<Opened, 
     })
 }
 
-/// Sends one request on a stream of its own, right behind the token, and takes its one answer. Saves the round
-/// trip that waiting for the token's acceptance would cost.
+/// Sends the token and one request on a new stream, and reads the answer. It saves a round trip by not waiting for the
+/// token to be accepted.
 pub(crate) async fn ask(
     connection: &Connection,
     auth: Auth,
     request: Message,
-) -> Result<Message, NotAsked> {
+) -> Result<Message, RequestFailed> {
     let (mut send, mut frames) = begin(connection, &[auth.into(), request]).await?;
     // A stream the broker has stopped reading still delivers its answer.
     send.finish();
@@ -217,8 +217,8 @@ pub(crate) async fn ask(
 async fn begin(
     connection: &Connection,
     messages: &[Message],
-) -> Result<(SendStream, Frames), NotAsked> {
-    let lost = |sent, why: String| NotAsked::Lost { sent, why };
+) -> Result<(SendStream, Frames), RequestFailed> {
+    let lost = |sent, why: String| RequestFailed::Lost { sent, why };
     let opened = connection.open_bi().await;
     let (mut send, recv) = opened.map_err(|error| lost(false, error.to_string()))?;
     let mut bytes = BytesMut::new();
@@ -232,11 +232,11 @@ async fn begin(
     }
 }
 
-async fn welcome(frames: &mut Frames) -> Result<Granted, NotAsked> {
+async fn welcome(frames: &mut Frames) -> Result<Granted, RequestFailed> {
     let answer = frames.message().await?.ok_or_else(ended_early)?;
     let welcome = Welcome::read(answer).map_err(|error| match error {
-        NotWelcome::Refused(failure) => NotAsked::Unwelcome(failure),
-        NotWelcome::Unexpected { .. } => NotAsked::Protocol {
+        NotWelcome::Refused(failure) => RequestFailed::AuthRefused(failure),
+        NotWelcome::Unexpected { .. } => RequestFailed::Protocol {
             what: error.to_string(),
         },
     })?;
@@ -247,13 +247,13 @@ async fn welcome(frames: &mut Frames) -> Result<Granted, NotAsked> {
     })
 }
 
-/// Whether a request was refused because the token of its stream had run out. Nothing was carried out, and nothing that
-/// is sent behind it on that stream will be.
-pub(crate) fn ran_out(failure: &Failure) -> bool {
+/// Whether a request was refused because its stream's token expired. Neither it nor any later request on that stream is
+/// applied.
+pub(crate) fn is_token_expired(failure: &Failure) -> bool {
     failure.code() == Some(Code::Unauthenticated) && failure.reason() == Some("token_expired")
 }
 
-/// Codes (and the lack of one) by which a broker judges the token itself. Any other refusal is about the broker.
+/// Whether a refusal is about the token rather than the broker. A refusal without a code counts as one about the token.
 pub(crate) fn is_about_token(failure: &Failure) -> bool {
     failure.code.is_none()
         || matches!(
@@ -262,8 +262,8 @@ pub(crate) fn is_about_token(failure: &Failure) -> bool {
         )
 }
 
-fn ended_early() -> NotAsked {
-    NotAsked::Lost {
+fn ended_early() -> RequestFailed {
+    RequestFailed::Lost {
         sent: true,
         why: "the broker ended the stream without an answer".to_owned(),
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 /// The largest file of contexts that `felixctl` accepts.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Begins a service account's key, which no message may show.
+/// The prefix of a service account's key. Error messages must never show a key.
 const KEY_PREFIX: &str = "fsk_";
 
 /// Reads UTF-8, or UTF-16 with a byte-order mark.

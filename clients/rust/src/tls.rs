@@ -66,8 +66,8 @@ pub(crate) fn system_roots() -> Result<RootCertStore, BadConfig> {
     Ok(roots)
 }
 
-/// TLS 1.3 with the protocol offered and AES-128 preferred: it costs a third of ChaCha20 where the processor
-/// knows AES, and the handshake leaves the choice to the broker elsewhere.
+/// Configures TLS 1.3 with Felix's ALPN protocol. AES-128 is preferred, because it costs a third of ChaCha20 on
+/// processors with AES instructions. The broker can still choose another cipher.
 pub(crate) fn broker_config(
     verifier: Verifier,
     identity: Option<Arc<ClientIdentity>>,
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_as_people_save_it_is_read_or_its_format_is_named() {
+    fn an_indented_bundle_is_read_and_a_wrong_format_is_named() {
         let made = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
         let pem = made.cert.pem();
         let indented = format!("\u{feff}  {}", pem.replace('\n', "\r\n  "));

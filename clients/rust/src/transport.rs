@@ -21,10 +21,11 @@ use crate::config::BadConfig;
 /// The likely reasons why a broker never answers.
 pub(crate) const SILENCE_CAUSES: &str = "it is down, or a firewall drops UDP and TCP to its port";
 
-/// How long the preferred way to a broker is tried alone.
+/// How long the preferred transport is tried before the other one starts too.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// How long TCP is preferred after QUIC last lost to it. A broker that was just starting must not decide for ever.
+/// How long TCP is preferred after it beat QUIC. The preference expires, because the broker may only have been
+/// starting.
 const TCP_PREFERENCE: Duration = Duration::from_secs(300);
 
 /// How a client reaches brokers. Both transports use the same port number, and have the same features.
@@ -54,7 +55,7 @@ impl Transport {
     }
 }
 
-/// Why a handshake did not happen. The text is for people.
+/// Why a handshake failed. The messages are shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialFailed {
     #[error("{0}")]
@@ -76,7 +77,7 @@ pub(crate) enum DialFailed {
 }
 
 impl DialFailed {
-    /// Whether the broker answered over QUIC. It would say the same over TCP.
+    /// Whether the failure is final: trying TCP as well would give the same result.
     fn is_final(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::Handshake(_))
     }
@@ -170,7 +171,7 @@ impl Dialer {
         }
     }
 
-    /// Waits until the brokers have heard that their connections are closed. Over TCP, the kernel tells them.
+    /// Waits until the brokers have been told that their QUIC connections are closed. For TCP, the kernel does this.
     pub(crate) async fn drained(&self) {
         self.quic.drained().await;
     }

@@ -64,9 +64,9 @@ impl Trust {
 pub(crate) struct Aliases {
     /// The DNS names among the brokers that the user gave.
     given: Vec<String>,
-    /// Stands for those names, and for every IP address.
+    /// A name that is accepted for the `given` names and for every IP address.
     shared: Option<String>,
-    /// Whether `localhost` stands for every IP address.
+    /// Whether `localhost` is accepted for every IP address.
     localhost: bool,
     /// Whether the user named a server.
     is_explicit: bool,
@@ -88,8 +88,8 @@ impl Aliases {
         }
     }
 
-    /// A host's certificate names its own address, and an alias would let one host pass for another. A loopback address
-    /// leads to this machine or through the user's tunnel.
+    /// Whether aliases apply. A `felix-host` certificate names its own address, and an alias would let one host
+    /// impersonate another. Loopback is safe, because it leads to this machine or through the user's tunnel.
     fn apply(&self, leaf: &CertificateDer<'_>, dialled: &ServerName<'_>) -> bool {
         let is_loopback =
             matches!(dialled, ServerName::IpAddress(ip) if IpAddr::from(*ip).is_loopback());
@@ -106,7 +106,7 @@ impl Aliases {
     }
 }
 
-/// Verifies brokers with rustls's own verifier, which it makes anew when the authorities are in a file.
+/// Verifies brokers with rustls's verifier. If the authorities are in a file, it reloads them for each handshake.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     trust: Trust,
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_passes_for_another_only_under_a_name_that_the_user_chose() {
+    fn a_host_certificate_matches_an_alias_only_on_loopback_or_with_a_server_name() {
         let names = ["10.0.0.2", "localhost"].map(String::from);
         let mut params = rcgen::CertificateParams::new(names).unwrap();
         let subject = &mut params.distinguished_name;

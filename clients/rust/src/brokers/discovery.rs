@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Brokers;
 
-/// Replacing a host takes longer than this.
+/// How often the client asks for the live brokers. Replacing a host takes longer than this.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How often the control plane is asked for its members when no new broker has appeared.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);

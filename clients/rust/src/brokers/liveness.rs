@@ -18,14 +18,14 @@ use crate::link::Link;
 use crate::session::{Wants, ask};
 use crate::transport::{Connection, Traffic};
 
-/// How often a connection is checked, and a second broker is asked during a silence.
+/// How often a connection is checked. During a silence, a second broker is asked just as often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The next broker is asked when one has not answered after this long.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Brokers {
-    /// The live brokers as one of them sees them, or `None` if it does not say.
+    /// The live brokers as this broker sees them, or `None` if it does not answer.
     pub(super) async fn topology(&self, link: &Link) -> Option<Vec<Address>> {
         let token = self.config.token.token().await.ok()?;
         let auth = Wants::default().auth(self.config.tenant.as_str(), &token);
@@ -41,7 +41,7 @@ impl Brokers {
         Some(live)
     }
 
-    /// Asks a second configured broker about the first, and takes that one if the first is marked down. A broker that
+    /// Asks a second configured broker about the first, and switches to it if the first is marked down. A broker that
     /// is cut off from its cluster still accepts clients, and still believes that it leads its shards.
     pub(super) async fn confirm_entry(
         self: &Arc<Self>,
@@ -52,12 +52,12 @@ impl Brokers {
         if live.len() < 2 || !live.contains(&name) {
             return (first, live);
         }
-        // Those before it in the list have not answered.
+        // The brokers before it in the list did not answer.
         let given = self.config.brokers.iter();
         let later = given.skip_while(|it| **it != first.broker).skip(1);
         let later = Candidates::given(&later.cloned().collect::<Vec<_>>());
         let asked = async {
-            let second = self.pass(later.in_order(), 0).await.ok()?;
+            let second = self.dial_any(later.in_order(), 0).await.ok()?;
             Some((self.topology(&second).await?, second))
         };
         match timeout(self.config.detour_timeout(), asked).await {
@@ -69,7 +69,7 @@ impl Brokers {
         }
     }
 
-    /// The cluster's name for a broker, which the user may have called by another.
+    /// The address under which the cluster lists a broker. The user may have configured a different one.
     fn listed_name(&self, broker: &Address, connection: &Connection) -> Address {
         if self.advertised.borrow().contains(broker) {
             broker.clone()
@@ -108,7 +108,7 @@ impl Brokers {
         }
     }
 
-    /// Asks one other broker. `unanswered` counts those that did not say, and selects the next.
+    /// Asks one other broker. `unanswered` counts the brokers that did not answer, and selects the next one to ask.
     async fn is_marked_down(
         self: &Arc<Self>,
         broker: &Address,

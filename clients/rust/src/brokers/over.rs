@@ -17,25 +17,25 @@ use crate::session::Opened;
 use crate::token::{TokenSource, TokenUsed};
 use crate::transport::{Connection, Dialer};
 
-/// How a connection is come by.
+/// How a client gets its connections.
 #[derive(Debug)]
 pub(super) enum Way {
     Dial(Box<Dialer>),
-    /// On the connections of another client, each stream with a token of one's own.
+    /// Borrows another client's connections, and opens streams on them with its own token.
     Over(Arc<Brokers>),
 }
 
 /// A connection on which the token was accepted.
 pub(super) struct Connected {
     pub(super) connection: Connection,
-    /// Whose connection it is, if it is not our own.
+    /// The owner's link, if the connection is borrowed.
     pub(super) carrier: Option<Arc<Link>>,
     pub(super) opened: Opened,
     pub(super) key: TokenUsed,
 }
 
 impl Brokers {
-    /// The same brokers for somebody else, on the same connections.
+    /// Shares the connections of `other` with a client that has a different token.
     pub(crate) fn over(other: &Arc<Self>, token: TokenSource) -> Arc<Self> {
         let carrier = match &other.way {
             Way::Dial(_) => other,
@@ -59,7 +59,7 @@ impl Brokers {
         })
     }
 
-    /// A stream of one's own on somebody else's connection.
+    /// Opens a stream with this client's token on a borrowed connection.
     pub(super) async fn attach(
         &self,
         carrier: &Arc<Self>,

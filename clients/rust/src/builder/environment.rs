@@ -165,7 +165,7 @@ impl Builder {
 /// The settings of one source: the environment or a context.
 struct Settings {
     values: Table,
-    /// Where relative paths start.
+    /// The directory against which relative paths are resolved.
     directory: PathBuf,
     context: Option<String>,
 }
@@ -302,7 +302,7 @@ fn from_felixctl(context: Option<&str>) -> TokenSource {
     provider(move || ask_felixctl(context.as_deref()))
 }
 
-/// A refresh token works once, so `felixctl` alone spends it, under its lock.
+/// A refresh token works only once, so only `felixctl` uses it, while holding its lock.
 fn ask_felixctl(context: Option<&str>) -> Result<String, String> {
     let output = Command::new("felixctl")
         .args(["token", "show"])

@@ -24,11 +24,11 @@ use crate::error::{CallFailed, Refused};
 use crate::in_process::Near;
 use crate::line::{Line, Sent};
 use crate::link::Link;
-use crate::session::{CALLS, NotAsked, open, ran_out, with_token};
+use crate::session::{CALLS, RequestFailed, is_token_expired, open, with_token};
 use crate::token::TokenUsed;
 
 impl Inner {
-    /// Sends a call and returns its reply. A condition that did not hold is a refusal with its number.
+    /// Sends a call and returns its reply. A failed condition is a refusal that carries the current version or offset.
     pub(crate) fn ask<A: Asks>(
         &self,
         names: &Names,
@@ -50,8 +50,7 @@ impl Inner {
         reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
     }
 
-    /// Puts a call behind those that were sent before it, and returns when it is on its way. It is neither sent again
-    /// nor sent elsewhere.
+    /// Queues a call behind the earlier ones, without waiting for its answer. It is never retried or redirected.
     pub(crate) async fn dispatch<A: Asks>(
         &self,
         at: Option<Address>,
@@ -91,15 +90,17 @@ impl Request for BinaryCall<'_> {
         let Inner {
             brokers, routes, ..
         } = self.inner;
-        let lease = match cache_key(&self.call.ask).filter(|_| at.is_none() && brokers.is_direct())
-        {
-            Some(key) => {
-                let lease = routes.to_cache(&self.call.names, how.slot, key);
-                let lease = within(deadline, Box::pin(lease)).await;
-                Some(lease.map_err(|_| not_sent("earlier calls to the shard are not answered"))?)
-            }
-            None => None,
-        };
+        let lease =
+            match cache_key(&self.call.ask).filter(|_| at.is_none() && brokers.is_direct()) {
+                Some(key) => {
+                    let lease = routes.to_cache(&self.call.names, how.slot, key);
+                    let lease = within(deadline, Box::pin(lease)).await;
+                    Some(lease.map_err(|_| {
+                        not_sent("timed out waiting for earlier calls to the shard")
+                    })?)
+                }
+                None => None,
+            };
         let via = match lease.as_ref().and_then(Lease::leader) {
             Some(leader) => Via::Link(Arc::clone(leader)),
             None => self.reach(at, how.slot, deadline).await?,
@@ -144,7 +145,7 @@ impl Request for BinaryCall<'_> {
         }
     }
 
-    /// Records that cannot be set aside because they are finished were set aside by the earlier attempt.
+    /// On a retry, a record that is already finished counts as set aside by the earlier attempt.
     fn after_lost_answer(reply: Reply) -> Reply {
         let Reply::GroupSetAside(settled) = reply else {
             return reply;
@@ -154,7 +155,7 @@ impl Request for BinaryCall<'_> {
         let stale = stale.filter(|unsettled| unsettled.code != finished);
         match List::build(stale) {
             Ok(unsettled) => Reply::GroupSetAside(Settled { unsettled }),
-            // A part of a list that came is no longer than the list.
+            // Cannot happen: a subset of a received list is never too long.
             Err(_) => Reply::GroupSetAside(settled),
         }
     }
@@ -185,15 +186,15 @@ impl<'a> BinaryCall<'a> {
         let sent = async { self.line(via).await?.send(&self.call, deadline).await };
         match within(deadline, pin!(sent)).await {
             Ok(Ok(sent)) => Ok(sent),
-            Ok(Err(NotAsked::Lost { why, .. })) => Err(not_sent(why)),
-            Ok(Err(NotAsked::NoToken(failed))) => Err(not_sent(failed.to_string())),
+            Ok(Err(RequestFailed::Lost { why, .. })) => Err(not_sent(why)),
+            Ok(Err(RequestFailed::NoToken(failed))) => Err(not_sent(failed.to_string())),
             Ok(Err(failed)) => Err(failed.into_failure(false)),
-            Err(_) => Err(not_sent("the broker took no call in time")),
+            Err(_) => Err(not_sent("the broker did not accept the call in time")),
         }
     }
 
-    /// The stream for calls of a connection, opened if there is none.
-    async fn line(&self, via: &Via) -> Result<Line, NotAsked> {
+    /// Returns the connection's call stream, opening it if needed.
+    async fn line(&self, via: &Via) -> Result<Line, RequestFailed> {
         let mut place = match via {
             Via::Near(_) => self.inner.near.lock().await,
             Via::Link(link) => link.line.lock().await,
@@ -233,7 +234,7 @@ fn cache_key(ask: &Ask) -> Option<&str> {
     Some(key.as_str())
 }
 
-/// Where calls go.
+/// The destination of a call: a broker in this process, or a connection.
 enum Via {
     Near(Arc<dyn Near>),
     Link(Arc<Link>),
@@ -242,17 +243,17 @@ enum Via {
 impl Via {
     fn carries(&self, extension: Extension) -> bool {
         match self {
-            // It is of the same build.
+            // A broker in this process is the same build, so it has every extension.
             Self::Near(_) => true,
             Self::Link(link) => link.granted.extensions.contains(extension),
         }
     }
 
-    async fn open(&self, tenant: &str, key: TokenUsed) -> Result<Line, NotAsked> {
+    async fn open(&self, tenant: &str, key: TokenUsed) -> Result<Line, RequestFailed> {
         match self {
             Self::Near(near) => match near.open(tenant, &key.token).await {
                 Ok(calls) => Ok(Line::near(calls, key)),
-                Err(failure) => Err(NotAsked::Unwelcome(failure)),
+                Err(failure) => Err(RequestFailed::AuthRefused(failure)),
             },
             Self::Link(link) => {
                 let opened = open(&link.connection, CALLS.auth(tenant, &key.token)).await?;
@@ -262,7 +263,7 @@ impl Via {
     }
 }
 
-/// A call that is on its way. Dropped, it may be carried out all the same.
+/// A call in flight. The broker may carry it out even if this is dropped.
 #[derive(Debug)]
 pub(crate) struct Dispatched<A> {
     sent: Sent,
@@ -270,7 +271,7 @@ pub(crate) struct Dispatched<A> {
 }
 
 impl<A: Asks> Dispatched<A> {
-    /// Waits for the answer. With a refusal comes the broker that would take the call, if it was named: nothing was done.
+    /// Waits for the answer. A redirect returns the leader's address, if known, and means that nothing was applied.
     pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
         match receive(self.sent, Repeat::Never, false).await {
             Ok(Attempt::Answered(reply)) => reply_to::<A>(reply).map_err(|failed| (failed, None)),
@@ -280,7 +281,7 @@ impl<A: Asks> Dispatched<A> {
     }
 }
 
-/// Waits for the answer to a call. If the token `is_renewed`, a call that was refused for its expiry counts as unsent.
+/// Waits for the answer to a call. If `is_renewed`, a call refused for an expired token counts as not sent.
 async fn receive(
     mut sent: Sent,
     repeat: Repeat,
@@ -293,7 +294,7 @@ async fn receive(
         Ok(Err(refused)) => refused,
         Err(failed) => return Err(failed.into_failure(repeat != Repeat::Always)),
     };
-    if is_renewed && ran_out(&refused.failure) {
+    if is_renewed && is_token_expired(&refused.failure) {
         return Err(not_sent(refused.to_string()));
     }
     if refused.failure.code() != Some(Code::NotLeader) {
@@ -306,7 +307,7 @@ async fn receive(
 
 fn reply_to<A: Asks>(reply: Reply) -> Result<A::Reply, CallFailed> {
     A::reply(reply).ok_or_else(|| CallFailed::Protocol {
-        what: "the reply is to another kind of call".to_owned(),
+        what: "the reply's type does not match the call".to_owned(),
     })
 }
 

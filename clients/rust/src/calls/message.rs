@@ -1,4 +1,4 @@
-//! Sends a message of the published protocol on a stream of its own, and reads its one answer.
+//! Sends a message of the published protocol on its own stream, and reads the single answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -128,7 +128,7 @@ pub(crate) fn owned(names: &Names) -> (String, String, String) {
         .into()
 }
 
-/// Takes the answer out of its message if it is of this type and to this request.
+/// Unwraps an answer, checking its message type and request id.
 macro_rules! answer {
     ($answer:expr, $variant:ident, $id:expr) => {
         match $answer {
@@ -139,7 +139,7 @@ macro_rules! answer {
 }
 pub(crate) use answer;
 
-/// An answer of the wrong type, or to another request.
+/// The error for an answer with the wrong type or request id.
 pub(crate) fn unexpected(answer: &Message) -> CallFailed {
     CallFailed::Protocol {
         what: format!("{} is not the answer to this request", answer.type_name()),

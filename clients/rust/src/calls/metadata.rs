@@ -12,13 +12,13 @@ use super::message::{MessageCall, answer, next_request_id, owned};
 use crate::brokers::Brokers;
 use crate::error::CallFailed;
 
-/// How many shards a stream has and how keys choose one.
+/// A stream's shard count, and how keys map to shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Width {
     /// At least 1.
     pub shards: u32,
-    /// What a key's shard is computed by.
+    /// The function that maps a key to its shard.
     pub routing: Routing,
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn ask_owners(
         request_id,
     };
     let mut call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
-    // Only then does the answer have the addresses of a cache's leaders.
+    // The answer includes the addresses of a cache's leaders only with this extension.
     call.wants.requests = true;
     answer!(call.answer().await?, ShardOwnersView, request_id).map(|view| view.owners)
 }

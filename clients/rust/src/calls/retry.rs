@@ -10,19 +10,19 @@ use crate::backoff::{self, Backoff};
 use crate::config::Config;
 use crate::error::{CallFailed, Refused, Retry};
 use crate::limits::HOPS_MAX;
-use crate::session::NotAsked;
+use crate::session::RequestFailed;
 
 /// When a call is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It changes nothing, or the same thing twice: whenever no answer came.
+    /// Retries even after a lost answer, because the call is read-only or idempotent.
     Always,
-    /// Only while it is certain that nothing was applied.
+    /// Retries only while it is certain that nothing was applied.
     Unapplied,
-    /// Not at all, as what was sent behind it would overtake it; redirects are followed.
+    /// Never retries, because later calls would overtake it. Redirects are still followed.
     Never,
-    /// Like [`Always`](Self::Always), but a later refusal because of a condition may be due to an attempt that was
-    /// applied and not answered, so the outcome is unknown then. Records that are finished by then were set aside.
+    /// Like [`Always`](Self::Always), but a condition that fails on a retry gives an unknown outcome: an unanswered
+    /// attempt may have been applied. Records that are already finished on a retry count as set aside.
     Conditional,
 }
 
@@ -64,13 +64,13 @@ pub(super) trait Request {
         deadline: Instant,
     ) -> impl Future<Output = Result<Attempt<Self::Answer>, CallFailed>> + Send;
 
-    /// Whether it changes nothing.
+    /// Whether the request is read-only.
     fn is_read(&self) -> bool;
 
     /// Limits how long the broker may wait for records, so that a repeated poll ends by the deadline.
     fn shorten_wait(&mut self, wait_ms: u32);
 
-    /// Corrects an answer for an earlier attempt that may have been applied.
+    /// Adjusts an answer to allow for an earlier attempt that may have been applied.
     fn after_lost_answer(answer: Self::Answer) -> Self::Answer {
         answer
     }
@@ -144,7 +144,7 @@ async fn repeat<R: Request>(
         hops = 0;
         let wait = backoff.next(started.elapsed(), at_least, backoff::random());
         let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else {
-            // What the first attempt may have done is not undone by a later one that did nothing.
+            // An earlier attempt may have been applied, so report its unknown outcome rather than the last error.
             return Err(unconfirmed.or(unanswered).unwrap_or(failed));
         };
         if matches!(failed, CallFailed::Unanswered { .. }) {
@@ -159,23 +159,23 @@ async fn repeat<R: Request>(
 }
 
 /// Brokers hold requests while a shard has no leader, so an outage often shows as a timeout.
-pub(super) fn timed_out() -> NotAsked {
+pub(super) fn timed_out() -> RequestFailed {
     let why = "no answer in time; `felixctl doctor` shows whether the shard is served".to_owned();
-    NotAsked::Lost { sent: true, why }
+    RequestFailed::Lost { sent: true, why }
 }
 
 pub(crate) fn millis_u32(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Whether a refusal is one of a condition that did not hold.
+/// Whether the call was refused because its condition failed.
 fn is_condition(failed: &CallFailed) -> bool {
     matches!(failed, CallFailed::Refused(refused)
         if matches!(refused.reason.as_deref(), Some("version_mismatch" | "offset_mismatch")))
 }
 
-/// How long to wait before a call is sent again; `None` if it is not. A name nobody knows is told at once, and so is a
-/// claim or a membership that does not stand: that it might stand later is for its holder to find out.
+/// How long to wait before retrying a call, or `None` for no retry. An unknown name and a stale claim or membership
+/// fail at once: the caller decides whether to try those again.
 fn wait_before(failed: &CallFailed, repeat: Repeat) -> Option<Duration> {
     if repeat == Repeat::Never {
         return None;
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_and_a_missing_right_are_told_at_once() {
+    fn not_found_forbidden_and_stale_claim_are_not_retried() {
         assert_eq!(wait_before(&refused(Code::NotFound), Repeat::Always), None);
         assert_eq!(wait_before(&refused(Code::Forbidden), Repeat::Always), None);
         assert_eq!(
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_a_broker_asks_for_is_kept() {
+    fn a_retry_waits_for_the_brokers_retry_after() {
         let failure = Failure::new(Code::Overloaded, "full").with_retry_after_ms(70);
         let wait = wait_before(&Refused::from(failure).into(), Repeat::Always);
         assert_eq!(wait, Some(Duration::from_millis(70)));

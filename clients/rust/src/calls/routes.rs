@@ -55,9 +55,9 @@ struct Route {
     table: tokio::sync::Mutex<Table>,
     /// A change of width moves keys between shards, so it waits for the requests to all of them.
     paths: Arc<RwLock<Paths>>,
-    /// The next request waits for a new lookup.
+    /// Makes the next request wait for a new lookup.
     is_stale: AtomicBool,
-    /// It carried a publish that gets no answer, so paths stay while their connections last.
+    /// Set once the route carries a publish without an ack. Paths then stay fixed while their connections last.
     is_pinned: AtomicBool,
 }
 
@@ -78,7 +78,7 @@ struct Leaders {
 struct Paths {
     width: Width,
     by_shard: Vec<Arc<RwLock<Path>>>,
-    /// For a shard that the stream does not have.
+    /// The path for a shard index that is out of range.
     beyond: Arc<RwLock<Path>>,
 }
 
@@ -130,7 +130,8 @@ impl Routes {
         route.is_stale.store(true, Relaxed);
     }
 
-    /// Run it [`unconstrained`]. Otherwise tokio may suspend a call between two free locks, and the next one overtakes it.
+    /// Must run [`unconstrained`]. Otherwise tokio may suspend a call between two free locks, and the next call
+    /// overtakes it.
     async fn lease(
         &self,
         kind: ObjectKind,
@@ -228,7 +229,7 @@ impl Routes {
         self.unreachable.lock().insert(leader.clone(), again);
     }
 
-    /// Also dials an unreachable leader again, in the background, when that is due.
+    /// Whether the leader is marked unreachable. Also redials it in the background when a retry is due.
     fn is_unreachable(&self, leader: &Address, slot: usize) -> bool {
         let mut unreachable = self.unreachable.lock();
         let Some(again) = unreachable.get_mut(leader) else {

@@ -1,4 +1,4 @@
-//! Why the other readings of a stream refused: caches, commits, settling records of a group.
+//! The errors of caches, commits and consumer groups.
 
 use std::fmt;
 
@@ -11,33 +11,33 @@ pub enum CacheFailed {
     /// The condition did not hold. Nothing was changed.
     #[error("{}", Mismatch(*current_version))]
     VersionMismatch {
-        /// The version the key has; `None` when it holds nothing.
+        /// The version the key has; `None` if the key does not exist.
         current_version: Option<u64>,
     },
-    /// As any request.
+    /// A failure that any request can have.
     #[error(transparent)]
     Call(CallFailed),
 }
 
-/// Why a commit did not land.
+/// Why a commit failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitFailed {
-    /// A key of the entity has another version than was demanded. Nothing was written.
+    /// A key of the entity does not have the expected version. Nothing was written.
     #[error("{message}")]
     VersionMismatch {
-        /// The version the key has; `None` when it holds nothing.
+        /// The version the key has; `None` if the key does not exist.
         current_version: Option<u64>,
-        /// For people; names the key.
+        /// A human-readable explanation that names the key.
         message: String,
     },
-    /// The shard ends elsewhere. Nothing was written.
+    /// The shard's next offset is not the expected one. Nothing was written.
     #[error("the shard's next offset is {next}")]
     OffsetMismatch {
         /// The shard's next offset (exclusive end) at that moment.
         next: u64,
     },
-    /// As any request.
+    /// A failure that any request can have.
     #[error(transparent)]
     Call(CallFailed),
 }
@@ -46,18 +46,19 @@ pub enum CommitFailed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettleFailed {
-    /// The claim no longer stands: it lapsed, or the record was settled or handed to another. It may come again.
-    /// Told without asking the broker when the consumer has ended or given the shard back, and the claim has lapsed.
-    #[error("the claim on record {offset} (delivery {attempts}) no longer stands ({code})")]
+    /// The claim lapsed, or the record was settled or given to another worker. The record may be delivered again. The
+    /// client returns this without asking the broker if the claim has lapsed and the consumer has ended or released the
+    /// shard.
+    #[error("the claim on record {offset} (delivery {attempts}) is no longer valid ({code})")]
     Stale {
-        /// The record.
+        /// The record's offset.
         offset: u64,
-        /// Which of its deliveries.
+        /// The delivery attempt that held the claim.
         attempts: u32,
         /// The broker's code, for example `stale_claim`.
         code: String,
     },
-    /// As any request.
+    /// A failure that any request can have.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }
@@ -68,13 +69,13 @@ impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(version) => write!(f, "the key's current version is {version}"),
-            None => write!(f, "the key holds nothing"),
+            None => write!(f, "the key does not exist"),
         }
     }
 }
 
 impl CacheFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -106,7 +107,7 @@ impl From<CallFailed> for CacheFailed {
 }
 
 impl CommitFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -147,7 +148,7 @@ impl From<CallFailed> for CommitFailed {
 }
 
 impl SettleFailed {
-    /// A stable word: the broker's code, or one of this client's.
+    /// The stable error code, from the broker or from this client.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {

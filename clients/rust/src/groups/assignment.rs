@@ -35,10 +35,10 @@ pub(super) struct Assignment {
 struct State {
     /// The stream's shard count, if the group is shared.
     shared: Option<u32>,
-    /// The coordinator refused the last heartbeat for good.
+    /// The coordinator refused the last heartbeat with a fatal error.
     expelled: bool,
     assigned: BTreeSet<u32>,
-    /// Without another heartbeat, the shards may be another worker's from then on.
+    /// When the assignment expires unless a heartbeat renews it. Another worker may then get the shards.
     expires: Option<Instant>,
     /// The shard of each running job, and when the job turns slow.
     jobs: Vec<(u32, Instant)>,
@@ -59,7 +59,7 @@ pub(super) struct ShardGuard {
 pub(super) struct WaitGuard(Arc<Assignment>);
 
 impl Assignment {
-    /// The shards to claim from, or the error that took them away.
+    /// The shards to claim from, or the error that revoked them.
     pub(super) fn shards(&self) -> Result<BTreeSet<u32>, CallFailed> {
         let mut state = self.lock();
         state.error.take().map_or(Ok(()), Err)?;
@@ -152,7 +152,7 @@ impl Assignment {
         state.expelled = false;
         state.assigned = answer.shards;
         state.expires = answer.holds.map(|holds| now + holds);
-        // Another worker waits to hear that a revoked shard is free.
+        // Another worker is waiting for a revoked shard, so report at once that it is free.
         let freed = !held.is_subset(&state.held(now));
         Ok(if freed { Duration::ZERO } else { answer.again })
     }

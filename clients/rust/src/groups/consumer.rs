@@ -1,4 +1,4 @@
-//! A worker of a group.
+//! A group consumer that prefetches records and settles them in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, IntoFuture};
@@ -17,7 +17,7 @@ use super::{Group, PollOptions};
 use crate::backoff::ReconnectPolicy;
 use crate::error::{CallFailed, Retry};
 
-/// A worker that is about to begin; await it. Made by [`Group::consumer`].
+/// The options of a consumer. Await it to join the group. Made by [`Group::consumer`].
 #[derive(Clone, Debug)]
 #[must_use = "a consumer begins when this is awaited"]
 pub struct ConsumerOptions {
@@ -31,8 +31,8 @@ pub struct ConsumerOptions {
 }
 
 impl Group {
-    /// Begins to describe a worker of the group. The name stands for it across restarts: what it held comes back to
-    /// it first.
+    /// Returns the options for a new consumer. A consumer that restarts under the same name gets its old claims back
+    /// first.
     pub fn consumer(&self, name: &str) -> ConsumerOptions {
         ConsumerOptions {
             group: self.clone(),
@@ -47,31 +47,31 @@ impl Group {
 }
 
 impl ConsumerOptions {
-    /// How long a record may be worked on before it is handed to another; 30 s unless said otherwise.
+    /// How long a claim lasts before the record is redelivered; 30 s by default.
     pub fn visibility(mut self, visibility: Duration) -> Self {
         self.visibility = visibility;
         self
     }
 
-    /// How long one poll waits for records; 5 s unless said otherwise. A shard is given back only between polls.
+    /// How long one poll waits for records; 5 s by default. A shard is given back only between polls.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// How long this worker may be silent before its shards go to others; 10 s unless said otherwise.
+    /// How long this worker may be silent before its shards go to others; 10 s by default.
     pub fn session(mut self, session: Duration) -> Self {
         self.session = session;
         self
     }
 
-    /// At most this many records of one poll; 32 unless said otherwise.
+    /// The most records that one poll returns; 32 by default.
     pub fn max_records(mut self, max_records: u32) -> Self {
         self.max_records = max_records.max(1);
         self
     }
 
-    /// How many records may wait for [`next`](Consumer::next) in this process; 32 unless said otherwise. They are
+    /// How many records may wait for [`next`](Consumer::next) in this process; 32 by default. They are
     /// claimed already, and a lapsed claim counts as an attempt: for slow work use [`Group::worker`].
     pub fn prefetch(mut self, prefetch: usize) -> Self {
         self.prefetch = prefetch.max(1);
@@ -105,7 +105,7 @@ impl ConsumerOptions {
             renew_at: Instant::now(),
             holds_until: None,
         };
-        // The first answer decides whether there is a consumer at all.
+        // If the first join fails, the caller gets the error instead of a consumer.
         supervisor.renew().await?;
         let task = tokio::spawn(supervisor.run(closing));
         Ok(Consumer {
@@ -125,10 +125,11 @@ impl IntoFuture for ConsumerOptions {
     }
 }
 
-/// A worker of a group: joined, polling its shards, settling in batches.
+/// A group member that polls its shards and settles records in batches.
 ///
-/// Shards come and go as others join and leave; a shard that goes is given back when what was handed out of it is
-/// settled. Dropping it stops polling and leaves the group in the background; [`close`](Self::close) waits for that.
+/// Shards move between members as they join and leave. A revoked shard is released once its delivered records are
+/// settled. Dropping the consumer stops polling and leaves the group in the background; [`close`](Self::close) waits
+/// for that.
 #[derive(Debug)]
 pub struct Consumer {
     handed: mpsc::Receiver<Handed>,
@@ -137,12 +138,12 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// The next record of any shard; `None` once the consumer is closed. Cancel-safe. A record whose claim lapsed
-    /// while it waited here is passed over: it comes again.
+    /// The next record of any shard, or `None` once the consumer is closed. Cancel-safe. A prefetched record whose
+    /// claim has lapsed is skipped, and the broker redelivers it.
     ///
     /// # Errors
-    /// [`CallFailed`] when a shard cannot be polled, or the group not be joined. The consumer goes on trying, so this
-    /// may be called again.
+    /// [`CallFailed`] when polling a shard or joining the group fails. The consumer keeps trying, so this may be called
+    /// again.
     pub async fn next(&mut self) -> Result<Option<Delivery>, CallFailed> {
         loop {
             match self.handed.recv().await.transpose()? {
@@ -152,11 +153,11 @@ impl Consumer {
         }
     }
 
-    /// Stops polling, releases what was fetched ahead, waits until what was is settled or lapses, and leaves the
+    /// Stops polling, releases prefetched records, waits until delivered ones are settled or lapse, and leaves the
     /// group.
     pub async fn close(mut self) {
         self.close.send_replace(true);
-        // Pollers that wait for room to hand records out go on, and what they had is given back.
+        // Draining the queue unblocks pollers that wait for space in it. Their records are released.
         while let Some(handed) = self.handed.recv().await {
             if let Ok(delivery) = handed {
                 drop(delivery.release());
@@ -176,30 +177,30 @@ impl Drop for Consumer {
     }
 }
 
-/// Keeps the membership and the pollers in step.
+/// Renews the membership, and runs one poller per assigned shard.
 #[derive(Debug)]
 struct Supervisor {
     options: Arc<ConsumerOptions>,
     member: Membership,
     out: mpsc::Sender<Handed>,
-    pollers: BTreeMap<u32, Held>,
+    pollers: BTreeMap<u32, PollerHandle>,
     running: JoinSet<()>,
     renew_at: Instant,
-    /// Until when the last answer holds.
+    /// When the current assignment expires.
     holds_until: Option<Instant>,
 }
 
-/// A shard that is held.
+/// The handle of one shard's poller.
 #[derive(Debug)]
-struct Held {
+struct PollerHandle {
     /// Tells its poller to stop.
     stop: watch::Sender<bool>,
     task: Id,
 }
 
-/// Waits until it is said, or nobody can say it any more. Cancel-safe.
-pub(super) async fn is_set(said: &mut watch::Receiver<bool>) {
-    let _ = said.wait_for(|said| *said).await;
+/// Waits until the flag is true or its sender is dropped. Cancel-safe.
+pub(super) async fn is_set(flag: &mut watch::Receiver<bool>) {
+    let _ = flag.wait_for(|flag| *flag).await;
 }
 
 impl Supervisor {
@@ -220,8 +221,7 @@ impl Supervisor {
         self.member.leave().await;
     }
 
-    /// Renews the membership. When that is not answered while the last answer holds, the shards may be another's, so
-    /// work on them stops.
+    /// Renews the membership. If the assignment expires first, another member may have the shards, so all pollers stop.
     async fn keep(&mut self) {
         let renewed = match self.holds_until {
             Some(until) => timeout_at(until, self.renew()).await,
@@ -245,7 +245,7 @@ impl Supervisor {
         }
     }
 
-    /// Tells what is held, and starts and stops pollers as the answer says.
+    /// Reports the held shards, then starts and stops pollers to match the new assignment.
     async fn renew(&mut self) -> Result<(), CallFailed> {
         let held: BTreeSet<u32> = self.pollers.keys().copied().collect();
         let asked = Instant::now();
@@ -258,35 +258,35 @@ impl Supervisor {
             }
         }
         for shard in assigned.shards {
-            // One that is being given back starts again only after it was.
+            // A poller that is stopping must end before a new one starts on its shard.
             self.pollers.entry(shard).or_insert_with(|| {
                 let (stop, stopped) = watch::channel(false);
                 let options = Arc::clone(&self.options);
                 let poller = Poller::new(options, shard, self.out.clone(), stopped);
                 let task = self.running.spawn(poller.run()).id();
-                Held { stop, task }
+                PollerHandle { stop, task }
             });
         }
         Ok(())
     }
 
-    /// A poller ended, even by a panic. Telling the group so at once lets another begin.
+    /// Removes a poller that ended or panicked, and renews at once so that another member can take its shard.
     fn given_back(&mut self, task: Id) {
         self.pollers.retain(|_, held| held.task != task);
         self.renew_at = Instant::now();
     }
 
     fn not_renewed(&mut self, failed: CallFailed) {
-        tracing::warn!(%failed, "the group could not be told that this consumer is alive");
+        tracing::warn!(%failed, "the consumer's heartbeat failed");
         let now = Instant::now();
         let again = now + self.options.policy().longest;
-        // What is held is given up on time.
+        // Wake up by the time the assignment expires, to stop the pollers.
         let holds_until = self.holds_until.filter(|until| *until > now);
         self.renew_at = holds_until.map_or(again, |until| until.min(again));
         if failed.retry() == Retry::Fatal {
-            // Another may have its shards, so what it holds is finished and given back.
+            // Another member may have the shards, so finish the delivered records and release the shards.
             self.stop_all();
-            // If the consumer is busy it has records to work on, and hears of this the next time.
+            // If the queue is full, the consumer has records to work on and gets the error on a later renewal.
             let _ = self.out.try_send(Err(failed));
         }
     }

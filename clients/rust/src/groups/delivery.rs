@@ -1,4 +1,4 @@
-//! A record in a worker's hands.
+//! A record that was delivered to a consumer.
 
 use std::future::Future;
 use std::ops::Deref;
@@ -14,8 +14,8 @@ use super::settle::{Op, Outstanding, Settle, Settler};
 use super::{Claim, Group, GroupRecord};
 use crate::error::{CallFailed, SettleFailed};
 
-/// A record to work on, and to settle: [`ack`](Self::ack), [`nack`](Self::nack) or [`set_aside`](Self::set_aside).
-/// One that is dropped unsettled comes again when its claim lapses.
+/// A record to process and then settle with [`ack`](Self::ack), [`nack`](Self::nack) or [`set_aside`](Self::set_aside).
+/// If it is dropped unsettled, it is redelivered when its claim lapses.
 #[derive(Debug)]
 pub struct Delivery {
     record: GroupRecord,
@@ -24,8 +24,8 @@ pub struct Delivery {
     lapses: Instant,
 }
 
-/// The outcome of settling a record; await it, or drop it: the record is settled all the same, with others of its
-/// shard in one request.
+/// The outcome of settling a record. Awaiting it is optional: the record is settled either way, in one request with
+/// others of its shard.
 #[derive(Debug)]
 pub struct Settled(oneshot::Receiver<Result<(), SettleFailed>>);
 
@@ -45,7 +45,7 @@ impl Delivery {
         &self.record
     }
 
-    /// Whether the claim has lapsed by this process's clock, so that another may have the record by now.
+    /// Whether the claim has lapsed by this process's clock. If so, another worker may have the record.
     #[must_use]
     pub fn has_lapsed(&self) -> bool {
         Instant::now() >= self.lapses
@@ -56,7 +56,7 @@ impl Delivery {
         self.settle(Settle::Ack)
     }
 
-    /// Gives the record back, to be handed out again after a delay. At the attempt limit it is set aside instead.
+    /// Returns the record for redelivery after a delay. At the attempt limit it becomes a dead letter instead.
     pub fn nack(self, delay: Duration) -> Settled {
         self.settle(Settle::Nack(delay))
     }
@@ -66,15 +66,15 @@ impl Delivery {
         self.settle(Settle::Release)
     }
 
-    /// Sets the record aside as one that cannot be processed.
+    /// Makes the record a dead letter.
     pub fn set_aside(self, reason: &str) -> Settled {
         self.settle(Settle::SetAside(reason.to_owned()))
     }
 
-    /// Keeps the record this long from now.
+    /// Extends the claim to `visibility` from now.
     ///
     /// # Errors
-    /// [`SettleFailed::Stale`] when the claim no longer stands: another may have the record.
+    /// [`SettleFailed::Stale`] when the claim is no longer valid. Another worker may have the record.
     pub async fn extend(&mut self, visibility: Duration) -> Result<(), SettleFailed> {
         let asked = Instant::now();
         let outstanding = Outstanding::new(&self.settler);
@@ -105,7 +105,7 @@ impl Delivery {
     }
 }
 
-/// Acknowledges a worker's jobs of one shard in batches. Its task ends when it is dropped and they are answered.
+/// Acknowledges a worker's jobs of one shard in batches. After a drop, its task ends once pending acks are answered.
 #[derive(Debug)]
 pub(super) struct Acks {
     settler: Arc<Settler>,
@@ -155,7 +155,7 @@ impl Future for Settled {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(cx).map(|settled| {
             settled.unwrap_or_else(|_| {
-                let why = "the consumer ended first".to_owned();
+                let why = "the consumer ended before the record was settled".to_owned();
                 let changes = true;
                 Err(CallFailed::Unanswered { why, changes }.into())
             })

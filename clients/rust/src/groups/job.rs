@@ -17,7 +17,7 @@ use crate::error::{Retry, SettleFailed};
 /// The longest time between renewals. After a failover, a shared group keeps unrenewed claims for only 15 s.
 const RENEWAL_MAX: Duration = Duration::from_secs(5);
 
-/// One attempt at one record. A job that is dropped unsettled comes again when its claim lapses.
+/// One attempt at one record. If it is dropped unsettled, the record is redelivered when its claim lapses.
 ///
 /// Settling fails with [`SettleFailed::Stale`] when another worker has the record by now. While the broker is
 /// unreachable, settling is tried again for the length of a claim.

@@ -1,4 +1,4 @@
-//! Which shards a consumer may poll: joining, staying and leaving.
+//! Joins, renews and leaves a group membership, which decides the shards that a consumer may poll.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Group {
     }
 }
 
-/// How a consumer comes by its shards.
+/// One member's registration with its group.
 #[derive(Debug)]
 pub(super) struct Membership {
     group: Group,
@@ -62,21 +62,21 @@ pub(super) struct Membership {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Out,
-    /// Joined, and last answered on this connection.
+    /// Joined. `connection` carried the last answer.
     In {
         generation: u64,
         connection: Option<usize>,
     },
-    /// The broker assigns nothing: every consumer polls every shard, and claims keep them apart.
+    /// The broker does not assign shards. Every consumer polls every shard, and claims prevent double delivery.
     Alone,
 }
 
-/// What a member may poll, and when it is to ask again.
+/// The shards that a member may poll, and when to send the next heartbeat.
 #[derive(Debug)]
 pub(super) struct Assigned {
     pub(super) shards: BTreeSet<u32>,
     pub(super) again: Duration,
-    /// How long the answer holds from when it was asked for: after that the shards may be another's.
+    /// How long the assignment is valid, counted from the request. After that another member may have the shards.
     pub(super) holds: Option<Duration>,
 }
 
@@ -90,7 +90,7 @@ impl Membership {
         }
     }
 
-    /// Says which shards are held, joining first where needed. Answers which may be.
+    /// Reports the held shards and returns the new assignment. Joins first if needed.
     pub(super) async fn renew(&mut self, held: &BTreeSet<u32>) -> Result<Assigned, CallFailed> {
         loop {
             let answered = match self.state {
@@ -145,8 +145,8 @@ impl Membership {
         }
     }
 
-    /// The broker has forgotten this member: it was silent for too long, the broker is another, or the connection it
-    /// joined on is gone. On the same connection it is another process that took its name.
+    /// Whether to rejoin after a `stale_claim` refusal. A broker forgets a member after a long silence, a failover or a
+    /// lost connection. But `member_replaced` on the same connection means that another process took the name.
     fn may_join_again(&self, refused: &Refused, connection: Option<usize>) -> bool {
         let replaced = refused.reason.as_deref() == Some("member_replaced");
         matches!(self.state, State::In { .. })
@@ -186,7 +186,7 @@ impl Membership {
         })
     }
 
-    /// Leaves; the shards go to others at once.
+    /// Leaves the group, so that other members get the shards at once.
     pub(super) async fn leave(&mut self) {
         if !matches!(self.state, State::In { .. }) || self.check_token().await.is_err() {
             return;

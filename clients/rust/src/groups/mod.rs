@@ -1,7 +1,7 @@
 //! Consumer groups: records are handed out, worked on, and settled one by one.
 //!
-//! [`Group`] is the plain calls, shard by shard. [`Worker`] runs jobs: it claims records when asked, and renews the
-//! claims. [`Consumer`] is for quick work in bulk: it fetches ahead and settles in batches.
+//! [`Group`] has the low-level calls, shard by shard. [`Worker`] runs jobs: it claims records on demand and renews the
+//! claims. [`Consumer`] is for quick work in bulk: it prefetches and settles in batches.
 
 mod assignment;
 mod consumer;
@@ -42,7 +42,7 @@ use crate::error::CallFailed;
 use crate::keyed::{headers, unsendable};
 use crate::subscribe::Start;
 
-/// A group of a stream of the client's namespace. Cheap to make and to clone.
+/// A consumer group on a stream in the client's namespace. Cheap to make and to clone.
 #[derive(Clone, Debug)]
 pub struct Group {
     client: Client,
@@ -52,11 +52,11 @@ pub struct Group {
 }
 
 impl Client {
-    /// A group of a stream. It comes into being with its first poll, at the oldest record, or with a
+    /// Returns a handle for a group. The group is created by its first poll, at the oldest record, or by
     /// [`create`](Group::create).
     ///
     /// # Errors
-    /// When no stream can have this name.
+    /// When the stream name is invalid.
     pub fn group(&self, stream: &str, group: &str) -> Result<Group, CallFailed> {
         Ok(Group {
             client: self.clone(),
@@ -96,7 +96,7 @@ impl Client {
 }
 
 impl Group {
-    /// Its name.
+    /// The group's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_str()
@@ -107,8 +107,8 @@ impl Group {
         Ok(self.client.stream_shards(&self.stream).await?.shards)
     }
 
-    /// Takes records of a shard to work on; none after the wait is normal. A poll whose answer was lost is
-    /// repeated: what it had claimed comes again when its claims lapse.
+    /// Claims records of a shard. The result is empty if none arrive within the wait. If an answer is lost, the poll is
+    /// retried, and the records in that answer are redelivered when their claims lapse.
     pub async fn poll(
         &self,
         shard: u32,
@@ -132,7 +132,7 @@ impl Group {
         Ok(records(shard, &polled))
     }
 
-    /// Finishes records, durably. Answers those whose claims no longer stand.
+    /// Acknowledges records durably. Returns the claims that are no longer valid.
     ///
     /// # Errors
     /// [`CallFailed`]; some may have been finished.
@@ -151,7 +151,7 @@ impl Group {
         Ok(unsettled(&self.ask(ask).await?.unsettled))
     }
 
-    /// Gives records back, to be handed out again after a delay.
+    /// Returns records for redelivery after a delay.
     pub async fn nack(
         &self,
         shard: u32,
@@ -169,7 +169,7 @@ impl Group {
         Ok(unsettled(&self.ask(ask).await?.unsettled))
     }
 
-    /// Prolongs claims to this long from now. Answers what was granted, and the claims that no longer stand.
+    /// Extends claims to `visibility` from now. Returns the granted duration and the claims that are no longer valid.
     pub async fn extend(
         &self,
         shard: u32,
@@ -189,8 +189,8 @@ impl Group {
         Ok((granted, unsettled(&extended.unsettled)))
     }
 
-    /// Sets records aside as ones that cannot be processed. When an answer was lost and the request repeated, a record
-    /// that is finished by then counts as set aside.
+    /// Makes records dead letters. If the request is retried after a lost answer, a record that is already finished
+    /// counts as set aside.
     pub async fn set_aside(
         &self,
         shard: u32,
@@ -209,8 +209,8 @@ impl Group {
         Ok(unsettled(&settled.unsettled))
     }
 
-    /// At most this many records of a shard that were set aside, ascending, after this offset. Keys, headers and
-    /// values come where the broker has the `requests` extension.
+    /// Lists up to `most` dead letters of a shard after the offset `after`, in ascending order. Keys, headers and
+    /// values need a broker with the `requests` extension.
     pub async fn dead_letters(
         &self,
         shard: u32,
@@ -237,11 +237,11 @@ impl Group {
         Ok(letters)
     }
 
-    /// Makes records that were set aside owed again; all of them without a choice.
+    /// Queues the dead letters at `offsets` for redelivery, or all dead letters for `None`.
     ///
     /// # Errors
-    /// [`CallFailed`]; [`Unanswered`](CallFailed::Unanswered) without a choice when they may have been moved: asking
-    /// again would also move what was set aside since.
+    /// [`CallFailed`]. Without `offsets`, [`Unanswered`](CallFailed::Unanswered) means that they may have been moved.
+    /// The call is not retried then, because that would also move newer dead letters.
     pub async fn redrive(
         &self,
         shard: u32,
@@ -255,7 +255,7 @@ impl Group {
         Ok(self.ask_with(ask, repeat_move(offsets)).await?.into())
     }
 
-    /// Drops records that were set aside; all of them without a choice.
+    /// Deletes the dead letters at `offsets`, or all dead letters for `None`.
     pub async fn discard(
         &self,
         shard: u32,
@@ -269,16 +269,16 @@ impl Group {
         Ok(self.ask_with(ask, repeat_move(offsets)).await?.into())
     }
 
-    /// Moves the group on a shard, and voids its claims.
+    /// Moves the group's position on a shard, and cancels its claims.
     ///
     /// # Errors
-    /// [`CallFailed`]; [`Unanswered`](CallFailed::Unanswered) when it may have been moved: asking again would undo
-    /// what was finished since.
+    /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may have moved. The call is not
+    /// retried, because that would undo later progress.
     pub async fn seek(&self, shard: u32, to: Start) -> Result<Position, CallFailed> {
         self.position(shard, to, false).await
     }
 
-    /// Creates the group on a shard where it shall begin; a group that has begun stays where it is.
+    /// Creates the group on a shard, starting at `at`. An existing group keeps its position.
     pub async fn create(&self, shard: u32, at: Start) -> Result<Position, CallFailed> {
         self.position(shard, at, true).await
     }
@@ -322,7 +322,7 @@ impl Group {
             }
             Start::Time(time) => {
                 let found = self.client.offset_for_time(&self.stream, shard, time);
-                // When nothing is that recent, everything that comes is.
+                // No record is that recent, so start at the end.
                 found
                     .await?
                     .map_or(message::Start::Latest, message::Start::Offset)
@@ -330,25 +330,25 @@ impl Group {
         })
     }
 
-    /// How the group is doing on a shard.
+    /// The group's position and backlog on a shard.
     pub async fn describe(&self, shard: u32) -> Result<GroupStanding, CallFailed> {
         let group = self.name.clone();
         let described = self.ask(GroupDescribe { shard, group }).await?;
         Ok(described.standing.into())
     }
 
-    /// Forgets the group on a shard: its position, claims and dead letters. `false` when there was none.
+    /// Deletes the group's position, claims and dead letters on a shard. Returns `false` if the group did not exist.
     ///
     /// # Errors
-    /// [`CallFailed`]; [`Unanswered`](CallFailed::Unanswered) when it may be gone: asking again could take one that
-    /// was made since.
+    /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may be deleted. The call is not
+    /// retried, because that could delete a group that was created since.
     pub async fn delete(&self, shard: u32) -> Result<bool, CallFailed> {
         let group = self.name.clone();
         let ask = GroupDelete { shard, group };
         Ok(self.ask_with(ask, Repeat::Unapplied).await?.existed)
     }
 
-    /// For calls that may happen twice: settling what is settled changes nothing.
+    /// Sends a call that is safe to retry. Settling a record twice changes nothing.
     async fn ask<A: Asks>(&self, ask: A) -> Result<A::Reply, CallFailed> {
         self.ask_with(ask, Repeat::Always).await
     }
@@ -359,7 +359,7 @@ impl Group {
     }
 }
 
-/// Named dead letters are moved once; all of them are others the next time.
+/// Moving listed offsets is idempotent. Moving all dead letters is not, because there may be new ones on a retry.
 fn repeat_move(offsets: Option<&[u64]>) -> Repeat {
     match offsets {
         Some(_) => Repeat::Always,

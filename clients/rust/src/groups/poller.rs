@@ -1,7 +1,7 @@
-//! One shard that a consumer polls.
+//! Polls one shard for a consumer.
 //!
-//! Every end of a poll — records, nothing, a refusal, a lost connection, no answer in time — leads to the next poll
-//! while the shard is the consumer's. What goes wrong is told and tried again.
+//! While the consumer holds the shard, the poller polls again after every outcome, including refusals, timeouts and
+//! lost connections. It also reports fatal errors to the consumer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::settle::Settler;
 use crate::backoff::{self, Backoff, ReconnectPolicy};
 use crate::error::{CallFailed, Retry};
 
-/// What a poller hands to the consumer.
+/// A record or an error, on its way from a poller to the consumer.
 pub(super) type Handed = Result<Delivery, CallFailed>;
 
-/// A shard as its consumer holds it.
+/// Polls one shard and passes its records to the consumer.
 #[derive(Debug)]
 pub(super) struct Poller {
     options: Arc<ConsumerOptions>,
@@ -43,8 +43,8 @@ impl Poller {
         }
     }
 
-    /// Polls until it is told to stop, and then waits until what it handed out is settled or has lapsed.
-    /// The shard may be given back then.
+    /// Polls until told to stop, then waits until its delivered records are settled or have lapsed. After that the
+    /// shard may be released.
     pub(super) async fn run(mut self) {
         let settler = Arc::new(Settler::default());
         let (options, shard) = (Arc::clone(&self.options), self.shard);
@@ -86,7 +86,7 @@ impl Poller {
         }
     }
 
-    /// Tells what trying again at once will not help, and waits before the next poll.
+    /// Passes a fatal error to the consumer, and backs off before the next poll.
     async fn report(&mut self, failed: CallFailed, backoff: &mut Backoff) {
         let at_least = match failed.retry() {
             Retry::RetryAfter(after) => after,
@@ -108,7 +108,7 @@ impl Poller {
     }
 }
 
-/// The waits of a policy, without its end.
+/// The same policy, but it never gives up.
 fn forever(policy: ReconnectPolicy) -> ReconnectPolicy {
     policy.give_up_after(Duration::MAX)
 }

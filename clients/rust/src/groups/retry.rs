@@ -10,10 +10,10 @@ use felix_wire::extension::requests::{
 use super::{Claim, Group, Unsettled, claim_list, millis, unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
-/// More of a reason than a broker keeps, and less than a call can carry.
+/// Reasons are cut to this length, which is more than a broker stores but still fits in a call.
 const REASON_CHARS_MAX: usize = 4_096;
 
-/// What follows a failed attempt.
+/// The fate of a record after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
     /// The record is delivered again after this delay.
@@ -119,7 +119,7 @@ impl Group {
     }
 }
 
-/// Whether the broker does not know the call.
+/// Whether the broker does not support the call.
 pub(crate) fn is_unsupported(failed: &CallFailed) -> bool {
     matches!(failed.code(), "unsupported" | "feature_not_enabled")
 }

@@ -1,4 +1,4 @@
-//! Settling in batches: whatever has gathered while the last request was under way goes in the next one.
+//! Settles claims in batches. Operations that queue up during one request go in the next.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::error::{CallFailed, SettleFailed};
 /// Claims settled in one request.
 const CLAIMS_PER_REQUEST: usize = 1_000;
 
-/// What to do with a delivery.
+/// The ways to settle a delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Settle {
     Ack,
@@ -25,22 +25,22 @@ pub(super) enum Settle {
     Extend(Duration),
 }
 
-/// One delivery to settle, and whom to tell.
+/// One delivery to settle, and the channel for the result.
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) claim: Claim,
     pub(super) settle: Settle,
     pub(super) done: oneshot::Sender<Result<(), SettleFailed>>,
-    /// Counts until the broker has answered.
+    /// Keeps the delivery counted as outstanding until the broker answers.
     pub(super) outstanding: Outstanding,
 }
 
-/// What is to be settled on one shard, and how much there is out.
+/// Queues the settlements of one shard, and counts its outstanding records.
 #[derive(Debug, Default)]
 pub(super) struct Settler {
     state: Mutex<State>,
     work: Notify,
-    /// Nothing is out, or nothing is unanswered, any more.
+    /// Notified when `outstanding` or `unanswered` drops to zero.
     quieter: Notify,
 }
 
@@ -51,15 +51,15 @@ impl std::panic::RefUnwindSafe for Settler {}
 struct State {
     waiting: Vec<Op>,
     outstanding: usize,
-    /// Operations that wait or are under way.
+    /// The number of operations that are queued or in flight.
     unanswered: usize,
-    /// When the last claim lapses, as far as it was prolonged. `None` before there was one.
+    /// When the last claim lapses, including extensions. `None` before the first claim.
     lapses: Option<Instant>,
-    /// Nobody settles any more.
+    /// The settler has stopped and refuses new operations.
     closed: bool,
 }
 
-/// Closes a settler when it goes, however its task ends.
+/// Closes a settler on drop, however its task ends.
 #[derive(Debug)]
 struct Closing<'a>(&'a Settler);
 
@@ -76,7 +76,7 @@ impl Drop for Closing<'_> {
 }
 
 impl Op {
-    /// Answers that the claim is not this consumer's any more.
+    /// Fails the operation with `stale_claim`.
     fn refuse(self) {
         let Claim { offset, attempts } = self.claim;
         let code = Code::StaleClaim.name().to_owned();
@@ -88,7 +88,7 @@ impl Op {
     }
 }
 
-/// Counts a record that is out or being settled.
+/// Counts a record as outstanding while it is being processed or settled.
 #[derive(Debug)]
 pub(super) struct Outstanding(Arc<Settler>);
 
@@ -112,7 +112,7 @@ impl Drop for Outstanding {
 }
 
 impl Settler {
-    /// Settles this with what else gathers. Answered at once when the consumer has given up its claims.
+    /// Queues an operation for the next batch. Fails it at once if the settler is closed.
     pub(super) fn push(&self, op: Op) {
         let mut state = self.lock();
         if state.closed {
@@ -126,14 +126,14 @@ impl Settler {
         self.work.notify_one();
     }
 
-    /// There is a claim that lasts until then.
+    /// Records that a claim lasts until `lapses`.
     pub(super) fn lasts_until(&self, lapses: Instant) {
         let mut state = self.lock();
         state.lapses = state.lapses.max(Some(lapses));
     }
 
-    /// Waits until nothing is out, or everything that is out has lapsed and what was asked before is answered.
-    /// Nothing is settled after that. Cancel-safe.
+    /// Waits until no record is outstanding, or all claims have lapsed and all operations are answered. Then closes the
+    /// settler. Cancel-safe.
     async fn finish(&self) {
         while let Some(lapses) = self.close_if_finished() {
             let quieter = self.quieter.notified();
@@ -144,7 +144,8 @@ impl Settler {
         }
     }
 
-    /// `None` when it is closed, else when to look again: at this time, or when it is quieter.
+    /// Returns `None` once closed. Otherwise returns when to check again: at that time, if any, or when `quieter`
+    /// fires.
     fn close_if_finished(&self) -> Option<Option<Instant>> {
         let mut state = self.lock();
         let lapses = state.lapses.filter(|lapses| *lapses > Instant::now());
@@ -236,7 +237,7 @@ impl Settler {
     }
 }
 
-/// The operations that one kind of request carries, in the order in which their kinds came.
+/// Groups operations by the request that carries them, in order of first appearance.
 fn by_kind(ops: Vec<Op>) -> Vec<(Settle, Vec<Op>)> {
     let mut kinds: Vec<(Settle, Vec<Op>)> = Vec::new();
     for op in ops {
@@ -283,7 +284,7 @@ fn tell(ops: Vec<Op>, outcome: Result<Vec<Unsettled>, CallFailed>) {
                 code,
             }),
         };
-        // Whoever does not wait for the outcome does not want it.
+        // The caller may have dropped the receiver.
         let _ = op.done.send(settled);
         drop(op.outstanding);
     }
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_alike_goes_in_one_request() {
+    fn operations_of_the_same_kind_share_a_request() {
         let settler = Arc::new(Settler::default());
         let nack = Settle::Nack(Duration::from_secs(1));
         let kinds = [Settle::Ack, nack.clone(), Settle::Ack];
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_does_not_stand_fails_alone() {
+    fn a_stale_claim_does_not_fail_the_rest_of_its_batch() {
         let settler = Arc::new(Settler::default());
         let (first, mut told_first) = op(&settler, 1, Settle::Ack);
         let (second, mut told_second) = op(&settler, 2, Settle::Ack);
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_settled_after_the_end_is_answered_at_once() {
+    fn a_closed_settler_fails_queued_and_new_operations_at_once() {
         let settler = Arc::new(Settler::default());
         let closing = Closing(&settler);
         let (before, mut told_before) = op(&settler, 1, Settle::Ack);

@@ -1,4 +1,4 @@
-//! What groups take and give.
+//! The options and results of group calls.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use felix_wire::extension::requests as wire;
 
 use crate::keyed::headers;
 
-/// What a poll asks for.
+/// The options of a poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PollOptions {
     /// At most this many records.
@@ -16,9 +16,9 @@ pub struct PollOptions {
     pub wait: Duration,
     /// How long the claims last; zero for the broker's default.
     pub visibility: Duration,
-    /// Who polls. Claims of a named consumer are settled under its name.
+    /// The consumer's name. Its claims must be settled under the same name.
     pub consumer: Option<String>,
-    /// Hands over, first, the claims this consumer held on an older connection.
+    /// Whether to first return the claims that this consumer held on an older connection.
     pub reclaim: bool,
 }
 
@@ -34,7 +34,7 @@ impl Default for PollOptions {
     }
 }
 
-/// A record that was handed out.
+/// A record that a group delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupRecord {
@@ -42,13 +42,13 @@ pub struct GroupRecord {
     pub shard: u32,
     /// The record's offset in it.
     pub offset: u64,
-    /// How often it was handed out; 1 is the first time.
+    /// The delivery attempt, starting at 1.
     pub attempts: u32,
-    /// How many offsets directly below hold no event.
+    /// The number of offsets directly before this one that hold no event.
     pub skipped_before: u64,
-    /// When it was appended, Unix milliseconds; 0 from a broker that does not tell.
+    /// When it was appended, Unix milliseconds; 0 if the broker does not report it.
     pub timestamp_ms: i64,
-    /// Its key; `None` also from a broker that speaks the published protocol only.
+    /// The record's key. Always `None` from a broker that speaks only the published protocol.
     pub key: Option<Bytes>,
     /// Its headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
@@ -59,9 +59,9 @@ pub struct GroupRecord {
 /// One delivery of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The record.
+    /// The record's offset.
     pub offset: u64,
-    /// Which of its deliveries; 0 for whichever stands.
+    /// The delivery attempt, or 0 for the current one.
     pub attempts: u32,
 }
 
@@ -69,7 +69,7 @@ pub struct Claim {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unsettled {
-    /// What was named.
+    /// The claim from the request.
     pub claim: Claim,
     /// The broker's code, for example `stale_claim`.
     pub code: String,
@@ -81,7 +81,7 @@ pub struct Unsettled {
 pub struct DeadLetter {
     /// The record's offset.
     pub offset: u64,
-    /// How often it was handed out; 0 from a broker that does not tell.
+    /// How often it was handed out; 0 if the broker does not report it.
     pub attempts: u32,
     /// Why it was set aside.
     pub reason: String,
@@ -97,27 +97,27 @@ pub struct DeadLetter {
     pub value: Option<Bytes>,
 }
 
-/// What became of dead letters.
+/// The result of redriving or discarding dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LettersMoved {
-    /// How many were made owed again, or dropped.
+    /// How many were redriven or discarded.
     pub count: u64,
-    /// Offsets that are no dead letters of the group.
+    /// The requested offsets that are not dead letters of the group.
     pub missing: Vec<u64>,
 }
 
-/// How a group is doing on one shard.
+/// A group's position and backlog on one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStanding {
-    /// Everything below is finished; `None` before the group has a position.
+    /// All records below this offset are finished. `None` until the group has a position.
     pub committed: Option<u64>,
     /// The shard's next offset (exclusive end).
     pub tail: u64,
     /// Records that were never handed out.
     pub lag: u64,
-    /// Records out on a claim.
+    /// Records that are currently claimed.
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
@@ -125,11 +125,11 @@ pub struct GroupStanding {
     pub dead_letters: u64,
 }
 
-/// Where a group stands after a seek.
+/// A group's position after a seek.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Position {
-    /// Everything below is finished.
+    /// All records below this offset are finished.
     pub offset: u64,
     /// Whether the seek moved it.
     pub moved: bool,

@@ -39,7 +39,7 @@ pub enum KeyOrder {
     Ignore,
 }
 
-/// A worker that is about to join its group; await it. Made by [`Group::worker`].
+/// The options of a worker. Await it to join the group. Made by [`Group::worker`].
 #[derive(Clone, Debug)]
 #[must_use = "a worker joins when this is awaited"]
 pub struct WorkerOptions {
@@ -291,7 +291,7 @@ impl Worker {
         });
     }
 
-    /// Takes a shard out of turn until it has records. An unreachable shard stays out and delays no others.
+    /// Removes a shard from the rotation until it has records. An unreachable shard stays out and delays no others.
     fn wait(&mut self, shard: u32, pause: Duration) {
         let group = self.options.group.clone();
         let wait = GroupWait {

@@ -1,4 +1,4 @@
-//! One cache: entries by key.
+//! Reads and writes the entries of a cache.
 
 use std::time::Duration;
 
@@ -21,15 +21,15 @@ pub struct Cache {
     pub(super) names: Names,
 }
 
-/// What a key holds.
+/// A cache key's value, version and expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
-    /// The value; empty where values were not asked for.
+    /// The value. Empty if values were not requested.
     pub value: Bytes,
-    /// Which write set it; growing in one shard. `None` from a broker that does not tell.
+    /// The version of the write that set it. Versions increase within a shard. `None` if the broker does not report it.
     pub version: Option<u64>,
-    /// When it expires, Unix milliseconds; `None` for never, and from a broker that does not tell.
+    /// The expiry time in Unix milliseconds. `None` if it never expires, or the broker does not report it.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -39,29 +39,29 @@ pub struct Entry {
 pub struct KeyEntry {
     /// The key.
     pub key: String,
-    /// What it holds.
+    /// The key's entry.
     pub entry: Entry,
 }
 
-/// What must hold for a write to be applied.
+/// The condition for a write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// The key holds nothing.
+    /// The key does not exist.
     Absent,
     /// The key's entry has exactly this version.
     Version(u64),
 }
 
-/// Which entries a list has.
+/// Selects the entries to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// Keys that begin so.
+    /// Only keys with this prefix.
     pub prefix: String,
     /// Only keys greater than this one.
     pub after: Option<String>,
-    /// At most this many a page; 0 for as many as the broker sends at once.
+    /// The most entries per page, or 0 for the broker's limit.
     pub limit: u32,
-    /// Whether values come too.
+    /// Whether to include values.
     pub values: bool,
 }
 
@@ -69,17 +69,17 @@ pub struct ListOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CachePage {
-    /// Ascending by key, of all shards.
+    /// The entries of all shards, in ascending key order.
     pub entries: Vec<KeyEntry>,
-    /// What to list after for the next page; `None` on the last one.
+    /// The `after` of the next page; `None` on the last one.
     pub next: Option<String>,
 }
 
 impl Client {
-    /// A cache. Whether it exists is seen by the first request.
+    /// Returns a handle for a cache. The first request checks whether the cache exists.
     ///
     /// # Errors
-    /// When no cache can have this name.
+    /// When the cache name is invalid.
     pub fn cache(&self, name: &str) -> Result<Cache, CallFailed> {
         Ok(Cache {
             client: self.clone(),
@@ -89,15 +89,15 @@ impl Client {
 }
 
 impl Cache {
-    /// What a key holds; `None` when it holds nothing.
+    /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, CacheFailed> {
         let ask = CacheGet { key: key.into() };
         let got = self.ask(ask, Repeat::Always).await?;
         Ok(got.entry.map(Entry::from))
     }
 
-    /// What many keys hold, in their order. One request and a few more if the values are large; one for each key
-    /// where the broker speaks the published protocol only.
+    /// Reads many keys and returns their entries in the same order. This takes one request, or a few if the values are
+    /// large. A broker that speaks only the published protocol needs one request per key.
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -115,7 +115,7 @@ impl Cache {
                 got => got?,
             };
             if got.slots.is_empty() {
-                let what = "a broker answered none of the keys it was asked for".to_owned();
+                let what = "the broker answered none of the requested keys".to_owned();
                 return Err(CallFailed::Protocol { what }.into());
             }
             let slots = got.slots.iter().take(rest.len());
@@ -132,11 +132,11 @@ impl Cache {
         Ok(entries)
     }
 
-    /// Sets a key, for good. Answers the version; `None` from a broker that does not tell.
+    /// Sets a key with no expiry. Returns the new version, or `None` if the broker does not report it.
     ///
     /// # Errors
-    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the key may be set: a
-    /// put without a condition is not repeated, because another's may have come in between.
+    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the key may be set. An
+    /// unconditional put is not retried, because it could overwrite a later write.
     pub async fn put(
         &self,
         key: &str,
@@ -145,7 +145,7 @@ impl Cache {
         self.write(key, value.into(), None, None).await
     }
 
-    /// Sets a key for this long, on the broker's clock.
+    /// Sets a key that expires after `ttl`, by the broker's clock.
     pub async fn put_with_ttl(
         &self,
         key: &str,
@@ -155,10 +155,10 @@ impl Cache {
         self.write(key, value.into(), Some(ttl), None).await
     }
 
-    /// Sets a key if a condition holds, for good or for a time.
+    /// Sets a key if a condition holds, with an optional time to live.
     ///
     /// # Errors
-    /// [`CacheFailed::VersionMismatch`] with the version that stands; nothing was changed.
+    /// [`CacheFailed::VersionMismatch`] with the current version; nothing was changed.
     pub async fn put_if(
         &self,
         key: &str,
@@ -193,7 +193,7 @@ impl Cache {
         Ok(known(stored.version))
     }
 
-    /// Removes a key. Answers what was removed; `None` when it held nothing.
+    /// Removes a key. Returns the removed entry, or `None` if the key did not exist.
     pub async fn delete(&self, key: &str) -> Result<Option<Entry>, CacheFailed> {
         let ask = CacheDelete {
             key: key.into(),
@@ -207,7 +207,7 @@ impl Cache {
     /// Removes a key if its entry has exactly this version.
     ///
     /// # Errors
-    /// [`CacheFailed::VersionMismatch`] with the version that stands; nothing was changed.
+    /// [`CacheFailed::VersionMismatch`] with the current version; nothing was changed.
     pub async fn delete_if(&self, key: &str, version: u64) -> Result<(), CacheFailed> {
         let ask = CacheDelete {
             key: key.into(),
@@ -241,12 +241,12 @@ impl Cache {
         Ok(CachePage { entries, next })
     }
 
-    /// Begins to watch one key.
+    /// Watches one key.
     pub fn watch(&self, key: &str) -> Watch {
         Watch::key(self.clone(), key)
     }
 
-    /// Begins to watch every key that begins so, in all shards; an empty prefix is all keys.
+    /// Watches every key with this prefix, in all shards. An empty prefix matches all keys.
     pub fn watch_prefix(&self, prefix: &str) -> Watch {
         Watch::prefix(self.clone(), prefix)
     }
@@ -260,7 +260,7 @@ impl Cache {
     }
 }
 
-/// Keys asked for in one request.
+/// The most keys in one request.
 const GET_MANY_KEYS: usize = 1_000;
 
 fn keys_of(keys: &[Text]) -> Vec<&str> {

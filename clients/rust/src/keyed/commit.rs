@@ -1,4 +1,4 @@
-//! Commits of an event with the state it changes, and that state.
+//! Commits an event together with changes to an entity's state, and reads that state.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use crate::calls::{How, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CallFailed, CommitFailed};
 
-/// A commit that is about to be sent; await it. Made by [`Client::commit`].
+/// A commit being built. Await it to send it. Made by [`Client::commit`].
 #[derive(Clone, Debug)]
 #[must_use = "a commit is sent when this is awaited"]
 pub struct Commit {
@@ -29,13 +29,13 @@ pub struct Commit {
     once: Option<Bytes>,
 }
 
-/// A commit that landed.
+/// The result of a successful commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
-    /// The record's offset, which is the version of what it wrote.
+    /// The record's offset, which is also the version of the keys that it wrote.
     pub offset: u64,
-    /// It had landed before, under the same idempotency key.
+    /// Whether an earlier commit with the same idempotency key had already been applied.
     pub repeated: bool,
 }
 
@@ -56,22 +56,22 @@ pub struct StateEntry {
     pub key: String,
     /// The value.
     pub value: Bytes,
-    /// Offset of the commit that wrote it; `None` from a broker that does not tell.
+    /// Offset of the commit that wrote it; `None` if the broker does not report it.
     pub version: Option<u64>,
 }
 
-/// What a key of an entity's state held, and as of when.
+/// The result of reading one key of an entity's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateRead {
-    /// What the key holds; `None` when it holds nothing.
+    /// The entry, or `None` if the key does not exist.
     pub entry: Option<StateEntry>,
-    /// Offset of the last commit of the shard that this reflects; `None` before the shard's first.
+    /// The offset of the shard's last commit that this read reflects. `None` before the shard's first commit.
     pub as_of: Option<u64>,
 }
 
 impl Client {
-    /// Begins a commit: one event of an entity, on the shard its key routes to, with the state it changes.
+    /// Starts building a commit: one event and its changes to the entity's state. The entity's key selects the shard.
     pub fn commit(
         &self,
         stream: &str,
@@ -91,10 +91,10 @@ impl Client {
         }
     }
 
-    /// The state that commits keep of an entity.
+    /// Returns a handle for reading an entity's committed state.
     ///
     /// # Errors
-    /// When no stream can have this name.
+    /// When the stream name is invalid.
     pub fn state(&self, stream: &str, entity: impl Into<Bytes>) -> Result<State, CallFailed> {
         Ok(State {
             client: self.clone(),
@@ -121,27 +121,27 @@ impl Commit {
         self
     }
 
-    /// Lands only if the record gets this offset in its shard.
+    /// Commits only if the record gets this offset in its shard.
     pub fn at_offset(mut self, offset: u64) -> Self {
         self.expected_offset = Some(offset);
         self
     }
 
-    /// Lands only if a key has this version, or holds nothing. Needs a broker with the `requests` extension.
+    /// Commits only if the key has this version, or is absent for `None`. Needs a broker with the `requests` extension.
     pub fn if_version(mut self, key: &str, version: Option<u64>) -> Self {
         let key = key.into();
         self.preconditions.push(Precondition { key, version });
         self
     }
 
-    /// Lands on this shard, whatever the entity's own is. Needs a broker with the `requests` extension.
+    /// Commits to this shard instead of the entity's own. Needs a broker with the `requests` extension.
     pub fn on_shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
         self
     }
 
-    /// Lands once however often it is sent under this idempotency key, of 1 to 128 bytes; then it is repeated until
-    /// it is answered. Needs a broker with the `requests` extension.
+    /// Sets an idempotency key of 1 to 128 bytes. The commit is applied only once however often it is sent, so the
+    /// client retries it until it is answered. Needs a broker with the `requests` extension.
     pub fn once(mut self, key: impl Into<Bytes>) -> Self {
         self.once = Some(key.into());
         self
@@ -185,19 +185,20 @@ impl IntoFuture for Commit {
 }
 
 impl State {
-    /// Looks on this shard, whatever the entity's own is. Needs a broker with the `requests` extension.
+    /// Reads from this shard instead of the entity's own. Needs a broker with the `requests` extension.
     #[must_use]
     pub fn on_shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
         self
     }
 
-    /// What a key holds; `None` when it holds nothing.
+    /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<StateEntry>, CallFailed> {
         Ok(self.read(key).await?.entry)
     }
 
-    /// What a key holds, and the last commit that this reflects: a reader who goes on from there misses no change.
+    /// Reads a key and the offset of the last commit that it reflects. A reader that continues from there misses no
+    /// change.
     pub async fn read(&self, key: &str) -> Result<StateRead, CallFailed> {
         let ask = StateGet {
             entity: self.entity.clone(),
@@ -217,7 +218,7 @@ impl State {
         Ok(StateRead { entry, as_of })
     }
 
-    /// Every key of the entity that begins so, ascending. Needs a broker with the `requests` extension.
+    /// Lists the entity's keys with this prefix, in ascending order. Needs a broker with the `requests` extension.
     pub async fn list(&self, prefix: &str) -> Result<Vec<StateEntry>, CallFailed> {
         let mut entries: Vec<StateEntry> = Vec::new();
         loop {

@@ -8,17 +8,17 @@ use crate::calls::Repeat;
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
 
-/// The counters of a cache. A counter and an entry of the same key are two things.
+/// The counters of a cache. A counter is independent of the cache entry with the same key.
 #[derive(Clone, Debug)]
 pub struct Counter(Cache);
 
-/// What an add that must count once came to.
+/// The result of an idempotent add.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Added {
     /// The sum.
     pub value: i64,
-    /// It had been added before, and the sum is what the counter stands at now.
+    /// Whether the add had already been applied. If so, `value` is the counter's current sum.
     pub repeated: bool,
 }
 
@@ -36,18 +36,18 @@ impl Client {
     /// The counters of a cache.
     ///
     /// # Errors
-    /// When no cache can have this name.
+    /// When the cache name is invalid.
     pub fn counter(&self, cache: &str) -> Result<Counter, CallFailed> {
         self.cache(cache).map(Counter)
     }
 }
 
 impl Counter {
-    /// Adds, and answers the new sum.
+    /// Adds to a counter and returns the new sum.
     ///
     /// # Errors
-    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) it may have been
-    /// added, and is not repeated: [`add_once`](Self::add_once) is.
+    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the add may have been
+    /// applied, so it is not retried. Use [`add_once`](Self::add_once) for safe retries.
     pub async fn add(&self, key: &str, delta: i64) -> Result<i64, CacheFailed> {
         let ask = CounterAdd {
             key: key.into(),
@@ -58,8 +58,8 @@ impl Counter {
         value.ok_or_else(without_a_sum)
     }
 
-    /// Adds if nothing was added under the same idempotency key, of 1 to 128 bytes, in the last ten minutes.
-    /// Repeated until it is answered. Needs a broker with the `requests` extension.
+    /// Adds unless the same idempotency key (1 to 128 bytes) was used in the last ten minutes. The client retries until
+    /// it gets an answer. Needs a broker with the `requests` extension.
     pub async fn add_once(
         &self,
         key: &str,
@@ -115,6 +115,6 @@ impl Counter {
 }
 
 fn without_a_sum() -> CacheFailed {
-    let what = "an add was answered without a sum".to_owned();
+    let what = "the answer to a counter add has no sum".to_owned();
     CacheFailed::Call(CallFailed::Protocol { what })
 }

@@ -1,4 +1,4 @@
-//! Keys: caches, counters, watches, and the state of entities that commits keep.
+//! Access by key: caches, counters, watches, commits and entity state. Also scheduled records.
 
 mod cache;
 mod commit;
@@ -14,7 +14,7 @@ pub use self::schedule::{Schedule, ScheduledRecord, Waiting};
 pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, WatchStart, Watched};
 use crate::error::CallFailed;
 
-/// What a call that cannot be written is reported as.
+/// The error for a call that cannot be encoded.
 pub(crate) fn unsendable(error: impl std::fmt::Display) -> CallFailed {
     let failure = felix_wire::Failure::new(felix_wire::Code::InvalidRequest, error.to_string());
     CallFailed::Refused(failure.with_reason("too_large").into())

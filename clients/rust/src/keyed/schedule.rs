@@ -18,8 +18,7 @@ use crate::error::CallFailed;
 use crate::groups::is_unsupported;
 use crate::record::Record;
 
-/// What waits for its time on a stream. Needs a broker with the `requests` extension. Made by
-/// [`Client::schedule`].
+/// The scheduled records of a stream. Needs a broker with the `requests` extension. Made by [`Client::schedule`].
 #[derive(Clone, Debug)]
 pub struct Schedule {
     client: Client,
@@ -30,17 +29,17 @@ pub struct Schedule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScheduledRecord {
-    /// Its name: what [`Schedule::cancel`] takes.
+    /// The name to pass to [`Schedule::cancel`].
     pub id: String,
     /// The shard it will be on.
     pub shard: u32,
     /// When it is due, Unix milliseconds on the broker's clock.
     pub due_ms: u64,
-    /// It was scheduled before under the same name, as it stands.
+    /// Whether a record of this name was already scheduled. If so, the other fields describe that record.
     pub repeated: bool,
 }
 
-/// A record that waits.
+/// A scheduled record that has not been appended yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiting {
@@ -61,10 +60,10 @@ pub struct Waiting {
 }
 
 impl Client {
-    /// What waits for its time on a stream.
+    /// Returns a handle for a stream's scheduled records.
     ///
     /// # Errors
-    /// When no stream can have this name.
+    /// When the stream name is invalid.
     pub fn schedule(&self, stream: &str) -> Result<Schedule, CallFailed> {
         Ok(Schedule {
             client: self.clone(),
@@ -74,7 +73,7 @@ impl Client {
 }
 
 impl Schedule {
-    /// Schedules a record under a name drawn at random, and repeats until it is answered.
+    /// Schedules a record under a random name, and retries until it gets an answer.
     pub async fn add(
         &self,
         due: SystemTime,
@@ -85,8 +84,8 @@ impl Schedule {
         self.add_named(&id, due, record).await
     }
 
-    /// Schedules a record under this name. Under a name that waits already nothing changes, and the answer is what
-    /// waits.
+    /// Schedules a record under this name. If the name is already scheduled, changes nothing and returns the existing
+    /// record.
     pub async fn add_named(
         &self,
         id: &str,
@@ -143,15 +142,14 @@ impl Schedule {
         Ok(scheduled.into())
     }
 
-    /// Takes a scheduled record back. `false` when no such record waits: it was appended, taken back, or never
-    /// there.
+    /// Cancels a scheduled record. Returns `false` if it was already appended or cancelled, or never existed.
     pub async fn cancel(&self, id: &str) -> Result<bool, CallFailed> {
         let id = Text::from(id);
         let ask = ScheduleCancel { id, shard: None };
         Ok(self.ask(ask, Repeat::Always).await?.existed)
     }
 
-    /// At most this many records that wait, the soonest of a shard first.
+    /// Lists up to `most` scheduled records. Within each shard, the soonest come first.
     pub async fn list(&self, most: usize) -> Result<Vec<Waiting>, CallFailed> {
         let mut records = Vec::new();
         let mut cursor = None;

@@ -1,7 +1,7 @@
-//! Watching keys: changes as they are committed, over every shard of the cache.
+//! Watches keys for committed changes, across all shards of a cache.
 //!
-//! Each shard is followed by a task of its own, which watches again by itself from the first change it has not
-//! handed on. What waits for the watcher is bounded; then the broker waits, as for a slow subscription.
+//! Each shard has its own task, which resumes from the first undelivered change after an interruption. The queue to the
+//! watcher is bounded. When it is full the broker waits, as it does for a slow subscription.
 
 use std::collections::BTreeMap;
 use std::future::{Future, IntoFuture};
@@ -13,7 +13,7 @@ use felix_wire::negotiate::Features;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use self::shard::{Follow, Told};
+use self::shard::{Follow, ShardEvent};
 use super::cache::Cache;
 use crate::calls::{answer, next_request_id};
 use crate::error::{CallFailed, ReadFailed};
@@ -21,7 +21,7 @@ use crate::limits::CHANGES_WAITING;
 
 mod shard;
 
-/// Where watching begins.
+/// The starting point of a watch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchFrom {
     /// With the first change from now on.
@@ -29,23 +29,23 @@ pub enum WatchFrom {
     Now,
     /// With the current values, and every change after them.
     Retained,
-    /// With the change of this offset; for one key, or a cache of one shard.
+    /// With the change at this offset. Only for one key, or a cache with one shard.
     Offset(u64),
 }
 
-/// A watch that is about to begin; await it. Made by [`Cache::watch`] and [`Cache::watch_prefix`].
+/// The options of a watch. Await it to start watching. Made by [`Cache::watch`] and [`Cache::watch_prefix`].
 #[derive(Clone, Debug)]
 #[must_use = "a watch begins when this is awaited"]
 pub struct Watch {
     cache: Cache,
-    what: What,
+    what: WatchedKeys,
     from: WatchFrom,
     resume: BTreeMap<u32, LogPosition>,
 }
 
 /// Which keys are watched.
 #[derive(Clone, Debug)]
-enum What {
+enum WatchedKeys {
     Key(String),
     Prefix(String),
 }
@@ -58,46 +58,46 @@ pub struct Change {
     pub key: String,
     /// The value; `None` when the key was deleted or expired.
     pub value: Option<Bytes>,
-    /// Where the change stands in its shard's log, which is the version of the value.
+    /// The change's offset in its shard's log, which is also the value's version.
     pub offset: u64,
     /// The shard.
     pub shard: u32,
     /// When the value expires, Unix milliseconds; `None` for never.
     pub expires_at_ms: Option<u64>,
-    /// Whether it is a current value that was there before the watch, not a change.
+    /// Whether this is a value that existed before the watch began, rather than a live change.
     pub retained: bool,
 }
 
-/// A change, or what happened to a watch.
+/// A change, or a notice about the watch itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchSignal {
-    /// A key changed, or this is what it holds.
+    /// A live change or a current value.
     Change(Change),
-    /// Every current value of every shard has been handed out, this many; what follows are changes. Comes once,
-    /// for watches that begin with them.
+    /// All shards have delivered their current values, and only changes follow. Comes once, for watches that begin with
+    /// current values.
     CaughtUp {
-        /// How many.
+        /// The number of current values.
         values: u64,
     },
-    /// The shard's current values come again, and keys that are not among them may have been deleted: history was
-    /// compacted away before it was handed out, the cache lost what it held, or the watch was interrupted among
+    /// The shard's current values are sent again. Keys that are missing from them may have been deleted. This happens
+    /// when undelivered history was compacted, the cache lost its contents, or the watch was interrupted while sending
     /// current values.
     Resnapshot {
         /// The shard.
         shard: u32,
     },
-    /// The shard's log was truncated or recreated while the watch was away, so changes that were handed out may be
-    /// undone. [`Resnapshot`](Self::Resnapshot) and the current values follow.
+    /// The shard's log was truncated or recreated while the watch was disconnected, so delivered changes may be undone.
+    /// [`Resnapshot`](Self::Resnapshot) and the current values follow.
     Reset {
         /// The shard.
         shard: u32,
-        /// What happened to its log.
+        /// Whether the log was truncated or recreated.
         cause: ResetCause,
     },
 }
 
-/// What the brokers reported when a watch began.
+/// The brokers' answer at the start of a watch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchStart {
@@ -109,23 +109,23 @@ pub struct WatchStart {
     pub resnapshot: bool,
 }
 
-/// A watch that runs. Dropping it ends it.
+/// A running watch. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct Watched {
     start: WatchStart,
-    told: mpsc::Receiver<Told>,
-    /// Shards whose current values are still coming, and how many came.
+    told: mpsc::Receiver<ShardEvent>,
+    /// The shards that are still sending current values, with the count so far.
     catching_up: BTreeMap<u32, u64>,
-    /// How many came of the other shards.
+    /// The number of current values from the shards that have finished.
     values: u64,
-    /// Ends with the watch.
+    /// One task per shard. Dropping the watch aborts them.
     follows: JoinSet<()>,
     positions: BTreeMap<u32, LogPosition>,
     /// How many shards are followed.
     shards: u32,
     /// Kept to follow the additional shards of a recreated cache.
     watch: Box<Watch>,
-    tell: mpsc::WeakSender<Told>,
+    tell: mpsc::WeakSender<ShardEvent>,
 }
 
 // Callers may rely on these. `watch` only starts tasks, so a caller's panic cannot leave it half changed.
@@ -134,7 +134,7 @@ impl std::panic::RefUnwindSafe for Watched {}
 
 impl Watch {
     pub(super) fn key(cache: Cache, key: &str) -> Self {
-        let what = What::Key(key.to_owned());
+        let what = WatchedKeys::Key(key.to_owned());
         let from = WatchFrom::Now;
         Self {
             cache,
@@ -145,7 +145,7 @@ impl Watch {
     }
 
     pub(super) fn prefix(cache: Cache, prefix: &str) -> Self {
-        let what = What::Prefix(prefix.to_owned());
+        let what = WatchedKeys::Prefix(prefix.to_owned());
         let from = WatchFrom::Now;
         Self {
             cache,
@@ -175,8 +175,8 @@ impl Watch {
     async fn begin(mut self) -> Result<Watched, ReadFailed> {
         let shards = match self.what {
             // The broker finds the shard of a key.
-            What::Key(_) => 1,
-            What::Prefix(_) => shards(&self.cache).await?,
+            WatchedKeys::Key(_) => 1,
+            WatchedKeys::Prefix(_) => shards(&self.cache).await?,
         };
         let (tell, told) = mpsc::channel(CHANGES_WAITING);
         let mut beginning = JoinSet::new();
@@ -261,7 +261,7 @@ impl Watched {
     /// The next change or current value of any shard; `None` when the cache was deleted. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadFailed`] when a shard cannot be followed any more; the others go on.
+    /// [`ReadFailed`] when a shard can no longer be watched. The other shards continue.
     pub async fn next(&mut self) -> Result<Option<Change>, ReadFailed> {
         loop {
             match self.next_signal().await? {
@@ -276,22 +276,22 @@ impl Watched {
         }
     }
 
-    /// The next change, or what happened to the watch. Cancel-safe.
+    /// The next change, or a notice about the watch. Cancel-safe.
     pub async fn next_signal(&mut self) -> Result<Option<WatchSignal>, ReadFailed> {
         loop {
             let Some(told) = self.told.recv().await else {
                 return Ok(None);
             };
             match told {
-                Told::Live { shard, position } => {
+                ShardEvent::Live { shard, position } => {
                     self.positions.insert(shard, position);
                 }
-                Told::Reset { shard, cause } => {
+                ShardEvent::Reset { shard, cause } => {
                     self.positions.remove(&shard);
                     return Ok(Some(WatchSignal::Reset { shard, cause }));
                 }
-                Told::Shards(shards) => self.widen(shards),
-                Told::Change(change) => {
+                ShardEvent::Shards(shards) => self.widen(shards),
+                ShardEvent::Change(change) => {
                     if let Some(position) = self.positions.get_mut(&change.shard) {
                         position.offset = change.offset.saturating_add(1);
                     }
@@ -300,7 +300,7 @@ impl Watched {
                     }
                     return Ok(Some(WatchSignal::Change(change)));
                 }
-                Told::CaughtUp { shard } => {
+                ShardEvent::CaughtUp { shard } => {
                     if let Some(came) = self.catching_up.remove(&shard) {
                         self.values += came;
                         if self.catching_up.is_empty() {
@@ -309,26 +309,26 @@ impl Watched {
                         }
                     }
                 }
-                Told::Resnapshot { shard } => {
+                ShardEvent::Resnapshot { shard } => {
                     self.positions.remove(&shard);
                     if let Some(came) = self.catching_up.get_mut(&shard) {
                         *came = 0;
                     }
                     return Ok(Some(WatchSignal::Resnapshot { shard }));
                 }
-                Told::Failed(failed) => return Err(failed),
+                ShardEvent::Failed(failed) => return Err(failed),
             }
         }
     }
 
-    /// Where each shard continues after what was handed out: store it, and resume with [`Watch::resume_at`]. A shard
-    /// has no position while its current values come. The watch of one key has shard 0.
+    /// Each shard's position after the last delivered change. Store these, and resume with [`Watch::resume_at`]. A
+    /// shard has no position while it sends current values. A watch of one key uses shard 0.
     #[must_use]
     pub fn log_positions(&self) -> BTreeMap<u32, LogPosition> {
         self.positions.clone()
     }
 
-    /// Follows the shards that a recreated cache has and the old one had not.
+    /// Starts following the additional shards of a recreated cache.
     fn widen(&mut self, shards: u32) {
         let Some(tell) = self.tell.upgrade() else {
             return;

@@ -1,4 +1,4 @@
-//! How publishes end, and how that is read off the stream.
+//! The outcomes of a publish, and how they are decoded from the stream.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) type Outcome = Result<Option<u64>, NotPublished>;
 pub(crate) enum NotPublished {
     /// The broker refused it with a code.
     Refused(Failure),
-    /// The log's state does not allow it.
+    /// The log's state rules it out, for example because of a sequence gap.
     OutOfPlace(RefusedReason, String),
     /// The stream ended first.
     Lost(Lost),
@@ -29,16 +29,16 @@ pub(crate) enum NotPublished {
 /// The stream ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Lost {
-    /// Whether any byte of the publish may have left. If not, nothing was applied.
+    /// Whether any byte of the publish may have been sent. If not, nothing was applied.
     pub(crate) sent: bool,
-    /// The broker's last words, when it ended the stream with a refusal.
+    /// The refusal with which the broker ended the stream, if any.
     pub(crate) refused: Option<Failure>,
     pub(crate) why: Arc<str>,
 }
 
-/// Who is told how a publish ended.
+/// The receiver of a publish's outcome.
 pub(crate) enum Waiting {
-    /// Somebody who waits for it.
+    /// A caller that awaits the outcome.
     Caller(oneshot::Sender<Outcome>),
     /// Called without any lock of the pipe held.
     Callback(Box<dyn FnOnce(Outcome) + Send>),
@@ -47,7 +47,7 @@ pub(crate) enum Waiting {
 impl Waiting {
     pub(super) fn tell(self, outcome: Outcome) {
         match self {
-            // Whoever stopped waiting does not want to know.
+            // The caller may have dropped the receiver.
             Self::Caller(caller) => drop(caller.send(outcome)),
             Self::Callback(callback) => callback(outcome),
         }
@@ -64,7 +64,7 @@ impl Lost {
     }
 }
 
-/// What a frame of the broker's answers; anything that is no answer ends the stream.
+/// Decodes a frame into a request id and its outcome. Any other frame ends the stream.
 pub(super) fn answer_in(
     frame: Result<Option<Incoming>, FramesEnded>,
 ) -> Result<(u64, Outcome), Lost> {
@@ -84,16 +84,16 @@ pub(super) fn answer_in(
             let message = Message::decode(&frame.payload);
             answer_in_message(message.map_err(|error| broken(error.to_string()))?)
         }
-        Ok(Layout::Publish | Layout::Events) | Err(_) => Err(broken(
-            "a frame that is no answer came on a publish stream".to_owned(),
-        )),
+        Ok(Layout::Publish | Layout::Events) | Err(_) => {
+            Err(broken("unexpected frame on a publish stream".to_owned()))
+        }
     }
 }
 
 fn answer_in_message(message: Message) -> Result<(u64, Outcome), Lost> {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "every other message is no answer here"
+        reason = "no other message is a valid answer here"
     )]
     match message {
         Message::PublishOk(ok) => Ok((ok.request_id, Ok(ok.offset))),
@@ -114,7 +114,7 @@ fn answer_in_message(message: Message) -> Result<(u64, Outcome), Lost> {
             })
         }
         other => {
-            let why = format!("{} is no answer to a publish", other.type_name());
+            let why = format!("unexpected {} in answer to a publish", other.type_name());
             Err(Lost::because(true, why))
         }
     }

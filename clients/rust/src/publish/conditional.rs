@@ -82,7 +82,7 @@ fn read_publish_if(
 ) -> Result<Published, PublishFailed> {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "every other message is no answer here"
+        reason = "no other message is a valid answer here"
     )]
     match answer {
         Message::PublishOk(ok) if ok.request_id == request_id => {
@@ -102,7 +102,7 @@ fn read_publish_if(
                 | RefusedReason::SequenceExpired
                 | RefusedReason::SequenceReused
                 | RefusedReason::SequenceGap { .. } => {
-                    let what = format!("{:?} does not answer publish_if", refused.reason);
+                    let what = format!("unexpected {:?} in answer to publish_if", refused.reason);
                     Err(CallFailed::Protocol { what }.into())
                 }
             }

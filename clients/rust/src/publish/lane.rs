@@ -1,9 +1,9 @@
-//! What an idempotent producer has in flight to one shard. Pure.
+//! Tracks an idempotent producer's unacknowledged batches for one shard. Pure.
 //!
-//! Batches get their sequence when they are accepted and keep it until they are acknowledged. When one fails in a
-//! way that trying again can mend, all unacknowledged ones are sent again, in order, under the same sequences: the
-//! broker knows those it has and answers them with their offsets. Each such round is an *epoch*; a failure that
-//! belongs to an earlier epoch says nothing any more, an acknowledgement always counts.
+//! A batch gets its sequence when it is accepted, and keeps it until it is acknowledged. After a retryable failure, all
+//! unacknowledged batches are resent in order with the same sequences. The broker detects the duplicates and answers
+//! with their offsets. Each round of resending is an *epoch*. A failure from an earlier epoch is ignored, but an
+//! acknowledgement always counts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use felix_wire::message::RefusedReason;
 use super::answer::NotPublished;
 use crate::error::{CallFailed, PublishFailed, Refused, Retry};
 
-/// Sequences of one shard.
+/// The sequences and unacknowledged batches of one shard.
 #[derive(Debug)]
 pub(crate) struct Lane<T> {
     /// The sequence the next batch gets.
@@ -33,9 +33,9 @@ struct Entry<T> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Batches are sent as they come.
+    /// New batches are sent at once.
     Flowing,
-    /// Batches wait; the one with this sequence is sent next.
+    /// New batches wait while old ones are resent. `resend` is the next sequence to send.
     Recovering {
         resend: u64,
     },
@@ -51,21 +51,21 @@ pub(crate) enum Accepted {
         sequence: u64,
         epoch: u32,
     },
-    /// It will be sent by the round that is under way.
+    /// The current round of resending will send it.
     Hold,
 }
 
-/// What a failure means.
+/// The action to take after a failure.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step<T> {
-    /// Nothing: it belongs to an earlier round.
+    /// The failure belongs to an earlier round, or the lane has ended.
     Ignore,
-    /// A round of resending begins, after this long, perhaps at the broker named.
+    /// Start a round of resending after this delay, at `leader` if the broker named one.
     Recover {
         after: Duration,
         leader: Option<String>,
     },
-    /// It is over. The first is to be told `refused`, the others that the producer ended.
+    /// The lane has ended. `first` fails with `refused`, and the others with `ProducerEnded`.
     End {
         refused: PublishFailed,
         first: Option<T>,
@@ -107,7 +107,7 @@ impl<T> Lane<T> {
         Ok(accepted)
     }
 
-    /// The batch with this sequence is in the log. `None` when that was known.
+    /// Removes an acknowledged batch and returns it. Returns `None` for a repeated acknowledgement.
     pub(crate) fn acknowledged(&mut self, sequence: u64) -> Option<T> {
         let first = self.unanswered.front()?.sequence;
         let index = usize::try_from(sequence.checked_sub(first)?).ok()?;
@@ -132,7 +132,7 @@ impl<T> Lane<T> {
                 self.recover();
                 Step::Recover { after, leader }
             }
-            // The broker waits for one of those that will be sent again: the one before this was refused.
+            // An earlier batch was refused. The lane still holds the one that the broker expects, so resend.
             Judged::Gap { expected, .. }
                 if self
                     .unanswered
@@ -152,7 +152,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// The connection was lost or a round could not go on: begins another round.
+    /// Starts a new round of resending, after a lost connection or a failed round.
     pub(crate) fn recover(&mut self) {
         if matches!(self.phase, Phase::Ended { .. }) {
             return;
@@ -165,8 +165,7 @@ impl<T> Lane<T> {
         self.epoch = self.epoch.wrapping_add(1);
     }
 
-    /// What the round under way sends next: the batch, its sequence and the epoch. `None` when all is sent; then
-    /// batches flow again.
+    /// The next batch to resend, with its sequence and epoch. Once all are sent, returns `None` and ends the round.
     pub(crate) fn resend(&mut self) -> Option<(u64, u32, &T)> {
         let Phase::Recovering { resend } = &mut self.phase else {
             return None;
@@ -186,7 +185,7 @@ impl<T> Lane<T> {
         Some((sequence, self.epoch, item))
     }
 
-    /// The round has sent this one.
+    /// Records that the current round has resent this sequence.
     pub(crate) fn resent(&mut self, sequence: u64) {
         if let Phase::Recovering { resend } = &mut self.phase
             && *resend == sequence
@@ -390,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_batch_is_sent_again_and_the_gaps_behind_it_are_no_news() {
+    fn a_refused_batch_is_resent_and_gap_errors_of_later_batches_are_ignored() {
         let mut lane = filled(3);
         let overloaded = Failure::new(Code::Overloaded, "full").with_retry_after_ms(40);
         let step = lane.failed(0, 0, NotPublished::Refused(overloaded));
@@ -406,14 +405,14 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_that_begins_within_what_is_kept_is_filled() {
+    fn a_gap_at_an_unacknowledged_batch_is_filled_by_resending() {
         let mut lane = filled(3);
         assert!(matches!(lane.failed(0, 2, gap(1)), Step::Recover { .. }));
         assert_eq!(resent(&mut lane), [0, 1, 2]);
     }
 
     #[test]
-    fn a_gap_below_what_was_acknowledged_ends_the_producer() {
+    fn a_gap_at_an_acknowledged_batch_ends_the_producer() {
         let mut lane = filled(3);
         lane.acknowledged(0);
         let Step::End {
@@ -432,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fatal_refusal_is_told_to_its_batch_and_the_others_hear_that_it_is_over() {
+    fn a_fatal_refusal_fails_its_batch_and_ends_the_others() {
         let mut lane = filled(2);
         let forbidden = NotPublished::Refused(Failure::new(Code::Forbidden, "no"));
         let Step::End {
@@ -449,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_names_the_broker_to_go_on_with() {
+    fn a_redirect_starts_a_round_at_the_new_leader() {
         let mut lane = filled(1);
         let reason = RefusedReason::NotLeader {
             node_id: "b".to_owned(),
@@ -467,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_up_hands_everything_back() {
+    fn giving_up_returns_all_unacknowledged_batches() {
         let mut lane = filled(2);
         lane.recover();
         assert_eq!(lane.give_up("no broker"), vec![0, 1]);

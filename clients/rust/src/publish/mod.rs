@@ -23,15 +23,15 @@ pub use self::publisher::{Publisher, Receipt};
 pub enum Ack {
     /// Once it was handed to the transport. It is never answered, not even when it is refused.
     None,
-    /// Once the broker has answered; what the answer means is a property of the stream.
+    /// Once the broker has acknowledged it. The stream's settings decide what an acknowledgement guarantees.
     #[default]
     Message,
-    /// As [`Ack::Message`], under the protocol's other name: both are answered once a batch.
+    /// The same as [`Ack::Message`]. The protocol has both names, and both get one answer per batch.
     Batch,
 }
 
 impl Ack {
-    /// As it stands in a binary frame.
+    /// The ack mode's byte in a binary frame.
     fn byte(self) -> u8 {
         match self {
             Self::None | Self::Message => 1,
@@ -48,7 +48,7 @@ impl Ack {
     }
 }
 
-/// A batch that is in the log, as far as the stream promises it.
+/// The result of a successful publish. Its durability depends on the stream's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Published {

@@ -1,11 +1,10 @@
-//! Frames on their way to the transport, collected so that a busy stream is written in large pieces.
+//! Buffers outgoing frames, so that a busy stream is written in large pieces.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::limits::{COPY_BYTES_MAX, SCRATCH_BYTES};
 
-/// Bytes to be written, in order. Heads and short payloads are copied together; long payloads stay where they
-/// are and are referred to.
+/// The bytes to write, in order. Headers and short payloads are copied together, and long payloads are only referenced.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     chunks: Vec<Bytes>,
@@ -32,7 +31,7 @@ impl Outbox {
         self.bytes += bytes.len();
     }
 
-    /// Appends bytes that already are shared, copying only short ones.
+    /// Appends shared bytes, copying them only if they are short.
     pub(crate) fn put_shared(&mut self, bytes: &Bytes) {
         if bytes.len() < COPY_BYTES_MAX {
             self.put(bytes);
@@ -51,13 +50,14 @@ impl Outbox {
         }
     }
 
-    /// Everything, as the transport takes it. What it took is reported back with [`Self::took`].
+    /// All buffered chunks, for the transport to write. Report how much it wrote with [`Self::took`].
     pub(crate) fn chunks(&mut self) -> &mut [Bytes] {
         self.seal();
         &mut self.chunks
     }
 
-    /// The transport took `chunks` whole chunks and `bytes` bytes in all, and cut the next chunk itself.
+    /// Records that the transport wrote `chunks` whole chunks and `bytes` bytes in total. It trims a partial chunk
+    /// itself.
     pub(crate) fn took(&mut self, chunks: usize, bytes: usize) {
         self.chunks.drain(..chunks.min(self.chunks.len()));
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_transport_did_not_take_stays() {
+    fn unwritten_bytes_stay_in_the_outbox() {
         let mut outbox = Outbox::default();
         outbox.put(b"abcdef");
         let chunks = outbox.chunks();

@@ -1,9 +1,8 @@
-//! One publish stream: many publishes in flight, answers matched to them.
+//! One publish stream, which keeps many publishes in flight and matches answers to them.
 //!
-//! Whoever publishes encodes his frame under a short lock. When nothing is in flight he hands it to the transport
-//! himself, so an idle stream costs no task switch. While answers are outstanding frames are collected, and the
-//! stream's driver (one task, which also reads the answers) writes what has gathered in one piece each time it
-//! runs: the busier the stream, the larger the writes, without any delay being configured.
+//! A publisher encodes its frame under a short lock. If nothing is in flight it also writes the frame, so an idle
+//! stream costs no task switch. Otherwise frames are buffered, and the driver task, which also reads the answers,
+//! writes them all at once each time it runs. Writes therefore grow with the load, without a configured delay.
 
 mod driver;
 
@@ -23,8 +22,7 @@ use crate::session::{Granted, Opened};
 use crate::token::TokenUsed;
 use crate::transport::{SendStream, StreamLost};
 
-/// A publish stream that authenticated. Dropping the last handle leaves the driver running until the connection
-/// is closed.
+/// An authenticated publish stream. Its driver runs until the connection closes, even if all handles are dropped.
 #[derive(Clone)]
 pub(crate) struct Pipe {
     shared: Arc<Shared>,
@@ -45,16 +43,16 @@ struct Shared {
 struct State {
     send: SendStream,
     outbox: Outbox,
-    /// Room held by publishes without answer that wait in `outbox`; it is free once they are written.
+    /// The byte budget held by publishes without an ack in `outbox`. It is freed once they are written.
     unanswered_room: u32,
     /// Publishes that wait for an answer, by consecutive ids from `first_id`.
     pending: VecDeque<Pending>,
     first_id: u64,
     /// No byte of this publish or a later one was handed to the transport.
     unsent_from: u64,
-    /// Set while writes without answer follow each other, so that they gather.
+    /// Set while publishes without an ack arrive back to back, so that they are written together.
     busy: bool,
-    /// Counts while something is pending: a clock that costs a publish nothing.
+    /// A coarse clock that advances while publishes are pending, so that a publish need not read the time.
     tick: u32,
     ticking: bool,
     driver: Option<Waker>,
@@ -125,7 +123,7 @@ impl Pipe {
         self.shared.lock().lost.is_some()
     }
 
-    /// Waits for a place in the window and for `bytes` of the budget, in the order of asking. Cancel-safe.
+    /// Waits for a slot in the window and for `bytes` of the budget, first come first served. Cancel-safe.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved<'_>, Lost> {
         let window = match self.shared.window.try_acquire() {
             Ok(permit) => permit,
@@ -171,7 +169,7 @@ impl Pipe {
     /// Sends a publish that will be answered. `encode` gets its request id.
     ///
     /// # Errors
-    /// When the stream has ended. Nothing was sent, and `waiting` is told nothing.
+    /// When the stream has ended. Nothing was sent, and `waiting` is not notified.
     pub(crate) fn submit(
         &self,
         reserved: Reserved<'_>,
@@ -237,20 +235,20 @@ impl Pipe {
         self.shared.lock().send.finish();
     }
 
-    /// Holds back new publishes, calls `idle` when the earlier ones are answered, and ends the stream. Those that were
-    /// held back learn that nothing of theirs was sent.
+    /// Blocks new publishes, calls `idle` once the earlier ones are answered, and ends the stream. The blocked
+    /// publishes fail as not sent.
     pub(crate) async fn retire(&self, idle: impl FnOnce()) {
         let shared = &self.shared;
         let _window = shared.window.acquire_many(shared.window_size).await;
         let _room = shared.room.acquire_many(shared.room_size).await;
         idle();
         self.end();
-        // Fails when the broker has ended its side, and so has read the publishes that get no answer.
+        // Returns once the broker ends its side. By then it has read the publishes that get no ack.
         let _ = shared.window.acquire().await;
     }
 
-    /// Waits until everything submitted so far is answered, or has reached the broker's machine if it has no
-    /// answer, and ends the stream.
+    /// Waits until all submitted publishes are answered, and ends the stream. Publishes without an ack only need to
+    /// reach the broker's machine.
     pub(crate) async fn finish(&self) {
         let _window = self
             .shared
@@ -284,7 +282,7 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Why the stream ended, for somebody of whom nothing was sent.
+    /// Why the stream ended, as reported to a publish that was never sent.
     fn ended(&self) -> Lost {
         let unsent = |lost: &Lost| Lost {
             sent: false,
@@ -296,8 +294,7 @@ impl Shared {
             .map_or_else(|| Lost::because(false, "the stream ended"), unsent)
     }
 
-    /// Hands over what can be handed over now. If the transport has no room, or the stream ended, the driver
-    /// will see to it.
+    /// Writes as much as possible without waiting. If the transport is full or the stream ended, wakes the driver.
     fn flush_inline(&self, state: &mut State) {
         let mut cx = Context::from_waker(Waker::noop());
         if !matches!(self.poll_flush(state, &mut cx), Poll::Ready(Ok(()))) {
@@ -316,7 +313,7 @@ impl Shared {
         Poll::Ready(Ok(()))
     }
 
-    /// Ends everything that is pending, and refuses what comes.
+    /// Fails all pending publishes and refuses new ones.
     fn fail(&self, lost: &Lost) {
         let (pending, first_id, unsent_from) = {
             let mut state = self.lock();
@@ -359,8 +356,8 @@ impl State {
         }
     }
 
-    /// Takes out who waits for this answer. Answers may come out of order when the broker did not promise
-    /// otherwise.
+    /// Removes and returns the waiter for this answer. Answers may come out of order unless the broker promised an
+    /// order.
     fn answer(&mut self, id: u64) -> Option<(Waiting, u32)> {
         let index = usize::try_from(id.checked_sub(self.first_id)?).ok()?;
         let pending = self.pending.get_mut(index)?;

@@ -1,4 +1,4 @@
-//! A batch that was checked and only waits for its request id.
+//! Validates a batch, and encodes it once it has a request id.
 
 use bytes::Bytes;
 use felix_model::Payloads;
@@ -25,7 +25,7 @@ pub(crate) struct Prepared {
     form: Form,
     key: Option<Bytes>,
     shard: Option<u32>,
-    /// Bytes of the payloads: what counts against the budget.
+    /// The payload bytes, which count against the in-flight budget.
     pub(crate) bytes: usize,
 }
 
@@ -41,15 +41,15 @@ enum Form {
     Rich(Bytes),
 }
 
-/// Who prepares a batch.
+/// The kind of publish that a batch is prepared for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Plain,
-    /// For an idempotent producer or a condition: brokers compare payloads then, and take no record batches.
+    /// An idempotent or conditional publish. Brokers accept only plain payloads for these, not record batches.
     Checked,
 }
 
-/// What a batch is sent as.
+/// The request id, ack mode and producer sequence with which a batch is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     /// `None` for a publish that is never answered.
@@ -58,11 +58,11 @@ pub(crate) struct Stamp {
 }
 
 impl Prepared {
-    /// Checks records and chooses the cheapest form that carries them. They go to one shard together, so they
-    /// have one key, unless a shard is named.
+    /// Validates records and chooses the cheapest encoding for them. They all go to one shard, so they must have the
+    /// same key unless a shard is named.
     ///
     /// # Errors
-    /// When the broker cannot take them, or nobody could.
+    /// When the records are invalid or too large, or the broker lacks a feature that they need.
     pub(crate) fn new(
         records: Vec<Record>,
         shard: Option<u32>,
@@ -127,7 +127,7 @@ impl Prepared {
         Ok(prepared)
     }
 
-    /// The usual publish, without a detour over a list.
+    /// Prepares a single payload, the common case, without allocating a list.
     pub(crate) fn one(
         payload: Bytes,
         key: Option<Bytes>,
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn binary_frames_are_those_of_the_wire_crate() {
+    fn binary_frames_match_the_wire_crates_encoding() {
         let ack = |ack| match ack {
             Ack::Batch => BinaryAck::PerBatch,
             Ack::Message | Ack::None => BinaryAck::PerMessage,
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_shard_goes_by_extension_or_as_json_or_not_at_all() {
+    fn a_named_shard_needs_the_records_extension_or_explicit_shard() {
         let form = |purpose, granted| {
             let batch = vec![Record::new("a")];
             Prepared::new(batch, Some(3), purpose, &target(), granted).map(|batch| batch.form)
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_sent_is_refused_before_anything_is() {
+    fn an_invalid_or_oversized_batch_is_refused_before_sending() {
         let prepare = |batch: Vec<Record>| {
             let all = granted(Features::ALL, records());
             Prepared::new(batch, None, Purpose::Plain, &target(), all)

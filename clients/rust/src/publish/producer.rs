@@ -1,4 +1,4 @@
-//! Publishing that may be repeated without doubling anything.
+//! The idempotent producer, which retries publishes without creating duplicates.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,14 +25,13 @@ use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
 use crate::record::Record;
 
-/// Publishes to one stream so that every batch is appended exactly once, in order, whatever happens to
-/// connections and brokers: what was not acknowledged is sent again under the same sequence, and the broker knows
-/// what it has. Up to 64 batches per shard are in flight.
+/// Publishes to one stream so that every batch is appended exactly once and in order, even across lost connections and
+/// failovers. Unacknowledged batches are resent with the same sequence, and the broker detects duplicates. Up to 64
+/// batches per shard are in flight.
 ///
-/// The promise ends with the producer: a new one, in this process or another, is somebody else to the broker.
-/// When the producer cannot go on (the broker forgot it, a batch was refused for good, no broker answered for as
-/// long as the reconnect policy says), every batch not acknowledged fails, and so does everything after it to the
-/// same shard.
+/// The guarantee covers only this producer: a new one gets a different id. A producer ends for a shard when the broker
+/// has forgotten it, a batch is refused with a fatal error, or the reconnect policy gives up. All unacknowledged and
+/// later batches to that shard then fail.
 #[derive(Clone)]
 pub struct IdempotentProducer {
     shared: Arc<Shared>,
@@ -49,7 +48,7 @@ struct Shared {
     lanes: Mutex<BTreeMap<u32, Arc<Shard>>>,
 }
 
-/// One shard's lane, and how it is driven.
+/// One shard's lane, its publish stream and its retry state.
 struct Shard {
     index: u32,
     window: Semaphore,
@@ -58,13 +57,13 @@ struct Shard {
 
 struct State {
     lane: Lane<Item>,
-    /// Where batches flow. While any is unanswered, only a round replaces it.
+    /// The current publish stream. While batches are unanswered, only a round of resending replaces it.
     pipe: Option<Pipe>,
     /// Set while a round of resending runs.
     round: bool,
-    /// What the round has to do before it goes on.
+    /// The delay and redirect that the round must apply before it continues.
     due: Option<Due>,
-    /// Since when nothing was acknowledged, and the waits so far.
+    /// When the current run of failures began, and its backoff.
     trouble: Option<(Instant, Backoff)>,
     /// The refusal that began the latest round, such as a full disk.
     refusal: Option<String>,
@@ -82,7 +81,7 @@ struct Item {
 }
 
 impl Client {
-    /// A producer whose batches are appended exactly once, in order.
+    /// Creates a producer whose batches are appended exactly once, in order.
     pub async fn idempotent_producer(
         &self,
         stream: &str,
@@ -111,7 +110,7 @@ impl IdempotentProducer {
         self.shared.id
     }
 
-    /// Writes to this shard whatever the keys say.
+    /// Writes to this shard instead of routing by key.
     #[must_use]
     pub fn shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
@@ -135,10 +134,10 @@ impl IdempotentProducer {
         self.send_batch(records).await?.await
     }
 
-    /// Publishes one record as soon as there is room for it. Cancelled before it returns, the record takes no part.
+    /// Sends one record as soon as the window has room. If this is cancelled before it returns, the record is not sent.
     ///
     /// # Errors
-    /// When the record takes no part. What happens later is in the [`Receipt`].
+    /// When the record was not accepted for sending. The [`Receipt`] reports later failures.
     pub async fn send(&self, record: impl Into<Record>) -> Result<Receipt, PublishFailed> {
         self.send_records(vec![record.into()]).await
     }
@@ -214,7 +213,7 @@ impl Shared {
         Ok(width)
     }
 
-    /// The stream to the broker that a refusal named, or else along the shard's route.
+    /// The publish stream to the leader that a refusal named, or else the one on the shard's route.
     async fn pipe(&self, shard: u32, leader: Option<&str>) -> Result<Pipe, ConnectFailed> {
         let Inner {
             brokers, routes, ..
@@ -240,7 +239,7 @@ impl Shard {
         shared: &Arc<Shared>,
         prepared: Arc<Prepared>,
     ) -> Result<Receipt, PublishFailed> {
-        // A closed window leaves the reason to the lane.
+        // If the window is closed, the lane has ended, and `accept` below returns the reason.
         let permit = self.window.acquire().await.ok();
         // An idle shard takes up the current route. A busy one keeps its stream until a batch fails.
         let may_change = |state: &State| {
@@ -312,7 +311,7 @@ impl Shard {
         }
     }
 
-    /// Sends again what is not acknowledged, until batches flow or nothing helps.
+    /// Resends unacknowledged batches until the lane has caught up or gives up.
     async fn run_round(self: Arc<Self>, shared: &Arc<Shared>) {
         loop {
             let due = self.lock().due.take();
@@ -354,7 +353,7 @@ impl Shard {
         }
     }
 
-    /// Waits as long as is due and finds the stream to go on with.
+    /// Waits for the backoff, and finds the publish stream to resend on.
     async fn prepare_round(&self, shared: &Arc<Shared>, due: Due) -> Result<(), String> {
         let wait = {
             let mut state = self.lock();

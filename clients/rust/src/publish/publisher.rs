@@ -19,14 +19,14 @@ use crate::client::{Client, Inner};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
-/// Publishes to one stream. Cheap to clone; everything published through one handle (and its clones) to one shard
-/// is appended in the order of the calls, as long as the connection lasts.
+/// Publishes to one stream. Cheap to clone. While the connection lasts, records that a handle and its clones publish to
+/// one shard are appended in call order.
 ///
-/// [`publish`](Self::publish) waits for the answer. [`send`](Self::send) only waits for room, and gives back a
-/// [`Receipt`] to be awaited later: that is how to have many publishes in flight.
+/// [`publish`](Self::publish) waits for the answer. To keep many publishes in flight, use [`send`](Self::send), which
+/// only waits for room and returns a [`Receipt`] to await later.
 ///
-/// A publish that was sent and whose connection was lost fails with an unknown outcome; it is never sent twice.
-/// One that was not sent yet waits for the next connection. Who wants resending without doubles takes an
+/// If the connection is lost, publishes that were sent fail with an unknown outcome and are never resent. Unsent ones
+/// wait for the next connection. For retries without duplicates, use an
 /// [`IdempotentProducer`](super::IdempotentProducer).
 #[derive(Clone)]
 pub struct Publisher {
@@ -35,13 +35,13 @@ pub struct Publisher {
     slot: usize,
     ack: Ack,
     shard: Option<u32>,
-    /// The stream to the entry broker, so that a publish through it looks nothing up.
+    /// The cached stream to the entry broker, which saves a lookup for each publish.
     pipe: Arc<Mutex<Option<Pipe>>>,
 }
 
 impl Client {
-    /// Publishes one record and waits for the answer. A [`Publisher`] does the same with less work for each, and
-    /// with many in flight.
+    /// Publishes one record and waits for the answer. A [`Publisher`] is cheaper per record and can have many in
+    /// flight.
     ///
     /// # Errors
     /// [`PublishFailed`] says whether it may have been appended.
@@ -68,10 +68,10 @@ impl Client {
         self.publisher_on(stream, 0)?.publish_batch(records).await
     }
 
-    /// A handle for publishing to one stream. Whether the stream exists is seen by the first publish.
+    /// Returns a handle for publishing to one stream. The first publish checks whether the stream exists.
     ///
     /// # Errors
-    /// When no stream can have this name.
+    /// When the stream name is invalid.
     pub fn publisher(&self, stream: &str) -> Result<Publisher, PublishFailed> {
         self.publisher_on(stream, self.inner.next_slot())
     }
@@ -96,7 +96,7 @@ impl Publisher {
         self
     }
 
-    /// Writes to this shard whatever the keys say; they are kept.
+    /// Writes to this shard instead of routing by key. Records keep their keys.
     #[must_use]
     pub fn shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
@@ -123,11 +123,11 @@ impl Publisher {
         self.send_batch(records).await?.await
     }
 
-    /// Publishes one record as soon as there is room for it, in the order of the calls. Cancelled before it
-    /// returns, nothing was sent.
+    /// Sends one record as soon as the window has room, in call order. If this is cancelled before it returns, nothing
+    /// is sent.
     ///
     /// # Errors
-    /// When nothing was sent. What happens later is in the [`Receipt`].
+    /// When nothing was sent. The [`Receipt`] reports later failures.
     pub async fn send(&self, record: impl Into<Record>) -> Result<Receipt, PublishFailed> {
         let record = record.into();
         if record.is_rich() || self.shard.is_some() {
@@ -170,7 +170,7 @@ impl Publisher {
             };
             match self.submit_on(&pipe, lease, &prepared).await {
                 Ok(receipt) => return Ok(receipt),
-                // Nothing was sent, so the next stream may have it.
+                // Nothing was sent, so it is safe to retry on a new stream.
                 Err(lost) => tracing::debug!(why = %lost.why, "publishing on another stream"),
             }
         }
@@ -237,7 +237,7 @@ impl fmt::Debug for Publisher {
     }
 }
 
-/// The answer to a publish, to be awaited. Dropping it only means not to want to know.
+/// A future for the answer to a publish. Dropping it does not cancel the publish.
 #[derive(Debug)]
 #[must_use = "a publish may fail after it was sent"]
 pub struct Receipt(Awaiting);
@@ -287,7 +287,7 @@ impl From<NotPublished> for PublishFailed {
         match why {
             NotPublished::Refused(failure) => CallFailed::Refused(failure.into()).into(),
             NotPublished::OutOfPlace(reason, message) => {
-                let what = format!("{reason:?} answers an ordinary publish: {message}");
+                let what = format!("unexpected {reason:?} in answer to a plain publish: {message}");
                 CallFailed::Protocol { what }.into()
             }
             NotPublished::Lost(lost) => lost.into(),

@@ -1,4 +1,4 @@
-//! Records with headers and times: the `records` extension, which carries whole record batches.
+//! Publishes records with headers and timestamps, as record batches of the `records` extension.
 
 use bytes::Bytes;
 use felix_model::{BatchBuilder, BatchOptions};
@@ -10,7 +10,7 @@ use crate::clock::now_ms;
 use crate::error::PublishFailed;
 use crate::record::Record;
 
-/// A record batch of these records. Those without a time of their own get the time of now.
+/// Builds a record batch. Records without a timestamp get the current time.
 pub(crate) fn batch(records: &[Record]) -> Result<Bytes, PublishFailed> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let now_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
@@ -42,7 +42,7 @@ fn refused(why: impl std::fmt::Display) -> PublishFailed {
     }
 }
 
-/// The answer in a frame of ours. The error says why the frame is none.
+/// Decodes an extension frame into a request id and its outcome. Fails if the frame does not answer a publish.
 pub(crate) fn answer_in(frame: ExtensionFrame) -> Result<(u64, Outcome), String> {
     let id = frame.correlation;
     let granted: Extensions = [Extension::Records].into_iter().collect();
@@ -75,7 +75,7 @@ pub(crate) fn answer_in(frame: ExtensionFrame) -> Result<(u64, Outcome), String>
             Ok((id, outcome))
         }
         Answer::Deliver(_) | Answer::Reply(_) | Answer::Expiring(_) | Answer::Renewed(_) => {
-            Err("an answer to something else came on a publish stream".to_owned())
+            Err("unexpected extension frame on a publish stream".to_owned())
         }
     }
 }
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_headers_and_times_stand_in_the_batch() {
+    fn a_batch_contains_keys_headers_and_timestamps() {
         let records = [
             Record::new("a").key("k").header("h", "v").timestamp_ms(7),
             Record::new("b").timestamp_ms(9),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_names_a_sequence_is_read_as_what_it_is() {
+    fn a_sequence_gap_refusal_is_decoded_with_the_expected_sequence() {
         let failure = Failure::new(Code::InvalidRequest, "gap").with_reason("sequence_gap");
         let refused = Refused {
             failure,

@@ -1,4 +1,4 @@
-//! How a subscription begins, and begins again.
+//! Starts a subscription, and resumes it after an interruption.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -17,10 +17,10 @@ use crate::error::{CallFailed, ReadFailed, Retry};
 use crate::frames::Frames;
 use crate::session::Wants;
 
-/// A name that was known a moment ago may be unknown to a broker that has just started, but not for long.
+/// How long to retry `not_found` when resuming. A broker that has just started may briefly not know the stream.
 const NOT_FOUND_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where reading begins.
+/// The starting point of a subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
@@ -38,7 +38,7 @@ pub enum Start {
     Position(LogPosition),
 }
 
-/// A subscription to one shard that is about to begin; await it. Made by
+/// The options of a subscription to one shard. Await it to subscribe. Made by
 /// [`Client::subscribe`](crate::Client::subscribe).
 #[derive(Clone, Debug)]
 #[must_use = "a subscription begins when this is awaited"]
@@ -52,7 +52,7 @@ pub struct Subscribe {
 }
 
 impl Client {
-    /// Begins a subscription to one shard of a stream: the first, and the newest records, unless said otherwise.
+    /// Subscribes to one shard of a stream. By default it reads shard 0, and only new records.
     pub fn subscribe(&self, stream: &str) -> Subscribe {
         Subscribe::new(self.clone(), stream)
     }
@@ -115,13 +115,13 @@ impl Subscribe {
         self
     }
 
-    /// Delivers who published each event, where the broker knows it.
+    /// Delivers the publisher of each event, if the broker knows it.
     pub fn publishers(mut self) -> Self {
         self.wants.publishers = true;
         self
     }
 
-    /// Delivers when each event was appended.
+    /// Delivers the append time of each event.
     pub fn timestamps(mut self) -> Self {
         self.wants.timestamps = true;
         self
@@ -135,7 +135,7 @@ impl Subscribe {
     async fn begin(self) -> Result<Subscription, ReadFailed> {
         let target = self.client.named(&self.stream)?;
         let slot = self.client.inner.next_slot();
-        let wish = Wish {
+        let wish = SubscribeRequest {
             client: self.client,
             target,
             shard: self.shard,
@@ -160,9 +160,9 @@ impl IntoFuture for Subscribe {
     }
 }
 
-/// What is subscribed to.
+/// The shard and options that a subscription uses each time it attaches.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct SubscribeRequest {
     pub(super) client: Client,
     pub(super) target: Names,
     pub(super) shard: u32,
@@ -171,14 +171,14 @@ pub(super) struct Wish {
     stops_on_reset: bool,
 }
 
-/// A subscription that stands.
+/// A subscription that the broker accepted.
 #[derive(Debug)]
 pub(super) struct Attached {
     pub(super) frames: Frames,
     pub(super) broker: String,
     /// The first offset that will be delivered; `None` on in-memory streams.
     pub(super) start: Option<u64>,
-    /// Where the log ended when the subscription was attached; `None` on in-memory streams.
+    /// The log's end offset at the time of attaching; `None` on in-memory streams.
     pub(super) live: Option<u64>,
     /// `None` from a broker without the `positions` extension.
     pub(super) log: Option<LogId>,
@@ -186,7 +186,7 @@ pub(super) struct Attached {
     pub(super) reset: Option<(u64, LogReset)>,
 }
 
-impl Wish {
+impl SubscribeRequest {
     async fn attach_at(&self, start: Start) -> Result<Attached, ReadFailed> {
         match start {
             Start::Latest => self.attach(message::Start::Latest, None, None).await,
@@ -203,8 +203,8 @@ impl Wish {
         }
     }
 
-    /// When nothing is that recent yet, the subscription stands at the end before the question is asked again: a
-    /// record appended in between is not missed.
+    /// If no record is that recent yet, subscribes at the end and then looks up the time again. This catches a record
+    /// that was appended in between.
     async fn attach_at_time(&self, time: SystemTime) -> Result<Attached, ReadFailed> {
         let stream = self.target.stream();
         let ask = || self.client.offset_for_time(stream, self.shard, time);
@@ -278,7 +278,7 @@ impl Wish {
         })
     }
 
-    /// Attaches again, for as long as the reconnect policy says.
+    /// Attaches again, retrying as long as the reconnect policy allows.
     pub(super) async fn attach_again(
         &self,
         start: message::Start,

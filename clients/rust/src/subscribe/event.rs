@@ -1,4 +1,4 @@
-//! What a subscription hands out.
+//! The events, batches and signals that a subscription delivers.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::error::CallFailed;
 
 /// One record of a stream, as it was published.
 ///
-/// Payload, key and headers are slices of the frame they came in and keep its memory for as long as they live; copy
-/// what is kept for long.
+/// The payload, key and headers are slices of their frame, and keep all of it in memory. Copy them to keep them for
+/// long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
     /// The shard.
     pub shard: u32,
-    /// Its place in the shard. `None` on in-memory streams, unless whole records are subscribed to.
+    /// The offset in the shard. `None` on in-memory streams, unless the subscription asked for whole records.
     pub offset: Option<u64>,
-    /// What was published. Empty for a tombstone.
+    /// The record's value. Empty for a tombstone.
     pub payload: Bytes,
     /// Only with [`records`](crate::Subscribe::records).
     pub key: Option<Bytes>,
@@ -29,10 +29,10 @@ pub struct Event {
     pub headers: Headers,
     /// Whether the record says that its key is deleted. Only with [`records`](crate::Subscribe::records).
     pub is_tombstone: bool,
-    /// When it was appended or happened, Unix microseconds. Only with
-    /// [`records`](crate::Subscribe::records) or [`timestamps`](crate::Subscribe::timestamps).
+    /// The append or event time in Unix microseconds. Only with [`records`](crate::Subscribe::records) or
+    /// [`timestamps`](crate::Subscribe::timestamps).
     pub timestamp_micros: Option<u64>,
-    /// Who published it, where the broker says so. Only with [`publishers`](crate::Subscribe::publishers).
+    /// The publisher, if the broker reports it. Only with [`publishers`](crate::Subscribe::publishers).
     pub publisher: Option<Arc<str>>,
 }
 
@@ -42,7 +42,7 @@ pub struct Batch {
     shard: u32,
     body: Body,
     publisher: Option<Arc<str>>,
-    /// First event to hand out: those before it were delivered earlier.
+    /// The number of leading events to skip, because they were already delivered.
     skip: usize,
     first: Option<u64>,
     next: Option<u64>,
@@ -56,23 +56,23 @@ enum Body {
     Records(Vec<Event>),
 }
 
-/// What a subscription has to say.
+/// A batch of events, or a notice about the subscription itself.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Signal {
     /// Events.
     Batch(Batch),
-    /// The connection was lost and reading goes on. From offset `at` nothing is missing; on an in-memory stream,
-    /// which has no offsets, what was published meanwhile is.
+    /// The connection was lost, and reading resumed at offset `at` without a gap. An in-memory stream has no offsets,
+    /// so it misses the records that were published meanwhile.
     Resumed {
         /// The next event's offset.
         at: Option<u64>,
     },
-    /// Another broker leads the shard now, or the same one wanted to see a fresh token. Nothing is missing.
+    /// The shard has a new leader, or the broker required a fresh token. No events are missing.
     Moved {
         /// The next event's offset.
         at: Option<u64>,
-        /// Where reading goes on, `host:port`.
+        /// The broker that now serves the subscription, as `host:port`.
         broker: String,
     },
     /// Reading was too slow. If `lost` is not 0, that many offsets were deleted before they could be read.
@@ -84,12 +84,12 @@ pub enum Signal {
     },
     /// The stream was deleted. Nothing follows.
     Deleted,
-    /// The log was truncated or recreated while the subscription was away. Events that were read at or above `at`
-    /// are no longer in it. Reading continues at `at`, so offsets may repeat, with other events.
+    /// The log was truncated or recreated while the subscription was disconnected. Events that were read at or above
+    /// `at` are no longer in it. Reading continues at `at`, so offsets may repeat with different events.
     Reset {
-        /// What happened to the log.
+        /// Whether the log was truncated or recreated.
         cause: ResetCause,
-        /// Where reading would have continued.
+        /// The offset at which reading would have continued.
         from: u64,
         /// The next event's offset: the cut, or the start of a recreated stream.
         at: u64,
@@ -113,7 +113,7 @@ impl Batch {
         }
     }
 
-    /// Reads whole record batches. They are unpacked here, within the bounds that hold everywhere.
+    /// Decodes whole record batches, within the usual size limits.
     pub(super) fn records(shard: u32, deliver: Deliver) -> Result<Self, CallFailed> {
         let Deliver {
             first,
@@ -122,7 +122,7 @@ impl Batch {
             mut batches,
         } = deliver;
         let malformed = |why: String| CallFailed::Protocol {
-            what: format!("a delivery: {why}"),
+            what: format!("malformed delivery: {why}"),
         };
         let mut events = Vec::new();
         let mut next = first;
@@ -155,7 +155,7 @@ impl Batch {
         })
     }
 
-    /// Events of the protocol's oldest form, which names neither publishers nor times.
+    /// Builds a batch from the protocol's oldest event format, which has no publishers or timestamps.
     pub(super) fn listed(
         shard: u32,
         base: Option<u64>,
@@ -185,7 +185,7 @@ impl Batch {
         }
     }
 
-    /// Leaves out what lies below `offset`: it was delivered before.
+    /// Drops the events below `offset`, which were already delivered.
     pub(super) fn cut_below(&mut self, offset: u64) {
         match &mut self.body {
             Body::Plain(batch) => {
@@ -216,7 +216,7 @@ impl Batch {
         }
     }
 
-    /// Whether there is none: everything in the frame was internal, or delivered before.
+    /// Whether the batch has no events, because all records in the frame were internal or already delivered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -228,20 +228,20 @@ impl Batch {
         self.first
     }
 
-    /// The offset after the last event: where reading goes on (exclusive).
+    /// The offset after the last event, where reading continues.
     #[must_use]
     pub fn next_offset(&self) -> Option<u64> {
         self.next
     }
 
-    /// Events below the first one that this subscription will never see, because it was too slow or they were
-    /// deleted. Offsets that hold no event are not counted.
+    /// The number of events missed just before this batch, because the reader was too slow or they were deleted.
+    /// Offsets that hold no event are not counted.
     #[must_use]
     pub fn lost_before(&self) -> u64 {
         self.lost_before
     }
 
-    /// Offsets before the first event that hold no event and never will: entries of the system's own.
+    /// The number of offsets just before this batch that hold internal records instead of events.
     #[must_use]
     pub fn skipped_before(&self) -> u64 {
         self.skipped_before
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_batch_numbers_its_events_and_names_who_published_them() {
+    fn a_plain_batch_gives_each_event_its_offset_and_publisher() {
         let batch = plain(Some(10), &["a", "b"]);
         assert_eq!(
             (batch.first_offset(), batch.next_offset()),
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_delivered_before_is_left_out() {
+    fn cut_below_drops_already_delivered_events() {
         let mut batch = plain(Some(10), &["a", "b", "c"]);
         batch.cut_below(12);
         assert_eq!(payloads(&batch), ["c"]);

@@ -1,4 +1,4 @@
-//! All shards of a stream at once.
+//! Subscribes to all shards of a stream and merges their events.
 
 use std::collections::BTreeMap;
 use std::future::{Future, IntoFuture, poll_fn};
@@ -14,24 +14,24 @@ use super::subscription::Subscription;
 use crate::client::Client;
 use crate::error::{CallFailed, ReadFailed};
 
-/// Reading one shard failed; the others go on.
+/// Reading one shard failed. The other shards continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard {shard}: {why}")]
 #[non_exhaustive]
 pub struct ShardFailed {
     /// The shard.
     pub shard: u32,
-    /// What happened.
+    /// The cause.
     #[source]
     pub why: ReadFailed,
 }
 
-/// A subscription to all shards that is about to begin; await it. Made by
+/// The options of a subscription to all shards. Await it to subscribe. Made by
 /// [`Client::subscribe_all`](crate::Client::subscribe_all).
 #[derive(Clone, Debug)]
 #[must_use = "a subscription begins when this is awaited"]
 pub struct SubscribeAll {
-    /// What the subscriptions to all shards have in common.
+    /// The options that all shards share.
     each: Subscribe,
     resume: BTreeMap<u32, Start>,
 }
@@ -62,8 +62,8 @@ impl SubscribeAll {
         self.from(Start::Earliest)
     }
 
-    /// Goes on from these [positions](MergedSubscription::positions): the next offset of each shard (exclusive
-    /// end of what was read). Shards that are not named begin where the others would.
+    /// Resumes from these [positions](MergedSubscription::positions), which are the next offset to read in each shard.
+    /// Shards without a position use the normal starting point.
     pub fn resume(mut self, positions: BTreeMap<u32, u64>) -> Self {
         let start = |(shard, offset)| (shard, Start::Offset(offset));
         self.resume = positions.into_iter().map(start).collect();
@@ -90,13 +90,13 @@ impl SubscribeAll {
         self
     }
 
-    /// Delivers who published each event, where the broker knows it.
+    /// Delivers the publisher of each event, if the broker knows it.
     pub fn publishers(mut self) -> Self {
         self.each = self.each.publishers();
         self
     }
 
-    /// Delivers when each event was appended.
+    /// Delivers the append time of each event.
     pub fn timestamps(mut self) -> Self {
         self.each = self.each.timestamps();
         self
@@ -148,11 +148,11 @@ impl IntoFuture for SubscribeAll {
     }
 }
 
-/// The records of all shards of a stream: in order within a shard, in turns between shards.
+/// The records of all shards of a stream. Each shard's records are in order, and the shards take turns.
 #[derive(Debug)]
 pub struct MergedSubscription {
     shards: Vec<Subscription>,
-    /// Who is asked first, so that a busy shard does not starve the others.
+    /// The shard to poll first. It rotates, so that a busy shard does not starve the others.
     turn: usize,
     each: Box<Subscribe>,
     /// Subscribes to the additional shards of a recreated stream. At most one task.
@@ -179,7 +179,7 @@ impl MergedSubscription {
         }
     }
 
-    /// The next events of any shard, or what happened to it. Cancel-safe.
+    /// The next batch or notice of any shard. Cancel-safe.
     pub async fn next_signal(&mut self) -> Result<Option<(u32, Signal)>, ShardFailed> {
         poll_fn(|cx| {
             self.poll_any(cx, |shard, cx| {
@@ -191,7 +191,7 @@ impl MergedSubscription {
         .await
     }
 
-    /// The offset after the last event handed out, by shard: what [`SubscribeAll::resume`] takes.
+    /// The offset after the last delivered event of each shard. Pass it to [`SubscribeAll::resume`].
     #[must_use]
     pub fn positions(&self) -> BTreeMap<u32, u64> {
         let position = |shard: &Subscription| Some((shard.shard(), shard.position()?));
@@ -217,10 +217,10 @@ impl MergedSubscription {
         self.shards.iter().map(Subscription::lost).sum()
     }
 
-    /// Adds the shards that a recreated stream has and the old one had not.
+    /// Subscribes to the additional shards of a recreated stream.
     fn widen(&mut self, cx: &mut Context<'_>) -> Result<(), ShardFailed> {
         let known = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
-        // Every stream has a first shard, so that one always hears of it.
+        // Every stream has a shard 0, so its subscription always notices the recreation.
         if let Some(first) = self.shards.first_mut()
             && std::mem::take(&mut first.recreated)
         {

@@ -1,4 +1,4 @@
-//! Reading: subscriptions to one shard or all, that survive the loss of a connection.
+//! Subscriptions to one shard or all shards. They resume after a lost connection.
 
 mod attach;
 mod event;

@@ -14,24 +14,24 @@ use felix_wire::frame::{Frame, Incoming};
 use felix_wire::message::{self, LogId, LogPosition, LogReset, Message, ResetCause, ShardMoved};
 use tokio::task::JoinHandle;
 
-use super::attach::{Attached, Wish};
+use super::attach::{Attached, SubscribeRequest};
 use super::event::{Batch, Event, Signal};
 use crate::error::{CallFailed, ReadFailed, Refused};
 use crate::frames::{Frames, FramesEnded};
 
 /// The records of one shard, in order.
 ///
-/// Nothing is fetched ahead but what QUIC's flow control lets the broker send: who stops reading makes the broker
-/// wait, and holds up nobody else. When the connection is lost, reading goes on at the next offset by itself. Every
-/// way of reading is cancel-safe: a future that is dropped loses nothing, and a reconnection under way goes on.
+/// Only the transport's flow control limits how far the broker sends ahead. A reader that stops makes the broker wait,
+/// and delays no other subscription. After a lost connection, reading resumes at the next offset automatically. All
+/// read methods are cancel-safe: dropping a future loses no event and does not interrupt a reconnection.
 #[derive(Debug)]
 pub struct Subscription {
-    wish: Arc<Wish>,
+    wish: Arc<SubscribeRequest>,
     source: Source,
     /// The offset after the last event handed out; `None` on in-memory streams.
     next: Option<u64>,
     live: Option<u64>,
-    /// Events of the batch that [`next`](Self::next) is in.
+    /// The rest of the batch that [`next`](Self::next) is reading.
     events: VecDeque<Event>,
     lost: u64,
     /// The log that `next` belongs to.
@@ -46,7 +46,7 @@ pub struct Subscription {
 #[derive(Debug)]
 enum Source {
     Live(Frames),
-    /// In a task of its own, so that it goes on when nobody polls.
+    /// Reconnecting. This runs in its own task, so it continues when the subscription is not polled.
     Seeking {
         attaching: Attaching,
         why: Why,
@@ -57,7 +57,7 @@ enum Source {
 #[derive(Debug)]
 struct Attaching(JoinHandle<Result<Attached, ReadFailed>>);
 
-/// Why a subscription begins again.
+/// Why a subscription attaches again.
 #[derive(Clone, Copy, Debug)]
 enum Why {
     Disconnected,
@@ -65,8 +65,8 @@ enum Why {
     Lagged { lost: u64 },
 }
 
-/// What a frame says.
-enum Said {
+/// A decoded frame of the event stream.
+enum Decoded {
     Batch(Batch),
     Moved(ShardMoved),
     Lagged,
@@ -77,7 +77,7 @@ enum Said {
 type Signalled = Result<Option<Signal>, ReadFailed>;
 
 impl Subscription {
-    pub(super) fn new(wish: Wish, attached: Attached) -> Self {
+    pub(super) fn new(wish: SubscribeRequest, attached: Attached) -> Self {
         let mut subscription = Self {
             wish: Arc::new(wish),
             source: Source::Live(attached.frames),
@@ -96,13 +96,12 @@ impl Subscription {
         subscription
     }
 
-    /// The next event; `None` when the stream was deleted or the broker ended the subscription in good order.
-    /// Cancel-safe.
+    /// The next event, or `None` if the stream was deleted or the broker ended the subscription cleanly. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Event>, ReadFailed> {
         poll_fn(|cx| self.poll_next_event(cx)).await
     }
 
-    /// The next events, as many as came in one frame: the way to read fast. `None` as for [`next`](Self::next).
+    /// All events of the next frame. This is the fastest way to read. Returns `None` like [`next`](Self::next).
     /// Cancel-safe.
     pub async fn next_batch(&mut self) -> Result<Option<Batch>, ReadFailed> {
         loop {
@@ -119,8 +118,8 @@ impl Subscription {
         }
     }
 
-    /// The next events, or what happened to the subscription. Cancel-safe. Events that [`next`](Self::next) has
-    /// not handed out yet are not repeated here.
+    /// The next batch, or a notice about the subscription. Cancel-safe. It does not return the rest of a batch that
+    /// [`next`](Self::next) has started.
     pub async fn next_signal(&mut self) -> Signalled {
         poll_fn(|cx| self.poll_signal(cx)).await
     }
@@ -131,8 +130,7 @@ impl Subscription {
         self.wish.shard
     }
 
-    /// The offset after the last event handed out (exclusive): where to begin in order to go on from here. `None`
-    /// on in-memory streams.
+    /// The offset after the last delivered event. Subscribe from it to resume. `None` on in-memory streams.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.events.front().map_or(self.next, |event| event.offset)
@@ -158,8 +156,7 @@ impl Subscription {
         self.resets
     }
 
-    /// Where the log ended when the subscription began (exclusive): what lies before it is history. `None` on
-    /// in-memory streams.
+    /// The log's end offset when the subscription began. Earlier records are history. `None` on in-memory streams.
     #[must_use]
     pub fn live_offset(&self) -> Option<u64> {
         self.live
@@ -201,8 +198,8 @@ impl Subscription {
             }
             let signal = match &mut self.source {
                 Source::Live(frames) => match ready!(frames.poll_frame(cx)) {
-                    Ok(Some(frame)) => self.hear(frame),
-                    // A plain end is the end; who wants the reader to come back says so.
+                    Ok(Some(frame)) => self.handle_frame(frame),
+                    // A clean end is final. A broker that wants the reader to resubscribe sends a message first.
                     Ok(None) => self.end(Ok(None)),
                     Err(FramesEnded::Lost(_) | FramesEnded::Cut) => {
                         self.seek(Why::Disconnected, None, None);
@@ -236,27 +233,29 @@ impl Subscription {
         }
     }
 
-    /// Takes in one frame. `Ok(None)` while the subscription goes on means that there is nothing to tell.
-    fn hear(&mut self, frame: Incoming) -> Signalled {
-        match said(self.wish.shard, frame) {
-            Ok(Said::Batch(batch)) => Ok(Some(Signal::Batch(self.account(batch)))),
-            Ok(Said::Moved(moved)) => {
+    /// Handles one frame. `Ok(None)` means that there is nothing to report, unless the subscription has ended.
+    fn handle_frame(&mut self, frame: Incoming) -> Signalled {
+        match decode_frame(self.wish.shard, frame) {
+            Ok(Decoded::Batch(batch)) => Ok(Some(Signal::Batch(self.account(batch)))),
+            Ok(Decoded::Moved(moved)) => {
                 self.seek(Why::Moved, moved.resume_from, moved.addr);
                 Ok(None)
             }
-            // Everything before `resume_from` was sent, so going on after the last event misses nothing that is
+            // The broker sent everything before `resume_from`, so resuming after the last event misses nothing that is
             // still in the log.
-            Ok(Said::Lagged) => {
+            Ok(Decoded::Lagged) => {
                 self.seek(Why::Lagged { lost: 0 }, None, None);
                 Ok(None)
             }
-            Ok(Said::Deleted) => self.end(Ok(Some(Signal::Deleted))),
-            Ok(Said::Failed(failure)) => self.end(Err(ReadFailed::Ended(Refused::from(failure)))),
+            Ok(Decoded::Deleted) => self.end(Ok(Some(Signal::Deleted))),
+            Ok(Decoded::Failed(failure)) => {
+                self.end(Err(ReadFailed::Ended(Refused::from(failure))))
+            }
             Err(failed) => self.end(Err(failed.into())),
         }
     }
 
-    /// Counts what is missing before a batch and leaves out what was delivered before.
+    /// Counts the events missed before a batch, and drops those that were already delivered.
     fn account(&mut self, mut batch: Batch) -> Batch {
         if let (Some(first), Some(next)) = (batch.first_offset(), self.next) {
             if first < next {
@@ -293,7 +292,7 @@ impl Subscription {
     fn attached(&mut self, why: Why, attached: Result<Attached, ReadFailed>) -> Signalled {
         let attached = match attached {
             Ok(attached) => attached,
-            // Retention overtook the reader while it was away: it goes on with what there is, and is told.
+            // Retention deleted unread records. Continue at the oldest one, and report the loss.
             Err(ReadFailed::TooOld { requested, oldest }) if oldest > requested => {
                 let lost = oldest - requested;
                 self.lost = self.lost.saturating_add(lost);
@@ -349,67 +348,71 @@ impl Drop for Attaching {
     }
 }
 
-fn said(shard: u32, frame: Incoming) -> Result<Said, CallFailed> {
+fn decode_frame(shard: u32, frame: Incoming) -> Result<Decoded, CallFailed> {
     match frame {
-        Incoming::Published(frame) => said_in_frame(shard, frame),
-        Incoming::Extension(frame) => said_in_extension(shard, frame),
+        Incoming::Published(frame) => decode_published(shard, frame),
+        Incoming::Extension(frame) => decode_extension(shard, frame),
     }
 }
 
-fn said_in_frame(shard: u32, frame: Frame) -> Result<Said, CallFailed> {
+fn decode_published(shard: u32, frame: Frame) -> Result<Decoded, CallFailed> {
     let broken = |what: String| CallFailed::Protocol { what };
     match frame.layout() {
         Ok(Layout::Events) => {
             let batch = EventBatch::decode(frame.flags, frame.payload)
                 .map_err(|error| broken(error.to_string()))?;
-            Ok(Said::Batch(Batch::plain(shard, batch)))
+            Ok(Decoded::Batch(Batch::plain(shard, batch)))
         }
         Ok(Layout::Json) => {
             let message = Message::decode(&frame.payload);
-            said_in_message(shard, message.map_err(|error| broken(error.to_string()))?)
+            decode_message(shard, message.map_err(|error| broken(error.to_string()))?)
         }
-        Ok(Layout::Publish | Layout::Ack) | Err(_) => Err(broken(
-            "a frame that holds no events came on an event stream".to_owned(),
-        )),
+        Ok(Layout::Publish | Layout::Ack) | Err(_) => {
+            Err(broken("unexpected frame on an event stream".to_owned()))
+        }
     }
 }
 
-fn said_in_message(shard: u32, message: Message) -> Result<Said, CallFailed> {
+fn decode_message(shard: u32, message: Message) -> Result<Decoded, CallFailed> {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "every other message has no place here"
+        reason = "no other message is valid on an event stream"
     )]
     match message {
-        Message::Event(one) => Ok(Said::Batch(Batch::listed(shard, one.offset, [one.payload]))),
+        Message::Event(one) => Ok(Decoded::Batch(Batch::listed(
+            shard,
+            one.offset,
+            [one.payload],
+        ))),
         Message::EventBatch(many) => {
             let payloads = many
                 .payloads
                 .iter()
                 .map(|payload| many.payloads.bytes.slice_ref(payload));
-            Ok(Said::Batch(Batch::listed(
+            Ok(Decoded::Batch(Batch::listed(
                 shard,
                 many.base_offset,
                 payloads,
             )))
         }
-        Message::ShardMoved(moved) => Ok(Said::Moved(moved)),
-        Message::SubscriptionLagged(_) => Ok(Said::Lagged),
-        Message::StreamDeleted(_) => Ok(Said::Deleted),
-        Message::Error(failure) => Ok(Said::Failed(failure)),
+        Message::ShardMoved(moved) => Ok(Decoded::Moved(moved)),
+        Message::SubscriptionLagged(_) => Ok(Decoded::Lagged),
+        Message::StreamDeleted(_) => Ok(Decoded::Deleted),
+        Message::Error(failure) => Ok(Decoded::Failed(failure)),
         other => {
-            let what = format!("{} came on an event stream", other.type_name());
+            let what = format!("unexpected {} on an event stream", other.type_name());
             Err(CallFailed::Protocol { what })
         }
     }
 }
 
-fn said_in_extension(shard: u32, frame: ExtensionFrame) -> Result<Said, CallFailed> {
+fn decode_extension(shard: u32, frame: ExtensionFrame) -> Result<Decoded, CallFailed> {
     let granted: Extensions = [Extension::Records].into_iter().collect();
     match frame.answer(granted) {
-        Ok(Answer::Deliver(deliver)) => Batch::records(shard, deliver).map(Said::Batch),
-        Ok(Answer::Refused(refused)) => Ok(Said::Failed(refused.failure)),
+        Ok(Answer::Deliver(deliver)) => Batch::records(shard, deliver).map(Decoded::Batch),
+        Ok(Answer::Refused(refused)) => Ok(Decoded::Failed(refused.failure)),
         Ok(Answer::Published(_) | Answer::Reply(_) | Answer::Expiring(_) | Answer::Renewed(_)) => {
-            let what = "an answer to a request came on an event stream".to_owned();
+            let what = "unexpected reply on an event stream".to_owned();
             Err(CallFailed::Protocol { what })
         }
         Err(refused) => Err(CallFailed::Protocol {

@@ -1,9 +1,9 @@
-//! Where tokens come from: fixed, or from a provider that is asked when one is due.
+//! Supplies tokens: a fixed one, or fresh ones from a provider.
 //!
-//! The contract is the same in every one of our clients. The source is asked at each stream that is opened, not
-//! once; it asks the provider on first use and again when two thirds of the token's life have passed; callers
-//! share one fetch; a fetch that takes too long fails those who wait and is still used when it arrives; a token a
-//! broker refused is dropped, and the request is repeated once, with a different token or not at all.
+//! All Felix clients follow the same rules. Each new stream asks the source for a token. The source calls the provider
+//! on first use, and again after two thirds of the token's life. Concurrent callers share one fetch. A slow fetch fails
+//! its waiters, but its result is still used when it arrives. A token that a broker refuses is dropped, and the request
+//! is retried once if there is a different token.
 
 mod policy;
 
@@ -20,7 +20,7 @@ use crate::clock::now_ms;
 use crate::flight::{Finally, Flight};
 use crate::limits::{TOKEN_RETRY_MS, TOKEN_TIMEOUT};
 
-/// Why no token could be had. Trying again is the provider's business: the client does not.
+/// Why no token is available. The client does not retry the request; the provider may do its own retries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenFailed {
@@ -44,7 +44,7 @@ pub(crate) type FailureHandler = Arc<dyn Fn(&TokenFailed) + Send + Sync>;
 #[derive(Clone)]
 pub struct TokenSource(Kind);
 
-/// The token a stream was opened with, and where the next one comes from should the broker refuse it later.
+/// The token that a stream was opened with, and its source in case the broker refuses it later.
 #[derive(Clone, Debug)]
 pub(crate) struct TokenUsed {
     pub(crate) source: TokenSource,
@@ -66,7 +66,7 @@ struct Refreshing {
 #[derive(Default)]
 struct State {
     policy: Policy,
-    /// The fetch that is under way. It belongs to a task of its own, so that no caller's cancellation ends it.
+    /// The fetch in progress. It runs in its own task, so cancelling a caller does not cancel it.
     flight: Option<Flight<Fetched>>,
     /// A failure to get the first token is reported only to its caller.
     has_fetched: bool,
@@ -85,7 +85,7 @@ impl State {
 }
 
 impl TokenSource {
-    /// One token for good.
+    /// Uses one fixed token, which is never renewed.
     pub fn fixed(token: impl Into<Arc<str>>) -> Self {
         Self(Kind::Fixed(token.into()))
     }
@@ -108,10 +108,10 @@ impl TokenSource {
         })))
     }
 
-    /// The token to open a stream with.
+    /// Returns the token for a new stream.
     ///
     /// # Errors
-    /// [`TokenFailed`] when the provider has none and no held token is valid.
+    /// [`TokenFailed`] when the provider fails and the cached token is missing or expired.
     pub async fn token(&self) -> Fetched {
         match &self.0 {
             Kind::Fixed(token) => Ok(Arc::clone(token)),
@@ -126,13 +126,13 @@ impl TokenSource {
         }
     }
 
-    /// Whether there is one token for good.
+    /// Whether the token is fixed and cannot be renewed.
     pub(crate) fn is_fixed(&self) -> bool {
         matches!(self.0, Kind::Fixed(_))
     }
 
-    /// A broker refused `rejected`, or whoever holds the provider has a better one. Returns whether asking again may
-    /// bring another.
+    /// Drops `rejected` from the cache, because a broker refused it or the provider has a better token. Returns whether
+    /// asking again may give a different token.
     pub fn invalidate(&self, rejected: &str) -> bool {
         match &self.0 {
             Kind::Fixed(_) => false,
@@ -188,7 +188,7 @@ impl Refreshing {
     }
 
     async fn fetch(self: Arc<Self>) -> Fetched {
-        // A provider that panics must not leave a flight behind that never lands.
+        // Clear the flight even if the provider panics, so that the next caller starts a new fetch.
         let _landed = Finally(|| self.lock().flight = None);
         let fetched = match (self.provider)().await {
             Ok(token) if token.trim().is_empty() => Err(TokenFailed::Empty),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_answer_fails_those_who_wait_and_is_used_by_those_who_come_later() {
+    async fn a_slow_fetch_times_out_but_its_token_is_used_later() {
         let go = Arc::new(Notify::new());
         let source = TokenSource::provider({
             let go = Arc::clone(&go);

@@ -1,4 +1,4 @@
-//! When a held token is used, fetched anew or dropped. Pure: time is an argument.
+//! Decides when to use, renew or drop a cached token. Pure: time is an argument.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::limits::TOKEN_RETRY_MS;
 
-/// What to do for somebody who needs a token now.
+/// How to answer a request for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wanted {
-    /// This one is good.
+    /// Use the cached token.
     Use(Arc<str>),
     /// Ask the provider; should that fail, `fallback` may still be used.
     Fetch { fallback: Option<Arc<str>> },
 }
 
-/// The token in hand and what is known about it.
+/// The cached token and its lifetime.
 #[derive(Debug, Default)]
 pub(crate) struct Policy {
     held: Option<Held>,
@@ -61,14 +61,14 @@ impl Policy {
         self.held = Some(Held { token, life });
     }
 
-    /// The provider failed: a token still valid is used a little longer before the provider is asked again.
+    /// Records a failed fetch. A token that is still valid is used a little longer before the next fetch.
     pub(crate) fn failed(&mut self, now_ms: u64) {
         if let Some(life) = self.held.as_mut().and_then(|held| held.life.as_mut()) {
             life.refresh_at = now_ms.saturating_add(TOKEN_RETRY_MS).min(life.expires_at);
         }
     }
 
-    /// A broker refused exactly this token. A newer one that arrived meanwhile stays.
+    /// Drops the cached token if it is `rejected`. A newer token is kept.
     pub(crate) fn invalidate(&mut self, rejected: &str) {
         if self
             .held
@@ -80,8 +80,8 @@ impl Policy {
     }
 }
 
-/// The `exp` claim in Unix milliseconds, read without verifying anything: only the broker's opinion counts,
-/// this merely tells when to ask for the next token.
+/// The `exp` claim in Unix milliseconds. It is not verified, because it only decides when to renew; the broker does the
+/// real check.
 fn expiry_ms(token: &str) -> Option<u64> {
     let mut parts = token.split('.');
     let claims = parts.nth(1)?;
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_beyond_what_fits_is_no_expiry() {
+    fn an_expiry_that_overflows_counts_as_no_expiry() {
         let mut policy = Policy::default();
         let far = token(u64::MAX);
         policy.fetched(Arc::clone(&far), 0);

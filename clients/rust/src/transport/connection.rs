@@ -20,14 +20,14 @@ pub(crate) enum Connection {
     Tcp(Arc<felix_tcp::Client>, SocketAddr),
 }
 
-/// The client's direction of a stream.
+/// The sending half of a stream.
 #[derive(Debug)]
 pub(crate) enum SendStream {
     Quic(quinn::SendStream),
     Tcp(felix_tcp::SendStream),
 }
 
-/// The broker's direction of a stream.
+/// The receiving half of a stream.
 #[derive(Debug)]
 pub(crate) enum RecvStream {
     Quic(quinn::RecvStream),
@@ -39,7 +39,7 @@ pub(crate) enum RecvStream {
 #[error("{why}")]
 pub(crate) struct StreamLost {
     why: String,
-    /// The broker only stopped reading. It may still say why.
+    /// The broker only stopped reading. It may still send its reason.
     pub(crate) is_stopped: bool,
 }
 
@@ -66,7 +66,7 @@ impl StreamLost {
     }
 }
 
-/// Totals of one connection.
+/// The traffic counters of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     /// Rises with everything that the peer's transport must acknowledge, including keep-alives.
@@ -126,7 +126,7 @@ impl Connection {
         })
     }
 
-    /// Differs from that of every other open connection.
+    /// An id that is unique among open connections.
     pub(crate) fn id(&self) -> usize {
         match self {
             Self::Quic(quic) => quic.stable_id(),
@@ -171,7 +171,7 @@ impl Connection {
 }
 
 impl DialFailed {
-    /// What the broker says of this client's certificate, if that is what it is about.
+    /// Returns the reason, if the broker rejected this client's certificate.
     pub(crate) fn certificate(&self) -> Option<CertificateRefused> {
         let Self::Handshake(closed) = self else {
             return None;
@@ -180,7 +180,7 @@ impl DialFailed {
     }
 }
 
-/// The alerts of RFC 8446, 6.2, that judge a certificate.
+/// Translates the TLS alerts about certificates (RFC 8446, 6.2).
 fn certificate_alert(number: u64) -> Option<CertificateRefused> {
     let unfit = match number {
         116 => return Some(CertificateRefused::Missing),
@@ -191,16 +191,16 @@ fn certificate_alert(number: u64) -> Option<CertificateRefused> {
         46 => "it is not acceptable",
         48 => "no authority that the broker trusts has signed it",
         49 => "it may not be used here",
-        // An authority of the same name signed it, or the key beside it is another one.
-        51 => "its signature does not fit",
+        // A different authority with the same name signed it, or the private key does not match.
+        51 => "its signature is invalid",
         _ => return None,
     };
     Some(CertificateRefused::Unfit(unfit))
 }
 
 impl SendStream {
-    /// Takes some of the bytes, and cuts what it took off a chunk that it did not take whole. Returns how many whole
-    /// chunks and how many bytes it took.
+    /// Writes some of the bytes, and trims a chunk that was only partly written. Returns the number of whole chunks and
+    /// of bytes written.
     pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -231,8 +231,8 @@ impl SendStream {
         }
     }
 
-    /// Resolves when the broker's machine has everything, the broker wants no more, or the connection is gone. TCP does
-    /// not tell, so there it never resolves.
+    /// Resolves when the broker's machine has received everything, the broker stops reading, or the connection is lost.
+    /// Never resolves over TCP, which does not report this.
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let stopped = match self {
             Self::Quic(quic) => Some(quic.stopped()),

@@ -34,7 +34,7 @@ struct Endpoints {
     v6: Option<Endpoint>,
 }
 
-/// Where alerts of TLS begin among the codes with which QUIC closes connections (RFC 9001, 4.8).
+/// The first QUIC error code that represents a TLS alert (RFC 9001, 4.8).
 const ALERTS: u64 = 0x100;
 
 /// The number of the TLS alert with which the broker ended a connection.
@@ -82,7 +82,7 @@ impl Quic {
         }
     }
 
-    /// Waits until every closed connection has been said goodbye to.
+    /// Waits until all connections have finished closing.
     pub(super) async fn drained(&self) {
         let endpoints = {
             let endpoints = self.endpoints.lock();
@@ -119,15 +119,14 @@ fn socket(v6: bool) -> io::Result<UdpSocket> {
         (Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
     };
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
-    // Larger buffers are worth having and never worth failing for.
+    // Larger buffers only improve performance, so failures are ignored.
     let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(UDP_BUFFER_BYTES);
     socket.bind(&local.into())?;
     Ok(socket.into())
 }
 
-/// On loopback every datagram of the largest size arrives, so it begins there; elsewhere discovery starts from what
-/// every path carries.
+/// On loopback, connections start with the largest datagram size. Elsewhere, MTU discovery starts from the minimum.
 fn transport(loopback: bool, subscription_window: u32) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
@@ -136,8 +135,7 @@ fn transport(loopback: bool, subscription_window: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(BROKER_STREAMS_MAX))
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(subscription_window))
-        // Each stream bounds itself. A bound over all of them would let subscriptions nobody reads take the
-        // room of acknowledgements.
+        // Each stream has its own window. With a shared limit, unread subscriptions could block acknowledgements.
         .receive_window(VarInt::MAX)
         .send_window(SEND_WINDOW_BYTES)
         .datagram_receive_buffer_size(None);
@@ -146,8 +144,8 @@ fn transport(loopback: bool, subscription_window: u32) -> TransportConfig {
     } else {
         DATAGRAM_BYTES_MIN
     });
-    // Also on loopback: loss can be taken for a path that carries only small datagrams, and it is discovery that
-    // finds back from there.
+    // Loopback needs MTU discovery too: packet loss can be mistaken for a small MTU, and only discovery recovers from
+    // that.
     let mut discovery = MtuDiscoveryConfig::default();
     discovery
         .upper_bound(DATAGRAM_BYTES_MAX)

@@ -36,9 +36,9 @@ pub(super) async fn dial<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         let connector = TlsConnector::from(Arc::clone(config));
         let tls = connector.connect(name, socket.await?).await?;
         if tls.get_ref().1.alpn_protocol() != Some(PROTOCOL) {
-            return Err(io::Error::other("the server there is no Felix broker"));
+            return Err(io::Error::other("the server is not a Felix broker"));
         }
-        // A broker does not wait for room, so there must also be some for subscriptions that are just ending.
+        // A broker opens streams without waiting for credit, so leave room for subscriptions that are still closing.
         let client = Client::start(tls, 2 * BROKER_STREAMS_MAX, window, LIVENESS);
         client.await.map(Arc::new).map_err(io::Error::other)
     });

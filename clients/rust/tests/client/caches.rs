@@ -1,8 +1,8 @@
-//! Caches, counters and commits, over calls in binary and over the published messages.
+//! Tests caches, counters and commits, over binary calls and over published messages.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "any other variant fails the test"
 )]
 
 use std::time::Duration;
@@ -39,7 +39,7 @@ fn key_of(ask: &Ask) -> &str {
 }
 
 #[tokio::test]
-async fn each_unanswered_call_times_out_and_the_stream_goes_on() {
+async fn each_unanswered_call_times_out_and_the_stream_stays_open() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_secs(2));
     let (client, conn, _pipe) = broker.calling(builder).await;
@@ -63,7 +63,7 @@ async fn each_unanswered_call_times_out_and_the_stream_goes_on() {
 }
 
 #[tokio::test]
-async fn many_calls_are_unanswered_on_one_stream_and_answered_in_any_order() {
+async fn calls_share_one_stream_and_may_be_answered_in_any_order() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let answer = async {
@@ -178,7 +178,7 @@ async fn a_refused_condition_names_the_current_version() {
 }
 
 #[tokio::test]
-async fn a_mismatch_after_an_attempt_without_an_answer_may_be_its_own_write() {
+async fn a_version_mismatch_after_a_lost_answer_is_an_unknown_outcome() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let cache = client.cache("sessions").unwrap();
@@ -198,7 +198,7 @@ async fn a_mismatch_after_an_attempt_without_an_answer_may_be_its_own_write() {
 }
 
 #[tokio::test]
-async fn a_broker_without_calls_is_asked_in_the_published_messages() {
+async fn calls_fall_back_to_published_messages_without_the_extension() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let cache = client.cache("sessions").unwrap();
@@ -282,7 +282,7 @@ async fn many_keys_are_read_in_as_many_requests_as_their_values_need() {
 }
 
 #[tokio::test]
-async fn a_list_goes_on_after_the_last_key_of_its_page() {
+async fn the_next_page_starts_after_the_last_listed_key() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let cache = client.cache("sessions").unwrap();
@@ -311,7 +311,7 @@ async fn a_list_goes_on_after_the_last_key_of_its_page() {
 }
 
 #[tokio::test]
-async fn a_commit_carries_its_conditions_and_names_what_stood_in_its_way() {
+async fn a_commit_sends_its_conditions_and_reports_an_offset_mismatch() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let answer = async {

@@ -17,7 +17,7 @@ fn refusal(code: Code) -> Message {
 }
 
 #[tokio::test]
-async fn the_token_and_everything_the_client_reads_are_offered() {
+async fn the_auth_frame_has_the_token_flags_and_all_extensions() {
     let broker = FakeBroker::start();
     let accept = async {
         let conn = broker.accept().await;
@@ -81,7 +81,7 @@ async fn a_provider_is_asked_once_more_when_its_token_was_refused() {
 }
 
 #[tokio::test]
-async fn a_provider_that_has_only_the_refused_token_is_not_asked_for_ever() {
+async fn connecting_fails_when_the_provider_returns_the_refused_token_again() {
     let broker = FakeBroker::start();
     let refuse = async {
         let conn = broker.accept().await;
@@ -107,7 +107,7 @@ async fn a_provider_that_fails_is_a_final_typed_error() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_leaving_is_passed_over() {
+async fn a_draining_broker_is_skipped() {
     let authority = Authority::new();
     let (leaving, staying) = (authority.broker(), authority.broker());
     let refuse = async {
@@ -181,7 +181,7 @@ async fn a_lost_broker_is_replaced_by_one_that_was_learned() {
         }];
         stream.say(TopologyView { brokers }).await;
         stream.finish();
-        // The client has read the view once it has let go of the stream.
+        // The client has read the view once it has dropped the stream.
         stream.stopped().await;
         (conn, pipe)
     };
@@ -196,7 +196,7 @@ async fn a_lost_broker_is_replaced_by_one_that_was_learned() {
         (conn, pipe)
     };
     let publish = async {
-        // Until the client has heard of the loss, a publish may still be sent into it.
+        // Until the client notices the loss, it may still publish on the dead connection.
         while let Err(failed) = client.publish("orders", "a").await {
             assert_eq!(failed.code(), "unanswered");
         }
@@ -206,7 +206,7 @@ async fn a_lost_broker_is_replaced_by_one_that_was_learned() {
 }
 
 #[tokio::test]
-async fn a_client_that_may_not_wait_reports_the_loss() {
+async fn a_client_without_reconnects_reports_a_lost_broker() {
     let broker = FakeBroker::start();
     let builder = broker
         .builder()
@@ -217,7 +217,7 @@ async fn a_client_that_may_not_wait_reports_the_loss() {
     conn.0.closed().await;
     drop(broker);
     let failed = loop {
-        // Until the client has heard of the loss, a publish may still be sent.
+        // Until the client notices the loss, a publish may still be sent.
         let failed = client.publish("orders", "a").await.unwrap_err();
         if failed.code() != "unanswered" {
             break failed;

@@ -1,4 +1,4 @@
-//! A broker whose every word is written in the test.
+//! A fake broker whose every reply is scripted by the test.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) struct FakeStream {
     extensions: bool,
 }
 
-/// Everything the protocol has, except what would make the client ask by itself.
+/// Grants the `records` extension and every feature except topology, which would trigger background requests.
 pub(crate) fn served() -> Served {
     Served {
         flags: Flags::ALL,
@@ -49,7 +49,7 @@ pub(crate) fn served() -> Served {
     }
 }
 
-/// The same with calls in binary.
+/// Like `served`, with all extensions.
 pub(crate) fn serving_calls() -> Served {
     Served {
         extensions: Extension::ALL.into_iter().collect(),
@@ -57,7 +57,7 @@ pub(crate) fn serving_calls() -> Served {
     }
 }
 
-/// Certificates for several brokers that one client shall trust.
+/// A certificate that several brokers share, so that one client trusts them all.
 pub(crate) struct Authority {
     cert: rcgen::CertifiedKey<rcgen::KeyPair>,
 }
@@ -107,7 +107,7 @@ impl FakeBroker {
         self.endpoint.local_addr().unwrap().to_string()
     }
 
-    /// Its clients hear nothing from now on, because it sends from another port.
+    /// Makes the broker silent to its clients, by moving it to another port.
     pub(crate) fn mute(&self) {
         let elsewhere = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         self.endpoint.rebind(elsewhere).unwrap();
@@ -132,7 +132,7 @@ impl FakeBroker {
         FakeConn(incoming.await.expect("a handshake"))
     }
 
-    /// A client comes and goes away again because it does not like the certificate.
+    /// Accepts a connection attempt, and expects the client to reject the certificate.
     pub(crate) async fn turned_down(&self) {
         let incoming = self.endpoint.accept().await.expect("the endpoint is open");
         incoming
@@ -140,7 +140,7 @@ impl FakeBroker {
             .expect_err("the client accepts no certificate it does not know");
     }
 
-    /// Accepts a client and welcomes it; gives the connection and its publish stream.
+    /// Accepts and authenticates a client. Returns the connection and its publish stream.
     pub(crate) async fn welcome(&self) -> (FakeConn, FakeStream) {
         let conn = self.accept().await;
         let pipe = conn.welcome().await;
@@ -153,7 +153,7 @@ impl FakeBroker {
         (client.expect("connected"), conn, pipe)
     }
 
-    /// Connects a client of this builder to a broker that takes calls in binary.
+    /// Connects a client of this builder, granting it binary calls.
     pub(crate) async fn calling(&self, builder: Builder) -> (Client, FakeConn, FakeStream) {
         let accept = async {
             let conn = self.accept().await;
@@ -176,7 +176,7 @@ impl FakeConn {
         FakeStream::new(Some(send), Some(recv))
     }
 
-    /// The next stream, on which everything is granted.
+    /// Accepts the next stream and answers its auth frame.
     pub(crate) async fn welcome(&self) -> FakeStream {
         let mut stream = self.stream().await;
         stream.welcome(&served()).await;
@@ -189,12 +189,12 @@ impl FakeConn {
         stream
     }
 
-    /// The next stream, which is for calls.
+    /// Accepts the next stream as a call stream.
     pub(crate) async fn line(&self) -> FakeStream {
         self.welcome_with(&serving_calls()).await
     }
 
-    /// The next request stream: what it asks, and the stream to answer on.
+    /// Accepts the next request. Returns its message and the stream to answer on.
     pub(crate) async fn asked(&self) -> (Message, FakeStream) {
         let mut stream = self.welcome().await;
         let request = stream.message().await;
@@ -225,13 +225,13 @@ impl FakeConn {
         stream
     }
 
-    /// An event stream that has not said whose it is.
+    /// Opens an event stream without sending its hello.
     pub(crate) async fn silent_events(&self) -> FakeStream {
         let send = self.0.open_uni().await.expect("the client grants streams");
         FakeStream::new(Some(send), None)
     }
 
-    /// Ends the connection as a broker does that is killed and started again.
+    /// Closes the connection, as if the broker had been killed and restarted.
     pub(crate) fn drop_dead(&self) {
         self.0.close(VarInt::from_u32(7), b"gone");
     }
@@ -332,7 +332,7 @@ impl FakeStream {
         Publish::decode(frame.flags, frame.payload).expect("a publish")
     }
 
-    /// Reads a publish that wants an answer, and gives its number.
+    /// Reads a publish that expects an answer, and returns its request id.
     pub(crate) async fn publish_id(&mut self) -> u64 {
         self.publish()
             .await

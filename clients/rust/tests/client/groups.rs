@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test that meets anything else has failed"
+    reason = "any other variant fails the test"
 )]
 
 use std::collections::BTreeSet;
@@ -55,7 +55,7 @@ pub(super) fn options(client: &Client) -> ConsumerOptions {
     group.consumer("w1").wait(Duration::from_millis(20))
 }
 
-/// The next call that is no heartbeat; heartbeats are answered with this assignment.
+/// The next call other than a heartbeat. Heartbeats are answered with this assignment.
 pub(super) async fn beyond_heartbeats(line: &mut FakeStream, now: &MemberAssigned) -> (u64, Ask) {
     loop {
         match line.call().await {
@@ -129,7 +129,7 @@ async fn a_poll_hands_out_whole_records_and_an_ack_names_deliveries() {
 }
 
 #[tokio::test]
-async fn a_worker_polls_its_shards_and_settles_what_gathered_in_one_request() {
+async fn a_consumer_polls_its_shards_and_batches_its_acks() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let (tell, mut told) = mpsc::unbounded_channel();
@@ -180,7 +180,7 @@ async fn a_worker_polls_its_shards_and_settles_what_gathered_in_one_request() {
 }
 
 #[tokio::test]
-async fn every_end_of_a_poll_leads_to_the_next_one() {
+async fn a_consumer_polls_again_after_every_outcome() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_secs(2));
     let (client, conn, _pipe) = broker.calling(builder).await;
@@ -188,7 +188,7 @@ async fn every_end_of_a_poll_leads_to_the_next_one() {
         let now = assigned(1, &[3]);
         let mut line = conn.line().await;
         joined(&mut line, &now).await;
-        // Nothing, a refusal that says to try again, one that does not, and no answer at all.
+        // Four outcomes: no records, a retryable refusal, a fatal refusal, and no answer.
         let (id, _) = beyond_heartbeats(&mut line, &now).await;
         line.reply(id, polled([])).await;
         let (id, _) = beyond_heartbeats(&mut line, &now).await;
@@ -216,7 +216,7 @@ async fn every_end_of_a_poll_leads_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_shard_is_given_back_only_when_what_came_of_it_is_settled() {
+async fn a_shard_is_released_only_after_its_records_are_settled() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let (settle, mut may_settle) = mpsc::unbounded_channel::<()>();
@@ -270,7 +270,7 @@ async fn a_shard_is_given_back_only_when_what_came_of_it_is_settled() {
 }
 
 #[tokio::test]
-async fn a_worker_that_was_forgotten_joins_again_with_what_it_holds() {
+async fn a_forgotten_consumer_rejoins_with_the_shards_it_holds() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let serve = async {
@@ -295,10 +295,10 @@ async fn a_worker_that_was_forgotten_joins_again_with_what_it_holds() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_not_heard_stops_when_its_session_has_passed() {
+async fn a_consumer_releases_its_shards_when_its_session_expires() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_millis(100));
-    // It may wait for long before it says again that it is alive, but not with shards in its hands.
+    // The reconnect backoff may be long, but the consumer must still release its shards on time.
     let policy = ReconnectPolicy::default().first(Duration::from_millis(5));
     let builder = builder.reconnect(policy.longest(Duration::from_secs(600)));
     let (client, conn, _pipe) = broker.calling(builder).await;
@@ -307,7 +307,7 @@ async fn a_worker_that_is_not_heard_stops_when_its_session_has_passed() {
         joined(&mut line, &assigned(1, &[2])).await;
         loop {
             match line.call().await {
-                // Not answered, until nothing is held any more.
+                // Heartbeats get no answer. The test ends when the consumer holds no shards.
                 (_, Ask::MemberHeartbeat(beat)) if beat.held.is_empty() => return,
                 (_, Ask::MemberHeartbeat(_)) => {}
                 (id, Ask::GroupPoll(_)) => line.reply(id, polled([])).await,
@@ -321,7 +321,7 @@ async fn a_worker_that_is_not_heard_stops_when_its_session_has_passed() {
 }
 
 #[tokio::test]
-async fn a_worker_that_closes_gives_back_what_it_did_not_hand_out_and_leaves() {
+async fn a_closing_consumer_releases_prefetched_records_and_leaves() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let serve = async {
@@ -365,7 +365,7 @@ async fn a_worker_that_closes_gives_back_what_it_did_not_hand_out_and_leaves() {
 }
 
 #[tokio::test]
-async fn without_calls_a_worker_polls_every_shard_in_the_published_messages() {
+async fn without_the_extension_a_consumer_polls_every_shard() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let serve = async {

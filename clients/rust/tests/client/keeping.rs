@@ -1,4 +1,4 @@
-//! Tokens that run out while something is open.
+//! Tests token renewal on open connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ fn numbered() -> (TokenSource, Arc<AtomicUsize>) {
     (source, asked)
 }
 
-/// The stream that keeps tokens, opened and welcomed.
+/// Accepts the token renewal stream.
 async fn keeper(conn: &FakeConn) -> FakeStream {
     let mut stream = conn.stream().await;
     let auth = stream.welcome(&serving_calls()).await;
@@ -43,13 +43,13 @@ async fn renewal(keeper: &mut FakeStream) -> (u64, Renew) {
 }
 
 #[tokio::test]
-async fn a_token_that_runs_out_is_renewed_on_a_stream_of_its_own() {
+async fn an_expiring_token_is_renewed_on_a_separate_stream() {
     let broker = FakeBroker::start();
     let (source, _) = numbered();
     let builder = broker.builder().token_source(source);
     let (_client, conn, mut pipe) = broker.calling(builder).await;
     let mut keeper = keeper(&conn).await;
-    // The publish stream hears of it as well, and is none the worse for it.
+    // The publish stream gets the notice too, and ignores it.
     let notice = Expiring { left_ms: 1_000 }.encode(7);
     pipe.write(notice.clone()).await;
     keeper.write(notice).await;
@@ -63,7 +63,7 @@ async fn a_token_that_runs_out_is_renewed_on_a_stream_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_taken_is_replaced_once() {
+async fn a_refused_renewal_is_retried_once_with_a_new_token() {
     let broker = FakeBroker::start();
     let (source, asked) = numbered();
     let builder = broker.builder().token_source(source);
@@ -78,7 +78,7 @@ async fn a_token_that_is_not_taken_is_replaced_once() {
             .write(Refused::from(failure.clone()).encode(correlation))
             .await;
     }
-    // It gives this identity up, and goes on with the next.
+    // The client gives up on this identity, and still renews the next one.
     keeper.write(Expiring { left_ms: 1_000 }.encode(8)).await;
     assert_eq!(renewal(&mut keeper).await.1.identity, 8);
     assert_eq!(asked.load(Ordering::SeqCst), 2);

@@ -111,6 +111,6 @@ async fn tell_topology(conn: &FakeConn, live: &[String]) {
     });
     let brokers = listed.collect();
     stream.say(TopologyView { brokers }).await;
-    // The client has read the view once it has let go of the stream.
+    // The client has read the view once it has dropped the stream.
     stream.stopped().await;
 }

@@ -1,5 +1,5 @@
-//! The client against a broker that does what each test says: answers late, wrongly, in another order or not at
-//! all. What a real broker does is tested in `tests/e2e`.
+//! Tests the client against a fake broker that answers late, wrongly, out of order or not at all. `tests/e2e` tests it
+//! against a real broker.
 
 #[cfg(test)]
 mod caches;

@@ -104,7 +104,7 @@ async fn after_a_loss_everything_unanswered_is_sent_again_in_order_under_the_sam
 }
 
 #[tokio::test]
-async fn a_refusal_that_may_pass_is_tried_again_together_with_what_followed_it() {
+async fn a_retryable_refusal_resends_its_batch_and_all_later_ones() {
     let broker = FakeBroker::start();
     let (client, conn, mut pipe) = broker.client().await;
     let producer = producer(&client, &conn).await;
@@ -129,7 +129,7 @@ async fn a_refusal_that_may_pass_is_tried_again_together_with_what_followed_it()
 }
 
 #[tokio::test]
-async fn a_producer_the_broker_forgot_ends() {
+async fn a_producer_ends_when_the_broker_has_forgotten_it() {
     let broker = FakeBroker::start();
     let (client, conn, mut pipe) = broker.client().await;
     let producer = producer(&client, &conn).await;

@@ -1,4 +1,4 @@
-//! Publishing, and what becomes of it when answers are late, wrong or missing.
+//! Tests publishing, including late, wrong and missing answers.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn many_publishes_are_in_flight_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn answers_in_another_order_find_their_publishes() {
+async fn out_of_order_answers_are_matched_to_their_publishes() {
     let broker = FakeBroker::start();
     let (client, _conn, mut pipe) = broker.client().await;
     let receipts = sent(&orders(&client), &["a", "b"]).await;
@@ -112,7 +112,7 @@ async fn a_lost_answer_is_an_unknown_outcome_and_nothing_is_sent_twice() {
 }
 
 #[tokio::test]
-async fn the_window_the_broker_grants_is_kept() {
+async fn publishes_stay_within_the_brokers_window() {
     let broker = FakeBroker::start();
     let connect = broker.builder().connect();
     let accept = async {
@@ -176,7 +176,7 @@ async fn a_batch_counts_against_the_budget_with_all_its_records() {
 }
 
 #[tokio::test]
-async fn an_error_on_the_stream_fails_what_is_outstanding_and_the_next_publish_gets_another() {
+async fn a_stream_error_fails_pending_publishes_and_the_next_opens_a_new_stream() {
     let broker = FakeBroker::start();
     let (client, conn, mut pipe) = broker.client().await;
     let end = async {
@@ -197,7 +197,7 @@ async fn an_error_on_the_stream_fails_what_is_outstanding_and_the_next_publish_g
 }
 
 #[tokio::test]
-async fn an_answer_to_nothing_ends_the_stream() {
+async fn an_answer_with_an_unknown_request_id_ends_the_stream() {
     let broker = FakeBroker::start();
     let (client, _conn, mut pipe) = broker.client().await;
     let end = async {
@@ -209,7 +209,7 @@ async fn an_answer_to_nothing_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn a_publish_nobody_answers_fails_in_time() {
+async fn an_unanswered_publish_times_out() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_millis(50));
     let (client, _conn, _pipe) = broker.connected(builder).await;
@@ -218,7 +218,7 @@ async fn a_publish_nobody_answers_fails_in_time() {
 }
 
 #[tokio::test]
-async fn closing_delivers_what_has_no_answer() {
+async fn closing_flushes_publishes_without_acks() {
     let broker = FakeBroker::start();
     let (client, _conn, mut pipe) = broker.client().await;
     let silent = orders(&client).ack(Ack::None);
@@ -255,7 +255,7 @@ async fn closing_waits_for_answers() {
 }
 
 #[tokio::test]
-async fn batches_keys_and_modes_stand_in_the_frame() {
+async fn the_frame_carries_the_batch_key_and_ack_mode() {
     let broker = FakeBroker::start();
     let (client, _conn, mut pipe) = broker.client().await;
     let publisher = orders(&client).ack(Ack::Batch);
@@ -273,7 +273,7 @@ async fn batches_keys_and_modes_stand_in_the_frame() {
 }
 
 #[tokio::test]
-async fn headers_and_times_go_by_the_records_extension() {
+async fn headers_and_timestamps_use_the_records_extension() {
     let broker = FakeBroker::start();
     let (client, _conn, mut pipe) = broker.client().await;
     let record = Record::new("a").key("k").header("h", "v").timestamp_ms(77);
@@ -359,7 +359,7 @@ async fn a_shard_can_be_named_without_the_extension() {
 }
 
 #[tokio::test]
-async fn what_nobody_could_take_is_refused_at_once() {
+async fn an_invalid_stream_name_or_oversized_record_is_refused_before_sending() {
     let broker = FakeBroker::start();
     let (client, _conn, _pipe) = broker.client().await;
     let code = |failed: felix_client::PublishFailed| failed.code().to_owned();

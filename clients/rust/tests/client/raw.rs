@@ -1,4 +1,4 @@
-//! Appends of batches as they are: where they go when a broker names another.
+//! Tests how raw appends follow redirects.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -54,7 +54,7 @@ async fn taken(line: &mut FakeStream) -> (u64, Bytes) {
 }
 
 #[tokio::test]
-async fn an_append_that_another_broker_takes_goes_there_when_it_is_alone() {
+async fn an_append_follows_a_redirect_when_no_other_is_in_flight() {
     let authority = Authority::new();
     let (one, two) = (authority.broker(), authority.broker());
     let (client, conn, _pipe) = one.calling(one.builder()).await;

@@ -1,11 +1,11 @@
-//! A subscription that stands, and how tests read it.
+//! Helpers that set up a subscription and read from it.
 
 use bytes::Bytes;
 use felix_client::{Client, Event, Subscription};
 
 use super::fake::{FakeBroker, FakeConn, FakeStream};
 
-/// A client with one subscription that stands at offset 0.
+/// A client with one active subscription.
 pub(crate) struct Reading {
     pub(crate) broker: FakeBroker,
     pub(crate) client: Client,

@@ -14,7 +14,7 @@ use felix_wire::negotiate::Features;
 use super::fake::{FakeBroker, served};
 
 #[tokio::test]
-async fn a_width_is_asked_for() {
+async fn stream_shards_returns_the_shard_count_and_routing() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer = async {
@@ -41,7 +41,7 @@ async fn a_width_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_width_of_nothing_means_that_there_is_no_such_stream() {
+async fn a_shard_count_of_zero_means_not_found() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer = async {
@@ -99,7 +99,7 @@ async fn a_read_is_repeated_until_the_shard_is_ready() {
 }
 
 #[tokio::test]
-async fn an_offset_that_is_gone_names_the_oldest() {
+async fn reading_a_deleted_offset_reports_the_oldest_one() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer = async {
@@ -125,7 +125,7 @@ async fn an_offset_that_is_gone_names_the_oldest() {
 }
 
 #[tokio::test]
-async fn a_conditional_publish_says_what_stood_in_its_way() {
+async fn a_refused_conditional_publish_reports_the_next_offset() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer = async {
@@ -180,7 +180,7 @@ async fn a_conditional_publish_that_may_have_happened_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn what_the_broker_does_not_offer_is_not_asked() {
+async fn an_unsupported_request_fails_without_being_sent() {
     let broker = FakeBroker::start();
     let accept = async {
         let conn = broker.accept().await;
@@ -212,7 +212,7 @@ async fn what_the_broker_does_not_offer_is_not_asked() {
 }
 
 #[tokio::test]
-async fn a_request_nobody_answers_fails_in_time() {
+async fn an_unanswered_request_times_out() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_millis(50));
     let (client, _conn, _pipe) = broker.connected(builder).await;

@@ -1,4 +1,4 @@
-//! Subscriptions that begin again: after a loss, elsewhere, and when they were overtaken.
+//! Tests how subscriptions resume after a lost connection, a moved shard or lag.
 
 use felix_client::Signal;
 use felix_wire::message::{
@@ -48,7 +48,7 @@ async fn a_quiet_subscription_resumes_where_it_began() {
 }
 
 #[tokio::test]
-async fn a_reconnection_goes_on_although_nobody_waits_for_it_long() {
+async fn a_reconnection_continues_when_reads_are_cancelled() {
     let mut reading = reading(Some(0)).await;
     reading.conn.drop_dead();
     let resume = async {
@@ -135,7 +135,7 @@ async fn a_subscription_that_lagged_goes_on_after_the_last_event_it_got() {
 }
 
 #[tokio::test]
-async fn who_was_overtaken_by_retention_is_told_how_much_is_missing() {
+async fn a_reader_behind_retention_learns_how_many_records_it_lost() {
     let mut reading = reading(Some(5)).await;
     let serve = async {
         reading.events.reset();

@@ -135,7 +135,7 @@ async fn a_client_that_is_told_to_forward_publishes_at_its_entry_broker() {
 async fn a_publish_to_a_new_leader_waits_for_the_answers_of_the_old_one() {
     let mut cluster = Cluster::start(|builder| builder).await;
     let publisher = cluster.client.publisher("orders").unwrap();
-    // The client connects to both brokers, so that only the order can delay a publish.
+    // Connect to both brokers first, so that only ordering can delay a publish.
     let (_, (_conn, mut new)) = tokio::join!(cluster.client.publish("another", "x"), async {
         cluster.name_leader(cluster.other.address()).await;
         let (conn, mut pipe) = cluster.welcome_at_other().await;

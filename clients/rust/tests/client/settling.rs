@@ -1,4 +1,4 @@
-//! What becomes of claims when a consumer ends, and of calls when an answer is lost.
+//! Tests claims after a consumer ends, and group calls after a lost answer.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn a_claim_that_lapsed_before_its_consumer_ended_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn a_shard_that_was_revoked_is_held_for_as_long_as_a_claim_was_prolonged() {
+async fn a_revoked_shard_is_held_while_an_extended_claim_lasts() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let (settle, mut may_settle) = mpsc::unbounded_channel::<()>();
@@ -104,7 +104,7 @@ async fn a_shard_that_was_revoked_is_held_for_as_long_as_a_claim_was_prolonged()
     let (_consumer, _line) = tokio::join!(work, serve);
 }
 
-/// Takes a call, loses its answer, and gives the call that comes next.
+/// Reads a call and ends the stream without answering. Returns that call and the next one.
 async fn lost_and_next(conn: &FakeConn) -> (Ask, FakeStream, u64, Ask) {
     let mut line = conn.line().await;
     let (_, first) = line.call().await;
@@ -119,7 +119,7 @@ fn group(client: &felix_client::Client) -> Group {
 }
 
 #[tokio::test]
-async fn what_would_do_another_thing_the_second_time_is_sent_once() {
+async fn group_calls_that_are_not_idempotent_are_not_retried() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let group = group(&client);
@@ -152,7 +152,7 @@ async fn what_would_do_another_thing_the_second_time_is_sent_once() {
 }
 
 #[tokio::test]
-async fn named_dead_letters_are_moved_in_the_end() {
+async fn a_redrive_of_listed_offsets_is_retried() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let group = group(&client);
@@ -169,7 +169,7 @@ async fn named_dead_letters_are_moved_in_the_end() {
 }
 
 #[tokio::test]
-async fn a_record_that_a_lost_answer_set_aside_is_set_aside() {
+async fn a_retried_set_aside_counts_a_finished_record_as_set_aside() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let group = group(&client);
@@ -196,7 +196,7 @@ async fn a_record_that_a_lost_answer_set_aside_is_set_aside() {
 }
 
 #[tokio::test]
-async fn a_poll_that_is_sent_again_waits_only_for_what_is_left() {
+async fn a_retried_poll_waits_only_for_the_remaining_time() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let group = group(&client);

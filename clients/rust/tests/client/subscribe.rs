@@ -35,7 +35,7 @@ async fn events_come_with_their_offsets_and_batches_as_they_were_sent() {
 }
 
 #[tokio::test]
-async fn a_hello_may_come_first_and_one_that_is_late_holds_up_nobody() {
+async fn a_hello_may_precede_the_answer_and_a_late_one_blocks_no_other_stream() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let serve = async {
@@ -44,7 +44,7 @@ async fn a_hello_may_come_first_and_one_that_is_late_holds_up_nobody() {
         early.batch(Some(0), &["early"]).await;
         first.say(subscribed(1, Some(0))).await;
         let (_, mut second) = conn.subscribe().await;
-        // This stream is accepted before the next one and says nothing.
+        // This stream is accepted before the next one, and never completes its hello.
         let mut late = conn.silent_events().await;
         late.write(Bytes::from_static(b"FLX1")).await;
         second.say(subscribed(3, Some(0))).await;
@@ -105,7 +105,7 @@ async fn missing_offsets_are_counted_unless_they_hold_no_event() {
 }
 
 #[tokio::test]
-async fn what_was_delivered_before_is_not_delivered_again() {
+async fn an_event_is_not_delivered_twice() {
     let mut reading = reading(Some(0)).await;
     reading.events.batch(Some(0), &["a", "b"]).await;
     reading.events.batch(Some(0), &["a", "b"]).await;
@@ -146,7 +146,7 @@ async fn events_of_the_oldest_form_are_read() {
 }
 
 #[tokio::test]
-async fn a_deleted_stream_is_told_and_ends() {
+async fn a_deleted_stream_is_signalled_and_ends_the_subscription() {
     let mut reading = reading(Some(0)).await;
     reading
         .events
@@ -159,7 +159,7 @@ async fn a_deleted_stream_is_told_and_ends() {
 }
 
 #[tokio::test]
-async fn an_error_is_told_once_and_a_plain_end_is_the_end() {
+async fn an_error_is_reported_once_and_a_clean_end_is_final() {
     let mut first = reading(Some(0)).await;
     first
         .events
@@ -277,7 +277,7 @@ async fn a_redirect_is_followed() {
 }
 
 #[tokio::test]
-async fn a_time_is_looked_up_and_nothing_is_missed_when_nothing_is_that_recent_yet() {
+async fn subscribing_from_a_time_misses_no_record_appended_meanwhile() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer_time = async |offset| {
@@ -295,7 +295,7 @@ async fn a_time_is_looked_up_and_nothing_is_missed_when_nothing_is_that_recent_y
     let serve = async {
         answer_time(None).await;
         let (_, at_end) = conn.serve(1, Some(8)).await;
-        // Two records were appended between the question and the subscription.
+        // Two records were appended between the lookup and the subscription.
         answer_time(Some(6)).await;
         let (subscribe, events) = conn.serve(2, Some(6)).await;
         assert_eq!(subscribe.start, Some(message::Start::Offset(6)));

@@ -1,4 +1,4 @@
-//! Watching a cache over all its shards, through everything that ends an event stream.
+//! Tests cache watches across shards, and how they resume after an interruption.
 
 use felix_client::{Cache, Change, WatchFrom, WatchSignal, Watched};
 use felix_wire::error::{Code, Failure};
@@ -21,7 +21,7 @@ fn event(key: &str, offset: u64) -> CacheEvent {
 impl FakeConn {
     async fn says_shards(&self, shards: u32) {
         let (Message::CacheShards(ask), mut stream) = self.asked().await else {
-            panic!("not a question for the width")
+            panic!("not a cache_shards request")
         };
         let request_id = ask.request_id;
         stream.say(CacheShardsView { shards, request_id }).await;
@@ -100,7 +100,7 @@ async fn a_prefix_is_watched_in_every_shard_and_all_changes_come() {
 }
 
 #[tokio::test]
-async fn current_values_come_first_and_their_end_is_told_once_for_all_shards() {
+async fn current_values_come_first_and_caught_up_comes_once_for_all_shards() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let answer = async {
@@ -130,7 +130,7 @@ async fn current_values_come_first_and_their_end_is_told_once_for_all_shards() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_behind_the_last_change_after_every_kind_of_end() {
+async fn a_watch_resumes_after_the_last_change_whatever_interrupted_it() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let cache = cache(&client);
@@ -164,7 +164,7 @@ async fn a_watch_goes_on_behind_the_last_change_after_every_kind_of_end() {
     assert_eq!(watched.next().await.unwrap().unwrap().offset, 40);
 }
 
-/// Serves a watch that goes on at `from`, with one change.
+/// Serves a watch that resumes at `from`, and sends one change.
 async fn served_again(conn: &FakeConn, from: u64, change: u64) -> FakeStream {
     let (watch, mut events) = conn.serves_watch(change, None).await;
     assert_eq!(watch.from_offset, Some(from));
@@ -209,7 +209,7 @@ async fn a_watch_goes_on_over_a_new_connection() {
 }
 
 #[tokio::test]
-async fn a_cache_that_does_not_exist_is_told_at_once() {
+async fn watching_a_missing_cache_fails_at_once() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let cache = cache(&client);
@@ -228,7 +228,7 @@ async fn signal(watched: &mut Watched) -> WatchSignal {
     watched.next_signal().await.unwrap().unwrap()
 }
 
-/// A watch of one key from offset 5 that was handed the change of offset 8.
+/// A watch of one key from offset 5 that has received the change at offset 8.
 async fn watching(client: &felix_client::Client, conn: &FakeConn) -> (Watched, FakeStream) {
     let cache = cache(client);
     let serve = async {
@@ -244,7 +244,7 @@ async fn watching(client: &felix_client::Client, conn: &FakeConn) -> (Watched, F
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_cache_whether_that_is_told_or_found_out() {
+async fn a_watch_ends_when_its_cache_is_deleted_even_while_disconnected() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let gone = || Failure::new(Code::NotFound, "the cache was deleted");
@@ -266,7 +266,7 @@ async fn a_watch_ends_with_its_cache_whether_that_is_told_or_found_out() {
 }
 
 #[tokio::test]
-async fn a_cache_that_lost_what_it_held_is_watched_from_its_current_values() {
+async fn a_watch_restarts_from_current_values_when_the_cache_lost_its_data() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
     let (mut watched, mut events) = watching(&client, &conn).await;
@@ -338,7 +338,7 @@ async fn a_newer_value_among_current_ones_hides_no_change() {
     assert_eq!(watch.from_offset, Some(9));
     let (watch, mut events) = conn.serves_watch(21, Some(2)).await;
     assert!(watch.retained);
-    // Overwritten after the watch began, which is the change of offset 25.
+    // This key was overwritten at offset 25, after the watch began.
     events.say(event("a", 25)).await;
     events.say(event("b", 20)).await;
     assert_eq!(

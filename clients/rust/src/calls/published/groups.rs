@@ -1,4 +1,4 @@
-//! Groups in the published messages: one record a request.
+//! Group calls in the published protocol, which settles one record per request.
 
 use felix_wire::extension::requests::{
     Claim, Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtend,
@@ -91,7 +91,7 @@ impl Asking<'_> {
         Ok(Reply::GroupPoll(GroupPolled { records }))
     }
 
-    /// Settles one claim after the other; what does not stand is listed.
+    /// Settles claims one at a time, and returns those that were refused.
     pub(super) async fn settle<F>(
         &self,
         claims: &List<Claim>,
@@ -312,7 +312,7 @@ impl Asking<'_> {
     }
 }
 
-/// The code of a refusal that concerns one item of a batch; anything else fails the batch.
+/// Returns the code of a refusal that concerns only one item. Any other error fails the whole batch.
 fn refusal_of_one(outcome: Result<(), CallFailed>) -> Result<Option<u16>, CallFailed> {
     match outcome {
         Ok(()) => Ok(None),

@@ -1,6 +1,6 @@
-//! The same calls in the messages of the published protocol, for brokers without the `requests` extension.
+//! Translates calls into messages of the published protocol, for brokers without the `requests` extension.
 //!
-//! What those have no message for is refused with [`CallFailed::Unsupported`] before anything is sent.
+//! A call that has no such message fails with [`CallFailed::Unsupported`] before anything is sent.
 
 mod groups;
 
@@ -21,10 +21,10 @@ use super::retry::{How, Repeat};
 use crate::brokers::Brokers;
 use crate::error::{CallFailed, Refused};
 
-/// Stands for the version of a write whose answer names none.
+/// The placeholder for a version that the broker's answer does not include.
 pub(crate) const UNKNOWN_VERSION: u64 = u64::MAX;
 
-/// One call, and whom it concerns.
+/// One call, and the stream or cache that it addresses.
 struct Asking<'a> {
     brokers: &'a Arc<Brokers>,
     tenant_id: String,
@@ -130,7 +130,7 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
     }
 }
 
-/// A message of the published protocol about the object of a call, with these fields of its own.
+/// Builds a published message for the call's cache, with these additional fields.
 macro_rules! about_cache {
     ($asking:ident, $name:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
         message::$name {
@@ -175,7 +175,7 @@ impl<'a> Asking<'a> {
     ) -> Result<Message, CallFailed> {
         let mut call = MessageCall::new(self.brokers, request).needs(features, name);
         call.how = self.how;
-        // The loop around the whole call judges a condition after a lost answer.
+        // The outer retry loop handles a condition that fails after a lost answer.
         if call.how.repeat == Repeat::Conditional {
             call.how.repeat = Repeat::Unapplied;
         }
@@ -361,7 +361,7 @@ impl<'a> Asking<'a> {
         Ok(Reply::Commit(Committed { offset, repeated }))
     }
 
-    /// The same about the same object, under a number of its own.
+    /// A copy with a new request id.
     fn next(&self) -> Self {
         Self {
             brokers: self.brokers,

@@ -1,4 +1,4 @@
-//! One shard of a watch, followed for as long as somebody listens.
+//! Follows one shard of a watch until the watcher is dropped.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::super::cache::Cache;
-use super::{Change, Watch, WatchFrom, WatchStart, What};
+use super::{Change, Watch, WatchFrom, WatchStart, WatchedKeys};
 use crate::backoff::{self, Backoff};
 use crate::calls::{Answered, MessageCall, unexpected};
 use crate::error::{CallFailed, ReadFailed, Refused, Retry};
 use crate::frames::{Frames, FramesEnded};
 
-/// What the task of a shard tells the watcher.
+/// A message from a shard's task to the watcher.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum ShardEvent {
     Change(Change),
-    /// The shard's current values have all come.
+    /// All current values of the shard have been sent.
     CaughtUp {
         shard: u32,
     },
@@ -47,16 +47,16 @@ pub(super) enum Told {
 #[derive(Debug)]
 pub(super) struct Follow {
     cache: Cache,
-    what: What,
+    what: WatchedKeys,
     shard: u32,
     from: WatchFrom,
     /// The log that `from` belongs to.
     log: Option<LogId>,
     slot: usize,
-    tell: mpsc::Sender<Told>,
+    tell: mpsc::Sender<ShardEvent>,
 }
 
-/// A watch that stands, and its event stream.
+/// A watch that the broker accepted, and its event stream.
 #[derive(Debug)]
 pub(super) struct Started {
     frames: Frames,
@@ -65,34 +65,34 @@ pub(super) struct Started {
     counts: bool,
 }
 
-/// How far a watch has come.
-struct Place {
-    /// The first change that was not handed on.
+/// The progress of a shard's watch.
+struct Progress {
+    /// The first change that has not been delivered.
     from: WatchFrom,
-    /// Whoever watches has values that may be gone: that is said before current values come again.
+    /// The watcher may hold deleted values, so it must get `Resnapshot` before current values are sent again.
     outdated: bool,
     told_caught_up: bool,
     /// The log that was watched last.
     log: Option<LogId>,
 }
 
-impl Place {
-    /// History is missing: current values come in its place.
+impl Progress {
+    /// Restarts from the current values, because history is missing.
     fn begin_anew(&mut self) {
         self.from = WatchFrom::Retained;
         self.outdated = true;
     }
 }
 
-/// How far the current values of a watch have come.
+/// Whether a watch is delivering current values or live changes.
 enum Phase {
-    /// This many are still to come, and then changes from `resume`.
+    /// `left` current values remain, followed by changes from `resume`.
     Retained {
         left: u64,
         resume: u64,
     },
-    /// Current values come in place of history, and then changes from `resume`. How many is not known, and a value
-    /// that was overwritten meanwhile is told with its newer version, so where changes begin is not known either.
+    /// Current values replace compacted history, followed by changes from `resume`. Their count is unknown, and a value
+    /// that was overwritten meanwhile has its newer version. So the client cannot tell where the changes begin.
     Resnapshot {
         resume: u64,
     },
@@ -105,8 +105,8 @@ enum Ended {
     Again,
     Deleted,
     Failed(ReadFailed),
-    /// Nobody listens any more.
-    Unheard,
+    /// The watcher was dropped.
+    WatcherGone,
 }
 
 impl Started {
@@ -120,7 +120,7 @@ impl Started {
 }
 
 impl Follow {
-    pub(super) fn new(watch: &Watch, shard: u32, tell: mpsc::Sender<Told>) -> Self {
+    pub(super) fn new(watch: &Watch, shard: u32, tell: mpsc::Sender<ShardEvent>) -> Self {
         let resume = watch.resume.get(&shard);
         Self {
             cache: watch.cache.clone(),
@@ -137,7 +137,7 @@ impl Follow {
         self.attach(self.from, self.log).await
     }
 
-    /// The shard and its position before anything was handed out, unless current values were asked for.
+    /// The shard and its starting position, or `None` if the watch begins with current values.
     pub(super) fn first_position(&self, begun: &Started) -> Option<(u32, LogPosition)> {
         let offset = match self.from {
             WatchFrom::Now => begun.started.resume_offset,
@@ -150,7 +150,7 @@ impl Follow {
 
     /// Follows the shard, attaching first if that has not been done.
     pub(super) async fn run(self, mut started: Option<Started>) {
-        let mut place = Place {
+        let mut place = Progress {
             from: self.from,
             outdated: false,
             told_caught_up: false,
@@ -167,17 +167,17 @@ impl Follow {
             };
             match ended {
                 Ended::Again => {}
-                Ended::Deleted | Ended::Unheard => return,
+                Ended::Deleted | Ended::WatcherGone => return,
                 Ended::Failed(failed) => {
-                    self.say(Told::Failed(failed)).await;
+                    self.say(ShardEvent::Failed(failed)).await;
                     return;
                 }
             }
         }
     }
 
-    /// Hands on what comes, and keeps the place at the first change that was not handed on.
-    async fn follow(&self, started: Started, place: &mut Place) -> Ended {
+    /// Passes events to the watcher, and keeps `place` at the first undelivered change.
+    async fn follow(&self, started: Started, place: &mut Progress) -> Ended {
         let Started {
             mut frames,
             started,
@@ -189,7 +189,7 @@ impl Follow {
             self.say_reset(reset).await;
         }
         if started.resnapshot && counts && place.from != WatchFrom::Retained {
-            // The same values again, but counted, so that their end is known.
+            // Request the same values as a retained watch, which counts them, so that their end is known.
             place.begin_anew();
             return Ended::Again;
         }
@@ -200,8 +200,8 @@ impl Follow {
         };
         let shard = self.shard;
         let outdated = std::mem::take(&mut place.outdated) || started.resnapshot;
-        if outdated && !self.say(Told::Resnapshot { shard }).await {
-            return Ended::Unheard;
+        if outdated && !self.say(ShardEvent::Resnapshot { shard }).await {
+            return Ended::WatcherGone;
         }
         if place.from == WatchFrom::Now {
             place.from = WatchFrom::Offset(resume);
@@ -216,18 +216,18 @@ impl Follow {
                 phase = Phase::Live;
                 self.say_live(place).await;
                 let told = std::mem::replace(&mut place.told_caught_up, true);
-                if !told && !self.say(Told::CaughtUp { shard }).await {
-                    return Ended::Unheard;
+                if !told && !self.say(ShardEvent::CaughtUp { shard }).await {
+                    return Ended::WatcherGone;
                 }
             }
-            let event = match said(frames.frame().await) {
+            let event = match decode_event(frames.frame().await) {
                 Ok(event) => event,
                 Err(ended) => return ended,
             };
             let retained = match &mut phase {
                 Phase::Retained { left, .. } => {
                     *left -= 1;
-                    // Lost before the rest came, they all come again, without those deleted meanwhile.
+                    // If the stream is lost now, all current values are sent again, except those deleted meanwhile.
                     place.outdated = true;
                     true
                 }
@@ -235,10 +235,14 @@ impl Follow {
                 Phase::Live => false,
             };
             let next = event.offset.saturating_add(1);
-            if !self.say(Told::Change(self.change(event, retained))).await {
-                return Ended::Unheard;
+            if !self
+                .say(ShardEvent::Change(self.change(event, retained)))
+                .await
+            {
+                return Ended::WatcherGone;
             }
-            // Current values are in no order of offsets: a watch lost among them begins again where it began.
+            // Current values are not in offset order, so a watch that is interrupted among them restarts from the
+            // beginning.
             if matches!(phase, Phase::Live) {
                 place.from = WatchFrom::Offset(next);
             }
@@ -256,24 +260,27 @@ impl Follow {
         }
     }
 
-    async fn say(&self, told: Told) -> bool {
+    async fn say(&self, told: ShardEvent) -> bool {
         self.tell.send(told).await.is_ok()
     }
 
-    async fn say_live(&self, place: &Place) {
+    async fn say_live(&self, place: &Progress) {
         if let (Some(log), WatchFrom::Offset(offset)) = (place.log, place.from) {
             let (shard, position) = (self.shard, LogPosition { log, offset });
-            self.say(Told::Live { shard, position }).await;
+            self.say(ShardEvent::Live { shard, position }).await;
         }
     }
 
     async fn say_reset(&self, LogReset { cause, .. }: LogReset) {
         let shard = self.shard;
-        self.say(Told::Reset { shard, cause }).await;
-        if cause == ResetCause::Recreated && shard == 0 && matches!(self.what, What::Prefix(_)) {
+        self.say(ShardEvent::Reset { shard, cause }).await;
+        if cause == ResetCause::Recreated
+            && shard == 0
+            && matches!(self.what, WatchedKeys::Prefix(_))
+        {
             let told = match super::shards(&self.cache).await {
-                Ok(shards) => Told::Shards(shards),
-                Err(failed) => Told::Failed(failed.into()),
+                Ok(shards) => ShardEvent::Shards(shards),
+                Err(failed) => ShardEvent::Failed(failed.into()),
             };
             self.say(told).await;
         }
@@ -283,8 +290,8 @@ impl Follow {
         let brokers = &self.cache.client.inner.brokers;
         let names = &self.cache.names;
         let (key, prefix, shard) = match &self.what {
-            What::Key(key) => (Some(key.clone()), None, None),
-            What::Prefix(prefix) => (None, Some(prefix.clone()), Some(self.shard)),
+            WatchedKeys::Key(key) => (Some(key.clone()), None, None),
+            WatchedKeys::Prefix(prefix) => (None, Some(prefix.clone()), Some(self.shard)),
         };
         let (from_offset, retained) = match from {
             WatchFrom::Now => (None, false),
@@ -328,14 +335,14 @@ impl Follow {
         })
     }
 
-    /// Watches again, for as long as the reconnect policy says.
-    async fn attach_again(&self, place: &mut Place) -> Result<Started, Ended> {
+    /// Restarts the watch, retrying as long as the reconnect policy allows.
+    async fn attach_again(&self, place: &mut Progress) -> Result<Started, Ended> {
         let begun = Instant::now();
         let mut backoff = Backoff::new(self.cache.client.inner.brokers.config.reconnect);
         loop {
             let failed = match self.attach(place.from, place.log).await {
                 Ok(started) => return Ok(started),
-                // The cache lost what it held, as one in memory does with its broker.
+                // The cache lost its contents, as an in-memory cache does when its broker restarts.
                 Err(ReadFailed::InFuture { .. }) if place.from != WatchFrom::Retained => {
                     place.begin_anew();
                     continue;
@@ -357,16 +364,16 @@ impl Follow {
     }
 }
 
-/// The change in a frame, or the end of the stream.
-fn said(frame: Result<Option<Incoming>, FramesEnded>) -> Result<CacheEvent, Ended> {
+/// Decodes a change from a frame, or returns why the stream ended.
+fn decode_event(frame: Result<Option<Incoming>, FramesEnded>) -> Result<CacheEvent, Ended> {
     let broken = |what: String| Ended::Failed(CallFailed::Protocol { what }.into());
     let payload = match frame {
         Ok(Some(Incoming::Published(frame))) => frame.payload,
         Ok(Some(Incoming::Extension(_))) => {
-            let what = "a frame of an extension came on a watch".to_owned();
+            let what = "unexpected extension frame on a watch".to_owned();
             return Err(broken(what));
         }
-        // A plain end without a word is a broker that went away.
+        // A stream that ends without a message means that the broker went away.
         Ok(None) | Err(FramesEnded::Lost(_) | FramesEnded::Cut) => return Err(Ended::Again),
         Err(error @ (FramesEnded::Refused(_) | FramesEnded::Message(_))) => {
             return Err(broken(error.to_string()));
@@ -374,11 +381,14 @@ fn said(frame: Result<Option<Incoming>, FramesEnded>) -> Result<CacheEvent, Ende
     };
     match Message::decode(&payload) {
         Ok(Message::CacheEvent(event)) => Ok(event),
-        // Going on after the last change handed on misses nothing, whatever they say.
+        // Resuming after the last delivered change misses nothing, so the offset in these messages is not needed.
         Ok(Message::CacheWatchLagged(_) | Message::ShardMoved(_)) => Err(Ended::Again),
         Ok(Message::StreamDeleted(_)) => Err(Ended::Deleted),
         Ok(Message::Error(failure)) => Err(refused(failure)),
-        Ok(other) => Err(broken(format!("{} came on a watch", other.type_name()))),
+        Ok(other) => Err(broken(format!(
+            "unexpected {} on a watch",
+            other.type_name()
+        ))),
         Err(error) => Err(broken(error.to_string())),
     }
 }
@@ -394,7 +404,7 @@ fn refused(failure: Failure) -> Ended {
     }
 }
 
-/// Whether a cache that was there is not any more. One of the same name is another one.
+/// Whether the cache was deleted. A new cache with the same name is a different cache.
 fn is_gone(code: &str) -> bool {
     code == Code::NotFound.name()
 }

@@ -1,4 +1,4 @@
-//! The task of one publish stream: reads answers, writes what has gathered, and notices silence.
+//! The task of one publish stream. It reads answers, writes buffered frames and detects timeouts.
 
 use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
@@ -13,10 +13,10 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::super::answer::{Lost, NotPublished, Outcome, Waiting, answer_in};
 use super::{Pending, Shared, State};
 use crate::frames::{Frames, FramesEnded};
-use crate::session::{is_about_token, ran_out};
+use crate::session::{is_about_token, is_token_expired};
 use crate::token::TokenUsed;
 
-/// Answers taken off the stream before others get a turn.
+/// The most answers to read before yielding to other tasks.
 const ANSWERS_PER_TURN: usize = 256;
 
 /// The task of one publish stream.
@@ -26,7 +26,7 @@ pub(super) struct Driver {
     key: TokenUsed,
     tick: Duration,
     timer: Pin<Box<Sleep>>,
-    /// Scratch space, kept for its memory.
+    /// Buffers that are reused to avoid allocations.
     answers: Vec<(u64, Outcome)>,
     ended: Vec<(Waiting, Outcome)>,
 }
@@ -73,7 +73,7 @@ impl Driver {
             state.wake_driver();
         }
         match shared.poll_flush(&mut state, cx) {
-            // Without room the transport wakes this task when there is some.
+            // If the transport is full, it wakes this task when there is space.
             Poll::Ready(Ok(())) | Poll::Pending => {}
             Poll::Ready(Err(error)) => return Poll::Ready(Lost::because(true, error.to_string())),
         }
@@ -87,10 +87,9 @@ impl Driver {
                 Poll::Pending => break,
                 Poll::Ready(frame) if is_notice(&frame) => {}
                 Poll::Ready(frame) => match answer_in(frame) {
-                    // The publish and all behind it were not carried out: another stream, with another token, may
-                    // have them.
+                    // This publish and all later ones were not applied, so they can be sent again with a new token.
                     Ok((_, Err(NotPublished::Refused(failure))))
-                        if ran_out(&failure) && !self.key.source.is_fixed() =>
+                        if is_token_expired(&failure) && !self.key.source.is_fixed() =>
                     {
                         ended = Some(Lost {
                             sent: false,
@@ -120,7 +119,7 @@ impl Driver {
         ended.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Tells those who wait; returns an id nobody waits for, if there was one.
+    /// Delivers answers to their waiters. Returns an id that matched no pending publish, if any.
     fn match_answers(&mut self) -> Option<u64> {
         if self.answers.is_empty() {
             return None;
@@ -173,7 +172,7 @@ impl Driver {
     }
 }
 
-/// Whether a frame only says that a token runs out. The stream that keeps tokens hears it, too.
+/// Whether a frame is only a token expiry notice. The renewal stream gets the same notice and handles it.
 fn is_notice(frame: &Result<Option<Incoming>, FramesEnded>) -> bool {
     matches!(frame, Ok(Some(Incoming::Extension(frame))) if frame.kind == Kind::Expiring.number())
 }
