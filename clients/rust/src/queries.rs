@@ -38,7 +38,7 @@ pub struct Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Subscriptions {
-    /// The broker that answered, which lists only its own.
+    /// The broker that answered. It lists only its own subscriptions.
     pub node_id: String,
     /// The subscriptions, ordered by shard and then by subscriber.
     pub subscriptions: Vec<SubscriptionView>,

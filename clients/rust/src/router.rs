@@ -60,7 +60,7 @@ impl Router {
         router
     }
 
-    /// The stream of a subscription; its hello may come before or after the broker's answer.
+    /// Waits for a subscription's event stream. Its hello may come before or after the broker's answer.
     pub(crate) async fn events(&self, id: u64, limit: Duration) -> Result<Frames, CallFailed> {
         let lost = |why: &str| CallFailed::Unanswered {
             why: why.to_owned(),

@@ -22,7 +22,7 @@ pub(crate) enum Trust {
     Pem(Vec<u8>),
     File(PathBuf),
     Credentials(Arc<WatchedFile>),
-    /// These, and the machine's own if it has any.
+    /// The given authorities, plus the system's trust store if there is one.
     WithSystem(Box<Self>),
 }
 

@@ -13,8 +13,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Brokers {
-    /// Asks for the live brokers until the client is closed, which also renews the token in time. A new broker may come
-    /// with a new member of the control plane.
+    /// Refreshes the list of live brokers until the client is closed, which also keeps the token renewed. When a new
+    /// broker appears, refreshes the control plane's members too, because its host may run one.
     pub(crate) async fn discover(brokers: Weak<Self>) {
         let mut last_asked = None;
         while let Some(this) = brokers.upgrade().filter(|this| !this.lock().closed) {

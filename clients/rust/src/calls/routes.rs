@@ -1,7 +1,7 @@
 //! Sends publishes and cache calls to the leader of their shard, or else to the entry broker, which forwards them.
 //!
-//! Every broker forwards, so an outdated route only costs a hop. A change of route could reorder writes, though. So each
-//! request holds a read lock on its shard's path until it is answered, and changing the path takes the write lock.
+//! Every broker forwards, so an outdated route only costs a hop. A change of route could reorder writes, though. So
+//! each request holds a read lock on its shard's path until it is answered, and changing the path takes the write lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Consumer groups: records are handed out, worked on, and settled one by one.
+//! Consumer groups, which deliver records to workers and track how each one is settled.
 //!
 //! [`Group`] has the low-level calls, shard by shard. [`Worker`] runs jobs: it claims records on demand and renews the
 //! claims. [`Consumer`] is for quick work in bulk: it prefetches and settles in batches.

@@ -12,7 +12,8 @@ impl Group {
         Ok(self.find_settings().await?.0)
     }
 
-    /// Changes the settings on every shard. Running workers follow within seconds. A new group begins at the oldest record.
+    /// Changes the settings on every shard. Running workers follow within seconds. A new group begins at the oldest
+    /// record.
     ///
     /// # Errors
     /// [`CallFailed`]; the reason is `bad_group_settings` when [`GroupSettings::check`] fails. After another error,

@@ -53,8 +53,8 @@ pub struct WorkerOptions {
 }
 
 impl Group {
-    /// Describes a worker that runs jobs. One that restarts under the same name takes its jobs back at once.
-    /// A group that a worker creates is [shared](crate::GroupSettings::shared).
+    /// Returns the options for a new worker. A worker that restarts under the same name takes its jobs back at once. A
+    /// group that a worker creates is [shared](crate::GroupSettings::shared).
     pub fn worker(&self, name: &str) -> WorkerOptions {
         WorkerOptions {
             group: self.clone(),

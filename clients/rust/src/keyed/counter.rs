@@ -94,8 +94,8 @@ impl Counter {
         Ok(self.0.ask(ask, Repeat::Unapplied).await?.value)
     }
 
-    /// One page of counters in the order of their keys. It has their sums, whatever [`ListOptions::values`] says.
-    /// Needs a broker with the `requests` extension.
+    /// Lists one page of counters in key order. It always includes the sums, ignoring [`ListOptions::values`]. Needs a
+    /// broker with the `requests` extension.
     pub async fn list(&self, options: ListOptions) -> Result<CounterPage, CacheFailed> {
         let ask = CounterList {
             prefix: options.prefix.into(),

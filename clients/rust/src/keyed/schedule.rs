@@ -55,7 +55,7 @@ pub struct Waiting {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// Its value.
     pub value: Option<Bytes>,
-    /// When it runs, if it recurs. `due_ms` is then its next run.
+    /// The recurrence, if the record recurs. `due_ms` is then its next run.
     pub recurrence: Option<Recurrence>,
 }
 

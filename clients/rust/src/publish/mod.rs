@@ -21,7 +21,7 @@ pub use self::publisher::{Publisher, Receipt};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ack {
-    /// Once it was handed to the transport. It is never answered, not even when it is refused.
+    /// Once it is handed to the transport. The broker sends no answer, not even a refusal.
     None,
     /// Once the broker has acknowledged it. The stream's settings decide what an acknowledgement guarantees.
     #[default]

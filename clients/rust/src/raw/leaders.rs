@@ -26,7 +26,8 @@ impl Raw {
         }
     }
 
-    /// Like [`Raw::describe`], with each shard as its leader sees it. A shard whose leader does not answer keeps its error.
+    /// Like [`Raw::describe`], with each shard as its leader sees it. A shard whose leader does not answer keeps its
+    /// error.
     pub async fn describe_at_leaders(
         &self,
         describe: RawDescribe,

@@ -163,7 +163,7 @@ impl MergedSubscription {
     /// The next event of any shard; `None` when all have ended. Cancel-safe.
     ///
     /// # Errors
-    /// [`ShardFailed`], once for each shard; the others go on.
+    /// [`ShardFailed`], once for each failed shard. The other shards continue.
     pub async fn next(&mut self) -> Result<Option<Event>, ShardFailed> {
         poll_fn(|cx| self.poll_any(cx, Subscription::poll_next_event)).await
     }
