@@ -1,15 +1,15 @@
-//! One shard of one cache: the same log as a stream's, read as keys and counters.
+//! One shard of a cache. It stores keys and counters in the same kind of log as a stream.
 //!
-//! [`CacheShard`] holds a [`Shard`], which orders and commits as ever, and the fold over what is
-//! committed. All writes of one turn become one batch. Reads answer from what is committed; conditions
-//! and sums are decided against the tail, writes in flight included, and what was decided so is
-//! answered once all it saw is committed. A write that fails takes back what was decided upon it.
+//! [`CacheShard`] wraps a [`Shard`], which orders and commits the records, and keeps an index of the committed ones.
+//! All writes of one turn become one batch. Reads see only committed records. Conditions and sums are evaluated at the
+//! tail, which includes writes in flight, so their answers wait until those writes commit. If a write fails, every
+//! operation that depended on it fails too.
 //!
 //! ```text
 //!            ops                              committed
 //!             |                                  |
 //!   tail  <- decide -> batch -> Shard -> journal | -> apply -> index, sums, values
-//!  (overlay)    '-> answers wait with the batch -'-> leave
+//!  (overlay)    '-> answers wait with the batch -'-> sent
 //! ```
 
 mod apply;
@@ -36,257 +36,257 @@ use overlay::Overlay;
 pub use fold::Fold;
 pub use upkeep::Compaction;
 
-/// Longest key, in bytes; the shortest has one. A key is held in memory as long as it is there.
+/// The longest key, in bytes. A key has at least one byte, and stays in memory as long as its entry exists.
 pub const KEY_BYTES_MAX: usize = 4096;
 
-/// Expired entries that one [`CacheInput::Expire`] deletes.
+/// The most expired entries that one [`CacheInput::Expire`] deletes.
 pub const EXPIRED_PER_PASS_MAX: usize = 1024;
 
-/// Entries of one [`CacheOp::List`].
+/// The most entries that one [`CacheOp::List`] returns.
 pub const LIST_MAX: u32 = 1000;
 
-/// Expired entries that one [`CacheOp::List`] passes over; a page that meets more ends there.
+/// The most expired entries that one [`CacheOp::List`] skips before it ends the page.
 pub const LIST_EXPIRED_MAX: usize = 4096;
 
-/// Names one op until it is answered. Chosen by the shell, never interpreted here.
+/// Identifies an operation until it is answered. The driver chooses the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CacheTicket(pub u64);
 
-/// What must hold for a conditional put.
+/// The condition of a conditional put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// No live entry; one that expired or was deleted is none.
+    /// The key has no live entry. An expired or deleted key counts as absent.
     Absent,
     /// A live entry of exactly this version.
     Version(Offset),
 }
 
-/// Whether a delete is to answer with what it removed.
+/// Whether a delete returns the removed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tell {
-    /// The value and its version.
+    /// Return the value and its version.
     Removed,
-    /// Nothing but that it is done.
+    /// Only confirm the delete.
     Done,
 }
 
-/// One request.
+/// A request to a cache's shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheOp {
-    /// The value of a key.
+    /// Read the value of a key.
     Get {
-        /// Which.
+        /// The key to read.
         key: Bytes,
     },
-    /// Keys in order.
+    /// List keys in order.
     List {
-        /// They begin with it; empty: all.
+        /// Only keys with this prefix. An empty prefix matches all keys.
         prefix: Bytes,
-        /// They come after it.
+        /// Only keys greater than this one.
         after: Option<Bytes>,
-        /// At most this many, and [`LIST_MAX`].
+        /// The most entries to return, capped at [`LIST_MAX`].
         limit: u32,
-        /// How many bytes of values to answer with, at least one value; 0: the keys alone.
+        /// The most value bytes to return. The first value is returned whatever its size. 0 lists only the keys.
         value_bytes: u64,
     },
     /// Set a key.
     Put {
-        /// Which.
+        /// The key to set.
         key: Bytes,
-        /// To what.
+        /// The new value.
         value: Bytes,
-        /// For how long, in milliseconds from when it is decided; `None`: for ever.
+        /// The time to live in milliseconds, counted from when the shard handles the put. `None` never expires.
         ttl_ms: Option<u64>,
-        /// Only if this holds.
+        /// Write only if this condition holds.
         condition: Option<Condition>,
     },
     /// Remove a key.
     Delete {
-        /// Which.
+        /// The key to remove.
         key: Bytes,
-        /// Only if its live entry has this version.
+        /// Remove it only if its live entry has this version.
         version: Option<Offset>,
-        /// What to answer.
+        /// Whether to return the removed entry.
         tell: Tell,
     },
     /// Add to a counter.
     Add {
-        /// Which.
+        /// The counter's key.
         key: Bytes,
-        /// How much.
+        /// The amount to add.
         delta: i64,
-        /// Sent again under the same idempotency key, it counts once.
+        /// An idempotency key. A repeated add with the same key counts once.
         id: Option<Bytes>,
     },
-    /// What a counter has come to.
+    /// Read a counter's sum.
     Sum {
-        /// Which.
+        /// The counter's key.
         key: Bytes,
     },
-    /// Remove a counter. Its idempotency keys stay remembered.
+    /// Remove a counter. The shard still remembers its idempotency keys.
     DeleteCounter {
         /// The counter's key.
         key: Bytes,
     },
-    /// Counters in the order of their keys.
+    /// List counters in key order.
     ListCounters {
         /// Only keys with this prefix.
         prefix: Bytes,
         /// Only keys greater than this one.
         after: Option<Bytes>,
-        /// At most this many, and [`LIST_MAX`].
+        /// The most counters to return, capped at [`LIST_MAX`].
         limit: u32,
     },
 }
 
-/// A live entry as it was found.
+/// A live entry, as returned to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// Offset of the record that set it.
     pub version: Offset,
     /// When it expires; `None`: never.
     pub expires: Option<TimeMs>,
-    /// Of its value, in bytes.
+    /// The value's length in bytes.
     pub length: u32,
-    /// The value; `None`: it is not in memory, read the record at `version`.
+    /// The value. If it is `None`, it is not in memory, and the driver must read the record at `version`.
     pub value: Option<Bytes>,
 }
 
-/// How an op went well.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheAnswer {
-    /// To a get: the live entry, if there is one.
+    /// Answers a get with the live entry, if there is one.
     Value(Option<Found>),
-    /// To a list.
+    /// Answers a list with one page of entries.
     Page {
-        /// Live entries in order of their keys.
+        /// Live entries in key order.
         rows: Vec<(Key, Found)>,
-        /// There may be more behind the last.
+        /// Whether more entries may follow.
         more: bool,
-        /// The last key that was looked at, when there may be more behind it: of those up to it, all that are live are
-        /// in `rows`. It may be behind the last of the rows, and there may be none.
+        /// The last key that the page covers, if more may follow. `rows` has every live entry up to this key. Because
+        /// expired entries are skipped, it can be greater than the last row's key, and `rows` can be empty.
         upto: Option<Key>,
-        /// Values were asked for; those that are not in memory are to be read. Otherwise there are none.
+        /// Whether the caller asked for values. If so, the driver must read those that are not in memory.
         with_values: bool,
     },
-    /// To a put: it is in the log.
+    /// Answers a put once its record is committed.
     Put {
-        /// The version it wrote.
+        /// The entry's new version.
         version: Offset,
     },
-    /// To a delete: the key is gone. `None`: there was nothing, and nothing was written; or it was not
-    /// asked for.
+    /// Answers a delete with the removed entry. It is `None` if the caller did not ask for it, or if the key had no
+    /// live entry, in which case nothing was written.
     Deleted(Option<Found>),
-    /// To a conditional put or delete: the condition does not hold and nothing was written.
+    /// Answers a conditional put or delete whose condition failed. Nothing was written.
     Unmet {
         /// The version of the live entry, if there is one.
         current: Option<Offset>,
     },
-    /// To a list of counters.
+    /// Answers a list of counters.
     Counters {
         /// Keys and sums, in the order of the keys.
         rows: Vec<(Key, i64)>,
         /// Whether more counters follow the last one.
         more: bool,
     },
-    /// To an add, a sum, or the deletion of a counter, which reports the sum that it had.
+    /// Answers an add, a sum or a counter's deletion. A deletion reports the last sum.
     Sum {
-        /// `None`: never added to.
+        /// The sum, or `None` if the counter does not exist.
         sum: Option<i64>,
-        /// It had been added before under the same idempotency key, and the sum is the one of then.
+        /// Whether the add repeats an earlier one with the same idempotency key. If so, `sum` is the original result.
         repeated: bool,
     },
 }
 
-/// Why an op was refused. Nothing was written, but after [`AppendRefused::OutcomeUnknown`].
+/// Why an operation was refused. Nothing was written, except possibly after [`AppendRefused::OutcomeUnknown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CacheRefused {
-    /// The caller's.
-    #[error("a key of {bytes} bytes: it must have 1 to {limit}")]
+    /// The key is empty or too long.
+    #[error("the key has {bytes} bytes; it must have 1 to {limit}")]
     KeyLength {
-        /// Of the key.
+        /// The key's length.
         bytes: usize,
         /// [`KEY_BYTES_MAX`].
         limit: usize,
     },
-    /// The caller's: key and value together are larger than the cache takes.
+    /// The key and value together exceed the cache's limit.
     #[error("key and value of {bytes} bytes are over the limit of {limit}")]
     TooLarge {
-        /// Of key and value.
+        /// The size of the key and value together.
         bytes: u64,
-        /// Of the cache.
+        /// The cache's limit, in bytes.
         limit: u64,
     },
-    /// The caller's: the sum would leave the range of 64-bit numbers.
+    /// The sum would overflow an `i64`.
     #[error("adding {delta} to {sum} is out of range")]
     Overflow {
-        /// What the counter has come to.
+        /// The counter's current sum.
         sum: i64,
-        /// What was to be added.
+        /// The amount that the caller tried to add.
         delta: i64,
     },
-    /// The caller's.
-    #[error("an idempotency key of {bytes} bytes: it must have 1 to {limit}")]
+    /// The idempotency key is empty or too long.
+    #[error("the idempotency key has {bytes} bytes; it must have 1 to {limit}")]
     IdLength {
-        /// Of the idempotency key.
+        /// The idempotency key's length.
         bytes: usize,
         /// [`felix_model::forms::IDEMPOTENCY_KEY_BYTES_MAX`].
         limit: usize,
     },
-    /// The caller's: something else was added under this idempotency key.
+    /// A different add already used this idempotency key.
     #[error("the idempotency key was used for another add, at offset {offset}")]
     IdReused {
-        /// Where that is.
+        /// The offset of that add.
         offset: Offset,
     },
-    /// Try again later: too many idempotency keys are too young to be forgotten.
+    /// The shard has too many recent idempotency keys to accept another. Try again later.
     #[error("{keys} idempotency keys are remembered, which is the limit")]
     IdsFull {
-        /// How many.
+        /// The number of remembered keys.
         keys: usize,
     },
-    /// The log did not take it.
+    /// The log refused the batch.
     #[error(transparent)]
     Append(#[from] AppendRefused),
 }
 
-/// One thing that happened.
+/// An input to a [`CacheShard`].
 #[derive(Debug)]
 pub enum CacheInput {
-    /// Requests, answered one by one. Emptied.
+    /// Requests. Each gets its own answer.
     Ops(Vec<(CacheTicket, CacheOp)>),
-    /// What concerns the log and its readers: completions, subscriptions, pages, trims, the end. An
-    /// append has no place here.
+    /// An input for the underlying [`Shard`]: a completion, subscription, page, trim or close. It must not be an
+    /// append.
     Log(Input),
-    /// Delete what expired, at most [`EXPIRED_PER_PASS_MAX`] entries.
+    /// Delete up to [`EXPIRED_PER_PASS_MAX`] expired entries.
     Expire,
 }
 
-/// One thing to do, in the order in which they were pushed.
+/// An action for the driver. The driver must run the effects in order.
 #[derive(Clone, Debug)]
 pub enum CacheEffect {
-    /// What the log wants done. Never a reply.
+    /// An effect of the underlying [`Shard`]. It is never a reply.
     Log(Effect),
-    /// Answer an op.
+    /// Answer an operation.
     Answer {
-        /// Which.
+        /// The operation's ticket.
         ticket: CacheTicket,
-        /// What came of it.
+        /// The operation's result.
         outcome: Result<CacheAnswer, CacheRefused>,
     },
 }
 
-/// What the shell decides about a cache's shard when it opens one.
+/// The settings that the driver chooses when it opens a cache's shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
-    /// Largest key and value together.
+    /// The largest size of a key and its value together.
     pub record_bytes_max: u32,
-    /// Of a durable cache: how much of its values may be in memory, in bytes. Of one in memory: how much
-    /// there may be at all; what was asked for least is evicted.
+    /// The memory budget for values, in bytes. A durable cache reads the other values from its log. An in-memory cache
+    /// evicts the least recently used entries.
     pub value_bytes: u64,
-    /// How long a deletion stays in the log at least, for those who read it late, in milliseconds.
+    /// The minimum time that a tombstone stays in the log, so that slow readers see it, in milliseconds.
     pub tombstone_grace_ms: u64,
-    /// How much is remembered of idempotent adds.
+    /// Limits on the remembered idempotency keys.
     pub once: OnceBounds,
 }
 
@@ -301,33 +301,33 @@ impl Default for CacheOptions {
     }
 }
 
-/// What a cache's shard counts and holds.
+/// The statistics of a cache's shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
-    /// Keys, expired ones included until they are deleted.
+    /// The number of keys, including expired ones that are not deleted yet.
     pub keys: u64,
-    /// Counters.
+    /// The number of counters.
     pub counters: u64,
     /// Bytes of values in memory.
     pub value_bytes: u64,
-    /// About what the newest record of each key and counter takes in the log.
+    /// The approximate log size of the newest record of every key and counter.
     pub live_bytes: u64,
     /// Gets that found a live entry.
     pub hits: u64,
-    /// Gets that did not.
+    /// Gets that found no live entry.
     pub misses: u64,
     /// Hits whose value was not in memory.
     pub reads: u64,
     /// Entries deleted because they expired.
     pub expired: u64,
-    /// Entries deleted because a cache in memory was full.
+    /// Entries deleted because an in-memory cache was full.
     pub evicted: u64,
 }
 
 /// One shard of one cache.
 ///
-/// Invariant: `index`, `sums` and `values` are the fold over exactly what is below the committed mark;
-/// `overlay` is what the batches in flight add to it.
+/// Invariant: `index`, `sums` and `values` reflect exactly the records below the committed mark. `overlay` holds the
+/// changes of the batches in flight.
 #[derive(Debug)]
 pub struct CacheShard {
     shard: Shard,
@@ -338,7 +338,7 @@ pub struct CacheShard {
     values: Values,
     once: Once<i64>,
     overlay: Overlay,
-    /// Batches handed to the shard and not answered by it, in order.
+    /// Batches that `shard` has not answered yet, oldest first.
     flights: VecDeque<Flight>,
     building: Option<Building>,
     next_ticket: u64,
@@ -347,14 +347,14 @@ pub struct CacheShard {
     stats: CacheStats,
 }
 
-/// One batch on its way, and the answers that leave with it.
+/// A batch in flight, and the answers that wait for it to commit.
 #[derive(Debug)]
 struct Flight {
     ticket: Ticket,
     base: Offset,
     records: Vec<Staged>,
     answers: Vec<(CacheTicket, Result<CacheAnswer, CacheRefused>)>,
-    /// It was taken back; only its answers are still owed.
+    /// Whether the batch was rolled back. Its operations still need their answers.
     failed: bool,
 }
 
@@ -383,7 +383,7 @@ enum Staged {
 }
 
 impl CacheShard {
-    /// Serves a shard from what its log was found to hold.
+    /// Creates a cache's shard from the state that was recovered from its log.
     #[must_use]
     pub fn new(shard: Shard, options: CacheOptions, fold: Fold) -> Self {
         let Fold {
@@ -412,7 +412,7 @@ impl CacheShard {
         }
     }
 
-    /// Advances by one input and pushes what must be done. `now` must not go back.
+    /// Handles one input and appends the resulting effects. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: CacheInput, effects: &mut Vec<CacheEffect>) {
         match input {
             CacheInput::Ops(ops) => {
@@ -430,18 +430,18 @@ impl CacheShard {
         self.evict(now, effects);
     }
 
-    /// While it is full, the shard refuses puts and new adds. Deletions pass.
+    /// Sets whether the disk is full. If it is, the shard refuses puts and new adds, but still accepts deletes.
     pub fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
     }
 
-    /// The shard below: its marks, readers and counts.
+    /// The underlying log shard, for its marks, readers and statistics.
     #[must_use]
     pub fn shard(&self) -> &Shard {
         &self.shard
     }
 
-    /// What it counted and holds.
+    /// The current statistics.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
         CacheStats {
@@ -453,14 +453,13 @@ impl CacheShard {
         }
     }
 
-    /// When the next entry expires, unless it did and was not deleted yet.
+    /// The earliest expiry time. It is in the past if an expired entry has not been deleted yet.
     #[must_use]
     pub fn next_due(&self) -> Option<TimeMs> {
         self.index.next_due()
     }
 
-    /// The committed entries whose keys begin with `prefix`, those above `after` only, expired ones
-    /// included.
+    /// The committed entries whose keys start with `prefix` and are greater than `after`, including expired ones.
     pub fn walk<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -480,7 +479,7 @@ impl CacheShard {
         self.values.get(offset)
     }
 
-    /// Takes a value that was read from the log, if it is still the key's.
+    /// Keeps a value that the driver read from the log in memory, if it is still the key's current value.
     pub fn learn(&mut self, key: &[u8], offset: Offset, value: &Bytes) {
         let is_current = self
             .index
@@ -494,14 +493,14 @@ impl CacheShard {
         }
     }
 
-    /// Changes how much of the values of a durable cache may be in memory.
+    /// Changes a durable cache's memory budget for values.
     pub fn set_value_bytes(&mut self, bytes: u64) {
         if self.is_durable() {
             self.values.set_budget(bytes);
         }
     }
 
-    /// In a large cache, an operation mostly waits for memory. This lets the operations of one turn wait together.
+    /// In a large cache, an operation mostly waits for memory. Prefetching overlaps the waits of one turn's operations.
     fn prefetch(&self, ops: &[(CacheTicket, CacheOp)]) {
         let (mut read, mut written, mut counters) = (Vec::new(), Vec::new(), Vec::new());
         for (_, op) in ops {
@@ -522,11 +521,11 @@ impl CacheShard {
         matches!(self.shard.options().storage, Storage::Durable { .. })
     }
 
-    /// One step of the shard, and what follows here.
+    /// Passes an input to the log shard and handles its effects.
     fn advance(&mut self, now: TimeMs, input: Input, effects: &mut Vec<CacheEffect>) {
         let mut log_effects = std::mem::take(&mut self.log_effects);
         self.shard.handle(now, input, &mut log_effects);
-        self.take_back();
+        self.roll_back();
         for effect in log_effects.drain(..) {
             match effect {
                 Effect::Reply { ticket, outcome } => self.settle(ticket, outcome, effects),
@@ -543,10 +542,10 @@ impl CacheShard {
     }
 }
 
-/// What a record beside its key and value takes in a batch of its own.
+/// The size of a single-record batch, excluding the key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 90;
 
-/// About what a record takes in the log.
+/// Estimates a record's size in the log.
 fn live_bytes(key: &[u8], length: u32) -> u64 {
     RECORD_OVERHEAD_BYTES + key.len() as u64 + u64::from(length)
 }

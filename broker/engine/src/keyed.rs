@@ -1,8 +1,8 @@
-//! What is known about the newest record of every key: the readings of a log that are not a stream.
+//! In-memory structures that track the newest record of each key in a log.
 //!
-//! [`Index`] says where a key's newest value stands and when it expires, [`Sums`] what a counter has
-//! come to, [`Values`] keeps some of the values in memory, [`Once`] answers what is sent again, and
-//! [`snapshot`] writes the first three down so that a restart need not read the log.
+//! [`Index`] holds the offset and expiry of each key's newest value, and [`Sums`] holds each counter's sum. [`Values`]
+//! caches some of the values. [`Once`] detects repeated requests. [`snapshot`] saves the index, the sums and the
+//! idempotency keys, so that a restart need not read the whole log.
 
 mod index;
 mod map;
@@ -18,5 +18,5 @@ pub use once::{Once, OnceBounds, OnceVerdict, Remembered};
 pub use sums::{Sum, Sums};
 pub use values::Values;
 
-/// The bytes of a key, shared by everything that has to name it.
+/// The bytes of a key. They are shared, so each key is stored once.
 pub type Key = Arc<[u8]>;

@@ -1,4 +1,4 @@
-//! What happens when a batch is committed, or is not.
+//! Applies committed batches to the index, and rolls back failed ones.
 
 use felix_model::Offset;
 
@@ -9,7 +9,7 @@ use crate::keyed::{Entry, Key};
 use crate::refused::AppendRefused;
 
 impl CacheShard {
-    /// The shard answered for a batch. It does so in the order in which they were handed to it.
+    /// Handles the log shard's reply to a batch. Replies arrive in submission order.
     pub(super) fn settle(
         &mut self,
         ticket: Ticket,
@@ -103,12 +103,11 @@ impl CacheShard {
         }
     }
 
-    /// Takes back what was decided upon records that the log does not have: those of a batch that was
-    /// refused, or from where a write failed on.
-    pub(super) fn take_back(&mut self) {
+    /// Rolls back the batches that never reached the log, because they were refused or a write failed.
+    pub(super) fn roll_back(&mut self) {
         let end = self.shard.end();
         let mut lost = false;
-        // Refused batches may stand anywhere: their answers wait for those before them.
+        // Failed batches stay in the queue, because their answers wait for earlier batches.
         for flight in self
             .flights
             .iter_mut()

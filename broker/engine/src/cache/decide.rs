@@ -1,4 +1,4 @@
-//! What is to be done about an op, by the state at the tail.
+//! Evaluates operations against the state at the tail, and builds the turn's batch.
 
 use bytes::Bytes;
 use felix_model::forms::{IDEMPOTENCY_KEY_BYTES_MAX, KeyedBuilder};
@@ -14,11 +14,11 @@ use crate::input::{AckWhen, Append, Input, Ticket};
 use crate::keyed::{Key, OnceVerdict, Remembered, Values};
 use crate::refused::AppendRefused;
 
-/// Where a batch of a turn is handed on and another one begun. Far below what the log takes, so that no
-/// single record is ever too many.
+/// At this size, the turn's batch is submitted and a new one starts. It is far below the log's limit, so one more
+/// record always fits.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// The batch of this turn.
+/// The batch that this turn is building.
 #[derive(Debug)]
 pub(super) struct Building {
     builder: KeyedBuilder,
@@ -28,17 +28,17 @@ pub(super) struct Building {
 /// The live entry of a key at the tail.
 struct AtTail {
     found: Option<Found>,
-    /// The newest record in flight that says so.
+    /// The offset of the key's newest record in flight, if there is one.
     seen: Option<Offset>,
 }
 
-/// An add sent under an idempotency key.
+/// The idempotency key and digest of an add.
 struct Identified {
     id: Bytes,
     digest: u64,
 }
 
-/// What an add has that its record does not show.
+/// The details of an add that [`Staged::Add`] does not hold.
 #[derive(Clone, Copy)]
 struct Adding<'a> {
     delta: i64,
@@ -187,13 +187,13 @@ impl CacheShard {
             }
         }
         let key = self.entry_key(&key);
-        // Watchers must see that the key was free, also when the expiry pass has not come by yet.
+        // Watchers must see the old entry expire, even if the expiry pass has not reached it yet.
         if self.holds_expired(now, &key) {
             self.stats.expired += 1;
             let key = Key::clone(&key);
             self.stage(now, Staged::Delete { key }, None);
         }
-        // A time that no clock reaches is no expiry.
+        // An expiry time beyond `i64::MAX` means that the entry never expires.
         let expires = ttl_ms.map(|ttl| now.plus(ttl).0);
         let expires = expires.filter(|at| i64::try_from(*at).is_ok()).map(TimeMs);
         let record = Staged::Put {
@@ -221,7 +221,7 @@ impl CacheShard {
             return self.answer(ticket, unmet, tail.seen, effects);
         }
         if tail.found.is_none() {
-            // An expired entry is left to the expiry, which deletes it once.
+            // Leave an expired entry to the expiry pass, so that it is deleted only once.
             let nothing = Ok(CacheAnswer::Deleted(None));
             return self.answer(ticket, nothing, tail.seen, effects);
         }
@@ -370,7 +370,7 @@ impl CacheShard {
         AtTail { found, seen: None }
     }
 
-    /// The key as it is held already, or a copy: what came with a request keeps its frame alive.
+    /// Returns the stored key, or else a copy. Keeping the request's bytes would keep its whole frame in memory.
     pub(super) fn entry_key(&self, key: &[u8]) -> Key {
         self.index
             .key(key)
@@ -378,8 +378,8 @@ impl CacheShard {
             .unwrap_or_else(|| Key::from(key))
     }
 
-    /// Hands on a batch that is full. Called before an op is judged: should the log refuse the batch, the op must not
-    /// build on what was in it.
+    /// Submits the batch if it is full. Call this before evaluating an operation: if the log refuses the batch, the
+    /// operation must not depend on its records.
     pub(super) fn submit_full(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         if let Some(building) = &self.building
             && building.builder.bytes() >= BATCH_BYTES
@@ -388,7 +388,7 @@ impl CacheShard {
         }
     }
 
-    /// Puts a record into the batch of this turn and says where it will stand.
+    /// Adds a record to this turn's batch and returns its offset.
     fn stage(&mut self, now: TimeMs, record: Staged, add: Option<Adding<'_>>) -> Offset {
         let end = self.shard.end();
         let building = self.building.get_or_insert_with(|| Building {
@@ -420,7 +420,7 @@ impl CacheShard {
         };
         debug_assert!(
             pushed.is_ok(),
-            "a batch is handed on long before its limits"
+            "a batch is submitted long before it reaches its limits"
         );
         if let (Some(once), Staged::Add { sum, .. }) = (once, &record) {
             let what = Remembered {
@@ -436,7 +436,7 @@ impl CacheShard {
         offset
     }
 
-    /// Puts a record of the shard's own into the batch of this turn.
+    /// Adds a record that no client requested to this turn's batch.
     pub(super) fn stage_own(
         &mut self,
         now: TimeMs,
@@ -447,15 +447,15 @@ impl CacheShard {
         self.stage(now, record, None);
     }
 
-    /// Lets an answer leave with the record that was staged last.
+    /// Queues an answer until the record that was staged last commits.
     fn answer_with_batch(&mut self, ticket: CacheTicket, answer: CacheAnswer) {
         if let Some(building) = &mut self.building {
             building.flight.answers.push((ticket, Ok(answer)));
         }
     }
 
-    /// Lets an answer leave once the record at `seen` is committed, or now. If that record fails, so does
-    /// this.
+    /// Answers once the record at `seen` commits, or at once if `seen` is `None`. If that record fails, the operation
+    /// fails too.
     fn answer(
         &mut self,
         ticket: CacheTicket,
@@ -465,7 +465,7 @@ impl CacheShard {
     ) {
         let building = self.building.as_mut().map(|building| &mut building.flight);
         let flights = self.flights.iter_mut().filter(|flight| !flight.failed);
-        // The last batch is never committed before the one that was seen.
+        // Waiting for the newest batch is safe, because it never commits before the batch that holds `seen`.
         let last = seen.and_then(|_| building.into_iter().chain(flights.rev()).next());
         match last {
             Some(flight) => flight.answers.push((ticket, outcome)),
@@ -473,7 +473,7 @@ impl CacheShard {
         }
     }
 
-    /// Hands the batch of this turn to the log.
+    /// Submits this turn's batch to the log.
     pub(super) fn submit(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         let Some(Building { builder, flight }) = self.building.take() else {
             return;
@@ -483,11 +483,15 @@ impl CacheShard {
         self.flights.push_back(flight);
         let batch = builder.finish().ok().map(Draft::from_log);
         let Some(Ok(batch)) = batch else {
-            // Nothing ever gets here: a batch with a record in it can be finished.
+            // Unreachable: finishing a batch that has a record cannot fail.
             self.settle(ticket, Err(AppendRefused::Empty), effects);
             return;
         };
-        debug_assert_eq!(base, self.shard.end(), "offsets were promised");
+        debug_assert_eq!(
+            base,
+            self.shard.end(),
+            "the batch must start at the offset that its answers report"
+        );
         let append = Append {
             ticket,
             batch,
@@ -499,7 +503,7 @@ impl CacheShard {
     }
 }
 
-/// What tells an add from another one under the same idempotency key.
+/// A digest that distinguishes different adds with the same idempotency key.
 pub(super) fn add_digest(key: &[u8], delta: i64) -> u64 {
     payload_digest([key, delta.to_be_bytes().as_slice()])
 }

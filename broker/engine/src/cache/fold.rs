@@ -1,4 +1,4 @@
-//! From a log, or a snapshot and the rest of the log, to what a shard knows.
+//! Rebuilds a cache's state from its log, or from a snapshot and the records after it.
 
 use felix_model::batch::BatchRefused;
 use felix_model::forms::Keyed;
@@ -8,18 +8,18 @@ use super::decide::add_digest;
 use crate::keyed::snapshot::Loaded;
 use crate::keyed::{Entry, Index, Key, Once, OnceBounds, Remembered, Sums};
 
-/// What the records of a cache's log come to.
+/// The state that results from replaying a cache's log.
 #[derive(Debug)]
 pub struct Fold {
     pub(super) index: Index,
     pub(super) sums: Sums,
     pub(super) once: Once<i64>,
-    /// Records below it are in the fold. Exclusive.
+    /// All records below this offset have been applied.
     covered: Offset,
 }
 
 impl Fold {
-    /// Of no record.
+    /// Creates an empty state.
     #[must_use]
     pub fn new(bounds: OnceBounds) -> Self {
         Self {
@@ -30,7 +30,7 @@ impl Fold {
         }
     }
 
-    /// Of what a snapshot holds.
+    /// Creates the state from a snapshot.
     #[must_use]
     pub fn from_snapshot(loaded: Loaded, bounds: OnceBounds) -> Self {
         let mut once = Once::new(bounds);
@@ -45,16 +45,16 @@ impl Fold {
         }
     }
 
-    /// The first offset whose record is still to be observed.
+    /// The offset at which replay must continue.
     #[must_use]
     pub fn covered(&self) -> Offset {
         self.covered
     }
 
-    /// Takes the next record of the log. One that the fold knows already changes nothing.
+    /// Applies the next record of the log. A record that was already applied changes nothing.
     ///
     /// # Errors
-    /// When the record is none of a cache's log.
+    /// Fails if the record is not a valid cache record.
     pub fn observe(&mut self, record: &Record) -> Result<(), BatchRefused> {
         let offset = record.offset;
         let at = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
@@ -81,7 +81,7 @@ impl Fold {
             Keyed::Add { key, delta, once } => {
                 let held = self.sums.get(&key);
                 if held.is_none_or(|held| held.offset < offset) {
-                    // Compaction may have dropped the adds before this one; then a checkpoint follows.
+                    // Compaction may have dropped earlier adds. If so, a later checkpoint corrects the sum.
                     let before = held.map_or(0, |held| held.sum);
                     let sum = once.as_ref().map(|once| once.sum);
                     let sum = sum.unwrap_or_else(|| before.wrapping_add(delta));

@@ -1,4 +1,4 @@
-//! What the batches in flight will have done: the tail, as far as it differs from what is committed.
+//! Tracks the uncommitted changes of the batches in flight.
 
 use std::collections::HashMap;
 
@@ -28,7 +28,7 @@ impl Pending {
         matches!(self.value, Some((_, Some(at))) if at <= now)
     }
 
-    /// The entry it leaves, if that is live.
+    /// The entry that this record creates, if it is still live.
     pub(super) fn found(&self, now: TimeMs) -> Option<Found> {
         let (value, expires) = self.value.as_ref()?;
         expires.is_none_or(|at| at > now).then(|| Found {
@@ -51,12 +51,12 @@ impl Overlay {
             .map(|(key, _)| Key::clone(key))
     }
 
-    /// The sum in flight, which a deletion leaves absent, and the offset that made it.
+    /// The counter's uncommitted sum, and the offset of the record that set it. The sum is `None` after a deletion.
     pub(super) fn sum(&self, key: &[u8]) -> Option<(Option<i64>, Offset)> {
         self.sums.get(key).copied()
     }
 
-    /// Takes note of a record that goes out at `offset`.
+    /// Tracks a record that will be written at `offset`.
     pub(super) fn stage(&mut self, offset: Offset, record: &Staged) {
         match record {
             Staged::Put {
@@ -82,7 +82,7 @@ impl Overlay {
         }
     }
 
-    /// The record at `offset` is committed: unless a later one is in flight, its key is settled.
+    /// Forgets the committed record at `offset`, unless its key has a later record in flight.
     pub(super) fn settle(&mut self, offset: Offset, record: &Staged) {
         match record {
             Staged::Put { key, .. } | Staged::Delete { key } => {
@@ -104,7 +104,7 @@ impl Overlay {
         }
     }
 
-    /// Starts again from the batches that are still in flight.
+    /// Rebuilds the overlay from the batches that are still in flight.
     pub(super) fn rebuild<'a>(&mut self, flights: impl Iterator<Item = &'a Flight>) {
         self.entries.clear();
         self.sums.clear();

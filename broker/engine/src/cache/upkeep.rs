@@ -1,4 +1,4 @@
-//! What a shard does by itself: expiry, eviction, checkpoints; and what compaction may drop.
+//! Background work of a cache's shard: expiry, eviction, checkpoints and the rules for compaction.
 
 use std::collections::HashSet;
 
@@ -14,15 +14,16 @@ const CHECKPOINTS_PER_TURN: usize = 1024;
 /// Entries evicted in one batch.
 const EVICTED_PER_BATCH: usize = 1024;
 
-/// One pass of compaction over a cache's log, from its first record on.
+/// The state of one compaction pass, which starts at the log's first record.
 #[derive(Debug, Default)]
 pub struct Compaction {
-    /// Counters with an idempotent add that stays. Without their deletion, that add would bring them back.
+    /// Counters with an idempotent add that must be kept. Their deletion must be kept too, or a replay would restore
+    /// them.
     pinned: HashSet<Key>,
 }
 
 impl Compaction {
-    /// Whether the next record of the log must stay.
+    /// Whether compaction must keep this record. Call it for each record in log order.
     pub fn keeps(
         &mut self,
         cache: &CacheShard,
@@ -52,7 +53,7 @@ impl Compaction {
 }
 
 impl CacheShard {
-    /// Deletes what expired, so that whoever watches hears of it.
+    /// Deletes expired entries, so that watchers see them expire.
     pub(super) fn expire(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         let due: Vec<Key> = self
             .index
@@ -68,7 +69,7 @@ impl CacheShard {
         self.submit(now, effects);
     }
 
-    /// Of a cache in memory: deletes what was asked for least until the rest fits.
+    /// Evicts the least recently used entries of an in-memory cache until it fits its budget.
     pub(super) fn evict(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         while !self.is_durable() && self.values.is_over() {
             for _ in 0..EVICTED_PER_BATCH {
@@ -88,9 +89,11 @@ impl CacheShard {
         }
     }
 
-    /// Writes checkpoints of counters that have adds below `below` which no checkpoint holds, so that
-    /// compaction may drop these. Goes on behind `after`, a few at a time; answers where to go on, `None`
-    /// when all were seen.
+    /// Writes checkpoints so that compaction can drop adds. A counter gets one if it has adds after its last
+    /// checkpoint, unless that checkpoint is at or above `below`.
+    ///
+    /// Each call examines a limited number of counters, starting after the key `after`. It returns the key to pass to
+    /// the next call, or `None` when no counters are left.
     pub fn checkpoint(
         &mut self,
         now: TimeMs,
@@ -108,7 +111,7 @@ impl CacheShard {
         let last = seen.last().map(|(key, _)| Key::clone(key));
         for (key, _) in seen.into_iter().filter(|(_, sum)| needs(sum)) {
             self.submit_full(now, effects);
-            // The checkpoint stands behind what is in flight, so it has that in it.
+            // The checkpoint follows the adds in flight, so its sum must include them.
             if let (Some(sum), _) = self.sum_at_tail(&key) {
                 self.stage_own(now, Staged::Checkpoint { key, sum }, effects);
             }
@@ -122,7 +125,7 @@ impl CacheShard {
     /// The record that replaces it need not be on disk yet, because the journal flushes before it drops anything.
     #[must_use]
     pub fn keeps(&self, record: &Keyed, offset: Offset, time: TimeMs, now: TimeMs) -> bool {
-        // The index knows nothing of these yet.
+        // The index does not include uncommitted records.
         if offset >= self.shard.committed() {
             return true;
         }
@@ -145,7 +148,7 @@ impl CacheShard {
         }
     }
 
-    /// Whether a later checkpoint holds what the counter's record at `offset` says.
+    /// Whether a later checkpoint covers the counter's record at `offset`.
     fn is_in_checkpoint(&self, key: &[u8], offset: Offset) -> bool {
         let checkpoint = self.sums.get(key).and_then(|sum| sum.checkpoint);
         checkpoint.is_some_and(|at| at > offset)
@@ -157,7 +160,7 @@ impl CacheShard {
         self.sums.get(key).is_some()
     }
 
-    /// The committed counters above `after`.
+    /// The committed counters whose keys are greater than `after`.
     pub fn counters<'a>(&'a self, after: Option<&'a [u8]>) -> impl Iterator<Item = (&'a Key, Sum)> {
         self.sums.walk(after)
     }

@@ -1,4 +1,4 @@
-//! Keys in order, with where their newest values stand.
+//! A sorted index from keys to the offsets of their newest values.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use felix_model::{Offset, TimeMs};
 use super::Key;
 use super::map::KeyMap;
 
-/// Where the newest value of a key is.
+/// The location of a key's newest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Of the record that set it; also its version. Below 2^56.
+    /// The offset of the record that set the value, which is also its version. Below 2^56.
     pub offset: Offset,
-    /// When it stops being there; `None`: never.
+    /// When the entry expires, or `None` if it never does.
     pub expires: Option<TimeMs>,
-    /// Of the value, in bytes. Below 2^24.
+    /// The value's length in bytes. Below 2^24.
     pub length: u32,
 }
 
 impl Entry {
-    /// Whether it is there at `now`: an entry is gone from the very millisecond it expires at.
+    /// Whether the entry is live at `now`. At the millisecond of its expiry, it no longer is.
     #[must_use]
     pub fn is_live(&self, now: TimeMs) -> bool {
         self.expires.is_none_or(|expires| expires > now)
@@ -33,8 +33,8 @@ impl Entry {
 /// word 1   low 40 bits of the expiry | length, 24 bits
 /// ```
 ///
-/// An expiry has 48 bits, which end in the year 10889; all ones mean never. A million records a second
-/// reach 2^56 after two thousand years.
+/// A 48-bit expiry lasts until the year 10889, and all ones means never. At a million records a second, offsets reach
+/// 2^56 after two thousand years.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Packed([u64; 2]);
 
@@ -63,26 +63,26 @@ impl Packed {
     }
 }
 
-/// An ordered map from keys to entries, and the order in which these expire.
+/// An ordered map from keys to entries, which also tracks their expiry order.
 ///
-/// Beyond its key an entry takes about 100 bytes when keys come in order and less when they do not; one
-/// that expires takes a third more (`tests/keyed_memory.rs` measures both).
+/// Besides its key, an entry takes about 100 bytes when keys are inserted in order, and less otherwise. An entry that
+/// expires takes a third more. `tests/keyed_memory.rs` measures both.
 #[derive(Debug, Default)]
 pub struct Index {
     entries: KeyMap<Packed>,
-    /// Those that expire, by when. The keys are shared with `entries`.
+    /// The entries that expire, ordered by expiry time. The keys are shared with `entries`.
     due: BTreeSet<(TimeMs, Key)>,
 }
 
 impl Index {
-    /// No keys.
+    /// Creates an empty index.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An index of entries that are in order of their keys and have each key once, built at once and
-    /// without spare room: several times as fast as putting them in one by one.
+    /// Builds an index from entries with distinct keys in ascending order. This is several times faster than inserting
+    /// them one by one.
     #[must_use]
     pub fn from_sorted(entries: Vec<(Key, Entry)>) -> Self {
         let due = entries
@@ -96,13 +96,13 @@ impl Index {
         Self { entries, due }
     }
 
-    /// How many keys there are, those included that expired and were not removed yet.
+    /// The number of keys, including expired ones that are not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the index has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -123,19 +123,19 @@ impl Index {
         entries.map(|packed| packed.entry().offset)
     }
 
-    /// A key as it is held here, so that whoever names it again need not copy it.
+    /// Returns the stored key, so that the caller can share it instead of copying it.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<Key> {
         let (held, _) = self.entries.get(key)?;
         Some(Key::clone(held))
     }
 
-    /// Sets a key and gives back what it was.
+    /// Sets a key and returns its previous entry.
     pub fn put(&mut self, key: Key, entry: Entry) -> Option<Entry> {
         let packed = Packed::new(&entry);
-        // As it was stored, which is what it is found by.
+        // Packing caps the expiry, and later lookups in `due` use the capped value.
         let expires = packed.entry().expires;
-        // The key that is held stays, so that its bytes are held once.
+        // Reuse the stored key, so that its bytes are in memory only once.
         let held = self.entries.get_mut(&key);
         let before = held.map(|held| std::mem::replace(held, packed).entry());
         let was_due = before.and_then(|before| before.expires);
@@ -160,7 +160,7 @@ impl Index {
         before
     }
 
-    /// Removes a key and gives back what it was.
+    /// Removes a key and returns it with its entry.
     pub fn remove(&mut self, key: &[u8]) -> Option<(Key, Entry)> {
         let (key, packed) = self.entries.remove(key)?;
         let entry = packed.entry();
@@ -186,9 +186,8 @@ impl Index {
             .map(|(_, key)| key)
     }
 
-    /// The entries whose keys begin with `prefix`, in order of their keys, those above `after` only.
-    /// Taken in pieces, by the last key of each, it walks an index of any size without holding it for
-    /// long.
+    /// The entries whose keys start with `prefix` and are greater than `after`, in key order. To walk a large index in
+    /// short steps, pass the last key of each step as `after`.
     pub fn walk<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_unpacked_as_it_was_packed_to_the_ends_of_its_fields() {
+    fn packing_keeps_the_extreme_values_of_every_field() {
         for offset in [0, 1, OFFSET_MAX] {
             for expires in [None, Some(0), Some(1 << 40), Some(EXPIRY_NEVER - 1)] {
                 for length in [0, 1, LENGTH_MAX as u32] {
@@ -275,12 +274,12 @@ mod tests {
         index.put(key("a"), entry(2, Some(9)));
         index.put(key("a"), entry(3, Some(10)));
         let held = index.key(b"a").unwrap();
-        // The map, the order of expiry, and this one.
+        // The map, the expiry set and `held` each have one reference.
         assert_eq!(Key::strong_count(&held), 3);
     }
 
     #[test]
-    fn a_walk_in_pieces_sees_what_one_walk_sees() {
+    fn a_walk_can_resume_after_its_last_key() {
         let mut index = Index::new();
         for (offset, name) in ["a", "ab", "ab1", "ab2", "ac", "b"].iter().enumerate() {
             index.put(key(name), entry(offset as u64, None));
@@ -305,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_built_at_once_is_the_same() {
+    fn a_bulk_loaded_index_equals_one_built_by_puts() {
         let rows = [("a", Some(3)), ("b", None), ("c", Some(1))];
         let rows: Vec<_> = rows
             .iter()

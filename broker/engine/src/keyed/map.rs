@@ -1,7 +1,7 @@
 //! A map that finds keys by hash and walks them in order.
 //!
-//! Entries are stored once, in numbered slots without gaps. A hash table and a sorted list hold only the numbers, so both
-//! together take less memory than one tree of keys.
+//! Entries are stored once, in numbered slots without gaps. A hash table and a sorted list hold only the numbers, so
+//! both together take less memory than one tree of keys.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::hint::black_box;
@@ -67,8 +67,8 @@ impl<V> KeyMap<V> {
         Some(value)
     }
 
-    /// Loads the entries of several keys into the processor's cache, and returns their values. A lookup waits for memory
-    /// three times in a row. Here each step is a short loop over all keys, so their waits overlap.
+    /// Loads the entries of several keys into the processor's cache, and returns their values. A lookup waits for
+    /// memory three times in a row. Here each step is a short loop over all keys, so their waits overlap.
     ///
     /// Keys are compared by hash alone, so the result is only a hint.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&V> {
@@ -160,7 +160,7 @@ impl<V> KeyMap<V> {
         (page, slots.map_or(0, |it| it.partition_point(is_before)))
     }
 
-    /// Gives an entry the next slot, and enters it in the hash table.
+    /// Stores an entry in the next slot, and adds it to the hash table.
     fn store(&mut self, key: Key, value: V) -> u32 {
         let (slot, hash) = (self.len() as u32, self.hash(&key));
         self.by_hash
@@ -169,7 +169,7 @@ impl<V> KeyMap<V> {
         slot
     }
 
-    /// Makes the hash table and the sorted list expect the entry of slot `from` in slot `to`.
+    /// Updates the hash table and the sorted list for an entry that moves from slot `from` to slot `to`.
     fn renumber(&mut self, from: u32, to: u32) {
         let key = self.slots.key(from);
         let (hash, (page, position)) = (self.hash(key), self.locate(|other| other < key));
@@ -252,7 +252,7 @@ mod tests {
         let mut model: BTreeMap<Key, u64> = (0..3_000).map(|it| (key(it * 7), it)).collect();
         let mut map = KeyMap::from_sorted(model.clone().into_iter());
         let mut random = 1_u64;
-        // Inserts out of every eight steps. The map passes several chunks and pages in both directions.
+        // Each number is the inserts per eight steps, so the map grows and shrinks by several chunks and pages.
         for inserts in [8, 4, 1, 7, 0, 0, 0, 3] {
             assert_same(&map, &model);
             for step in 0..30_000 {

@@ -1,4 +1,4 @@
-//! What was sent with an idempotency key, so that it counts once when it is sent again.
+//! Remembers idempotency keys, so that a repeated request takes effect only once.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,15 +6,15 @@ use felix_model::{Offset, TimeMs};
 
 use super::Key;
 
-/// How much is remembered. An idempotency key is forgotten only when it is older than `age_ms` *and*
-/// there are more than `keys_min` newer ones.
+/// Limits on the remembered idempotency keys. A key is forgotten only when it is at least `age_ms` old *and* at least
+/// `keys_min` newer keys exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OnceBounds {
-    /// Remembered at least this long.
+    /// The minimum time that a key is remembered.
     pub age_ms: u64,
-    /// At least this many are remembered.
+    /// The number of newest keys that are remembered whatever their age.
     pub keys_min: usize,
-    /// No more than this many are taken: beyond it, new ones are refused until old ones may go.
+    /// The maximum number of keys. New keys are then refused until old ones can be forgotten.
     pub keys_max: usize,
 }
 
@@ -28,50 +28,50 @@ impl Default for OnceBounds {
     }
 }
 
-/// What is known about one idempotency key.
+/// The request that first used an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remembered<R> {
-    /// Of what was sent under it.
+    /// The request's digest.
     pub digest: u64,
-    /// Where it is in the log.
+    /// The offset of the request's record.
     pub offset: Offset,
-    /// When it was appended.
+    /// When the record was appended.
     pub at: TimeMs,
-    /// What it came to.
+    /// The request's result.
     pub result: R,
 }
 
-/// What is to be done with a request that has an idempotency key.
+/// How to handle a request that has an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnceVerdict<R> {
-    /// It is new: carry it out and remember it.
+    /// The key is new. Run the request and remember the key.
     New,
-    /// It was carried out; the answer leaves when `offset` is committed.
+    /// The request is a repeat. Return the original result once its `offset` is committed.
     Again(Remembered<R>),
-    /// Something else was sent under the same key.
+    /// A different request already used this key.
     Reused {
-        /// Where that is.
+        /// The offset of that request's record.
         offset: Offset,
     },
-    /// Too many keys are too young to be forgotten.
+    /// The table is full, and no key is old enough to be forgotten.
     Full {
-        /// How many.
+        /// The number of remembered keys.
         keys: usize,
     },
 }
 
-/// Idempotency keys and what came of them, as a fold over the log: appending and observing a record do
-/// the same to it.
+/// Maps idempotency keys to the results of their requests. Appending a record and replaying it update the table in the
+/// same way.
 #[derive(Debug)]
 pub struct Once<R> {
     bounds: OnceBounds,
     by_key: BTreeMap<Key, Remembered<R>>,
-    /// The same keys by offset.
+    /// The same keys, in offset order.
     order: VecDeque<(Offset, Key)>,
 }
 
 impl<R: Copy> Once<R> {
-    /// Nothing remembered yet.
+    /// Creates an empty table.
     #[must_use]
     pub fn new(bounds: OnceBounds) -> Self {
         Self {
@@ -87,13 +87,13 @@ impl<R: Copy> Once<R> {
         self.by_key.len()
     }
 
-    /// Whether none is.
+    /// Whether no keys are remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_key.is_empty()
     }
 
-    /// What to do with a request. `digest` stands for everything in it that makes it what it is.
+    /// Decides how to handle a request. `digest` must cover every field that distinguishes it from other requests.
     pub fn judge(&mut self, now: TimeMs, id: &[u8], digest: u64) -> OnceVerdict<R> {
         match self.by_key.get(id) {
             Some(known) if known.digest == digest => return OnceVerdict::Again(*known),
@@ -111,8 +111,7 @@ impl<R: Copy> Once<R> {
         OnceVerdict::New
     }
 
-    /// Remembers what was appended. Offsets come in order, but for those known already: replaying them
-    /// changes nothing.
+    /// Remembers an appended request. New keys must arrive in offset order. A key that is already known is ignored.
     pub fn remember(&mut self, id: &[u8], what: Remembered<R>) {
         if self.by_key.contains_key(id) {
             return;
@@ -122,7 +121,7 @@ impl<R: Copy> Once<R> {
         self.by_key.insert(key, what);
     }
 
-    /// Remembers keys whose records are no longer in the log. They may be older than those that it knows.
+    /// Remembers keys whose records are no longer in the log. They may be older than the keys already in the table.
     pub fn recall(&mut self, keys: &[(Key, Remembered<R>)]) {
         for (key, known) in keys {
             self.remember(key, *known);
@@ -132,14 +131,14 @@ impl<R: Copy> Once<R> {
             .sort_by_key(|(offset, _)| *offset);
     }
 
-    /// Takes back everything from `from` on: it did not make it into the log.
+    /// Forgets the keys at or above `from`, because their records never reached the log.
     pub fn roll_back(&mut self, from: Offset) {
         while let Some((_, key)) = self.order.pop_back_if(|(offset, _)| *offset >= from) {
             self.by_key.remove(&key);
         }
     }
 
-    /// Forgets what may be forgotten.
+    /// Forgets the oldest keys, as far as the bounds allow.
     pub fn forget(&mut self, now: TimeMs) {
         while self.order.len() > self.bounds.keys_min
             && let Some((_, key)) = self.order.front()
@@ -152,7 +151,7 @@ impl<R: Copy> Once<R> {
         }
     }
 
-    /// Whether the record at `offset` is still needed to answer for its key.
+    /// Whether the record at `offset` is still needed to recognise a repeat of `id`.
     #[must_use]
     pub fn needs(&self, id: &[u8], offset: Offset) -> bool {
         self.by_key
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn another_request_under_a_known_key_is_told_apart() {
+    fn a_different_request_with_a_known_key_is_not_a_repeat() {
         let mut once = Once::new(BOUNDS);
         remember(&mut once, "a", 4, 0);
         assert!(matches!(
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_beyond_the_bound_are_refused_until_old_ones_may_go() {
+    fn a_full_table_refuses_new_keys_until_old_ones_expire() {
         let mut once = Once::new(BOUNDS);
         for (id, offset) in ["a", "b", "c", "d"].iter().zip(0..) {
             remember(&mut once, id, offset, 0);
@@ -232,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_may_come_again() {
+    fn a_rolled_back_key_can_be_used_again() {
         let mut once = Once::new(BOUNDS);
         remember(&mut once, "a", 0, 0);
         remember(&mut once, "b", 5, 0);

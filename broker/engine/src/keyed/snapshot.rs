@@ -1,5 +1,4 @@
-//! A snapshot of an index: what it said at some moment, so that a restart reads the log from there on
-//! and not from its start.
+//! Saves and loads a snapshot of an index, so that a restart reads only the newer part of the log.
 //!
 //! ```text
 //! snapshot   "felixidx" | version u32 | covered u64 | crc32c u32 of all before | chunk … chunk
@@ -11,12 +10,12 @@
 //! key        length u16 | bytes
 //! ```
 //!
-//! Rows are in order of their keys, those of `once` in order of their offsets; chunks of one kind stand
-//! together, in the order of the kinds. Numbers are big-endian.
+//! Rows are in key order, except that those of `once` are in offset order. Chunks are sorted by kind. Numbers are
+//! big-endian.
 //!
-//! It is fuzzy: the index goes on changing while it is written, in pieces. Every row carries the offset
-//! it stands for, all records below `covered` are in it, and records from there on are read from the log;
-//! a record that is not newer than the row of its key is passed over.
+//! The snapshot is fuzzy: it is written in pieces while the index keeps changing. It includes all records below
+//! `covered`, and every row carries the offset of its record. Recovery replays the log from `covered`, and skips any
+//! record that is not newer than its key's row.
 
 use std::io::{self, Read};
 
@@ -35,28 +34,28 @@ const KIND_SUMS: u8 = 2;
 const KIND_ONCE: u8 = 3;
 const KIND_END: u8 = 4;
 
-/// Largest payload of a chunk. Writers stop at a few thousand rows; this bounds what a damaged length can
-/// cost.
+/// The largest payload of a chunk. Writers stop at a few thousand rows, so this only limits the memory that a damaged
+/// length can claim.
 const CHUNK_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Why a snapshot is not used. The log is read instead; nothing is lost but time.
+/// Why a snapshot cannot be used. The log is replayed instead, which is slower but loses nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotRefused {
-    /// It cannot be read.
+    /// Reading the file failed.
     #[error("the snapshot cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// It is not one, or of another version.
+    /// The file is not a snapshot, or has another version.
     #[error("not a snapshot of version {VERSION}")]
     Foreign,
-    /// A part is damaged or missing.
+    /// A chunk is damaged or missing.
     #[error("the snapshot is damaged in chunk {chunk}")]
     Damaged {
-        /// Which part, from 0.
+        /// The chunk's number, counted from 0.
         chunk: u64,
     },
 }
 
-/// The front of a snapshot that has every record below `covered`.
+/// Encodes the header of a snapshot that includes every record below `covered`.
 #[must_use]
 pub fn head(covered: Offset) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEAD_BYTES);
@@ -67,7 +66,7 @@ pub fn head(covered: Offset) -> Vec<u8> {
     out
 }
 
-/// Counts what was written, and encodes it.
+/// Encodes a snapshot's chunks, and counts their rows for the last chunk.
 #[derive(Debug, Default)]
 pub struct Writer {
     entries: u64,
@@ -76,7 +75,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A chunk of entries.
+    /// Encodes a chunk of entries.
     pub fn entries<'a>(&mut self, rows: impl IntoIterator<Item = (&'a Key, Entry)>) -> Vec<u8> {
         chunk(
             KIND_ENTRIES,
@@ -91,7 +90,7 @@ impl Writer {
         )
     }
 
-    /// A chunk of counters.
+    /// Encodes a chunk of counters.
     pub fn sums<'a>(&mut self, rows: impl IntoIterator<Item = (&'a Key, Sum)>) -> Vec<u8> {
         chunk(KIND_SUMS, rows, &mut self.sums, |out, (key, sum)| {
             put_key(out, key);
@@ -101,7 +100,7 @@ impl Writer {
         })
     }
 
-    /// A chunk of idempotency keys.
+    /// Encodes a chunk of idempotency keys.
     pub fn once<'a>(
         &mut self,
         rows: impl IntoIterator<Item = (&'a Key, &'a Remembered<i64>)>,
@@ -115,7 +114,7 @@ impl Writer {
         })
     }
 
-    /// The last chunk.
+    /// Encodes the last chunk, which holds the row counts.
     #[must_use]
     pub fn end(self) -> Vec<u8> {
         let counts = [self.entries, self.sums, self.once];
@@ -143,15 +142,15 @@ fn chunk<R>(
 }
 
 fn put_key(out: &mut Vec<u8>, key: &[u8]) {
-    // A key is bounded far below: see `cache::KEY_BYTES_MAX`.
+    // Keys are much shorter than `u16::MAX`: see `cache::KEY_BYTES_MAX`.
     out.put_u16(u16::try_from(key.len()).unwrap_or(u16::MAX));
     out.put_slice(key);
 }
 
-/// What a snapshot holds.
+/// The contents of a snapshot.
 #[derive(Debug, Default)]
 pub struct Loaded {
-    /// All records below it are in the rows. Exclusive.
+    /// The rows include all records below this offset.
     pub covered: Offset,
     /// Entries in order of their keys.
     pub entries: Vec<(Key, Entry)>,
@@ -162,7 +161,7 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// The newest record it knows of. A log that ends at or below it lost records the snapshot has.
+    /// The offset of the snapshot's newest record. If the log ends at or below it, the log has lost records.
     #[must_use]
     pub fn newest(&self) -> Option<Offset> {
         let entries = self.entries.iter().map(|(_, entry)| entry.offset);
@@ -270,7 +269,7 @@ fn remembered(row: &mut &[u8]) -> Option<Remembered<i64>> {
     })
 }
 
-/// Holds the counts against what came, and the order against what bulk loading needs.
+/// Checks the row counts, and checks that the rows are sorted, as bulk loading requires.
 fn end(mut counts: &[u8], loaded: Loaded) -> Option<Loaded> {
     let mut is = |rows: usize| counts.try_get_u64().ok() == Some(rows as u64);
     let whole = is(loaded.entries.len()) && is(loaded.sums.len()) && is(loaded.once.len());
@@ -324,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_back() {
+    fn a_snapshot_reads_back_as_written() {
         let loaded = read(&mut sample().as_slice()).unwrap();
         assert_eq!(loaded.covered, Offset(6));
         assert_eq!(loaded.newest(), Some(Offset(8)));
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_is_left_out_is_missed() {
+    fn a_missing_chunk_is_detected() {
         let mut writer = Writer::default();
         let _left_out = writer.sums([(
             &Key::from(b"c".as_slice()),

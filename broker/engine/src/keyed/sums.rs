@@ -1,24 +1,23 @@
-//! Counters in order of their keys.
+//! A sorted map of counters.
 
 use felix_model::Offset;
 
 use super::Key;
 use super::map::KeyMap;
 
-/// What a counter has come to.
+/// The state of one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sum {
-    /// All that was added.
+    /// The total of all adds.
     pub sum: i64,
-    /// Of the newest record of the counter.
+    /// The offset of the counter's newest record.
     pub offset: Offset,
-    /// Of the newest checkpoint; adds below it are in its sum and may be forgotten. `None`: there is no
-    /// checkpoint yet.
+    /// The offset of the newest checkpoint, if there is one. It includes all earlier adds, so compaction may drop them.
     pub checkpoint: Option<Offset>,
 }
 
 impl Sum {
-    /// Whether there are adds that no checkpoint has.
+    /// Whether some adds are not covered by a checkpoint.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.checkpoint != Some(self.offset)
@@ -30,13 +29,13 @@ impl Sum {
 pub struct Sums(KeyMap<Sum>);
 
 impl Sums {
-    /// No counters.
+    /// Creates an empty map.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Counters that are in order of their keys and have each key once, built at once.
+    /// Builds the map from counters with distinct keys in ascending order.
     #[must_use]
     pub fn from_sorted(sums: Vec<(Key, Sum)>) -> Self {
         Self(KeyMap::from_sorted(sums.into_iter()))
@@ -48,13 +47,13 @@ impl Sums {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no counters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// A counter's sum; `None` when it was never added to.
+    /// A counter's state, or `None` if it does not exist.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Sum> {
         self.0.get(key).map(|(_, sum)| *sum)
@@ -95,7 +94,7 @@ impl Sums {
         self.0.remove(key).is_some()
     }
 
-    /// The counters above `after`, in order of their keys.
+    /// The counters whose keys are greater than `after`, in key order.
     pub fn walk<'a>(&'a self, after: Option<&'a [u8]>) -> impl Iterator<Item = (&'a Key, Sum)> {
         self.with_prefix(b"", after)
     }

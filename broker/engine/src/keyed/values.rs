@@ -1,4 +1,4 @@
-//! Some of the values, in memory.
+//! Caches values in memory, within a budget.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use hashbrown::HashTable;
 
 use super::Key;
 
-/// Counted for every value beside its bytes: its slot, its place in the map and the allocation.
+/// The memory that a value takes besides its bytes: its slot, its table entry and the allocation's overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 128;
 
 const CACHE_LINE_BYTES: usize = 64;
 /// The processor fetches the rest of a longer value by itself.
 const PREFETCHED_LINES: usize = 5;
 
-/// Values by the offsets of their records, within a budget of bytes.
+/// Maps record offsets to values, within a budget of bytes.
 ///
-/// What was not asked for since the hand came by last goes first (CLOCK), which is nearly as good as
-/// the order of use and costs a read one bit. A value over a quarter of the budget is not kept: it
-/// would drive out too much.
+/// Eviction uses the CLOCK algorithm: it removes a value that was not read since the clock hand last passed it. That is
+/// nearly as good as LRU, and a read only sets one bit. A value over a quarter of the budget is not cached, because it
+/// would evict too many others.
 #[derive(Debug)]
 pub struct Values {
     budget: u64,
@@ -42,7 +42,7 @@ struct Slot {
 }
 
 impl Values {
-    /// No values yet, and at most `budget` bytes of them.
+    /// Creates an empty cache with a budget of `budget` bytes.
     #[must_use]
     pub fn new(budget: u64) -> Self {
         Self {
@@ -55,37 +55,37 @@ impl Values {
         }
     }
 
-    /// Bytes in use, with what each value takes beside its own.
+    /// The bytes in use, including each value's overhead.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.used
     }
 
-    /// Whether more is held than the budget allows.
+    /// Whether the values exceed the budget.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.used > self.budget
     }
 
-    /// What a value of this length, under this key, takes of a budget.
+    /// The bytes that a value of this length and its key count against the budget.
     #[must_use]
     pub fn cost(key: &[u8], length: usize) -> u64 {
         VALUE_OVERHEAD_BYTES + key.len() as u64 + length as u64
     }
 
-    /// Whether [`Values::insert`] would hold a value of this length.
+    /// Whether [`Values::insert`] would store a value of this length.
     #[must_use]
     pub fn admits(&self, key: &[u8], length: usize) -> bool {
         Self::cost(key, length) <= self.budget / 4
     }
 
-    /// Changes the budget, and forgets what is over it.
+    /// Changes the budget, and evicts values until the rest fit.
     pub fn set_budget(&mut self, budget: u64) {
         self.budget = budget;
         self.shrink();
     }
 
-    /// The value set by the record at `offset`, if it is held.
+    /// The value set by the record at `offset`, if it is in memory.
     pub fn get(&mut self, offset: Offset) -> Option<Bytes> {
         let slot = self.find(offset)?;
         let held = self.slots.get_mut(slot)?.as_mut()?;
@@ -112,7 +112,7 @@ impl Values {
         }
     }
 
-    /// Whether the value set by the record at `offset` is held.
+    /// Whether the value set by the record at `offset` is in memory.
     #[must_use]
     pub fn holds(&self, offset: Offset) -> bool {
         self.find(offset).is_some()
@@ -126,7 +126,7 @@ impl Values {
         }
     }
 
-    /// Holds a value whatever that takes, and passes it over when the hand comes by first; see
+    /// Stores a value even if it exceeds the budget, and marks it as recently used. The caller evicts with
     /// [`Values::pop`].
     pub fn hold(&mut self, offset: Offset, key: Key, value: Bytes) {
         self.place(offset, key, value, true);
@@ -163,9 +163,9 @@ impl Values {
         }
     }
 
-    /// Forgets the value that was asked for least, and says whose it was.
+    /// Evicts a value that was not used recently, and returns its key and offset.
     pub fn pop(&mut self) -> Option<(Key, Offset)> {
-        // Twice around reaches every slot with its mark cleared.
+        // The first round clears every mark, so two rounds are enough.
         for _ in 0..self.slots.len() * 2 {
             let slot = self.hand;
             self.hand = (self.hand + 1) % self.slots.len();
@@ -206,7 +206,7 @@ fn offset_in(slots: &[Option<Slot>], slot: u32) -> Option<Offset> {
     Some(slots.get(slot as usize)?.as_ref()?.offset)
 }
 
-/// The log assigns the offsets, so the hash needs no secret. It spreads offsets at any regular distance.
+/// The log assigns the offsets, so the hash needs no secret. It also spreads evenly spaced offsets well.
 fn hash(offset: Offset) -> u64 {
     let product = offset.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     product ^ (product >> 32)
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_outlives_what_was_not() {
+    fn a_value_that_was_read_is_evicted_after_unread_ones() {
         let mut values = Values::new(4 * COST);
         (0..4).for_each(|offset| insert(&mut values, offset));
         assert!(values.get(Offset(0)).is_some());
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_holds_whatever_happens() {
+    fn inserts_and_budget_changes_never_exceed_the_budget() {
         let mut values = Values::new(100 * COST);
         for offset in 0..1_000 {
             insert(&mut values, offset);
