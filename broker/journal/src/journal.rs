@@ -1,4 +1,4 @@
-//! Many logs, few threads: the journal of one data directory.
+//! The journal of one data directory. A few threads write all of its logs.
 //!
 //! ```text
 //!   write() -> inbox of the log -> queue of logs -> writer threads: one write (and one sync) per group
@@ -45,14 +45,15 @@ pub use room::Room;
 /// When written bytes are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncMode {
-    /// Before they are reported as flushed, group by group: nothing that was reported is lost with the power.
+    /// Sync each group of batches before reporting it as flushed. A power cut loses nothing that was reported as
+    /// flushed.
     OnCommit,
-    /// Every so many milliseconds; power loss takes at most that much, and only from the end.
+    /// Sync at a fixed interval. A power cut loses at most one interval of writes, from the end of the log.
     Periodic {
         /// The interval.
         ms: u64,
     },
-    /// When the kernel sees fit, when a segment is finished, and when the log has been idle for a while.
+    /// Sync only when a segment is finished or the log has been idle for a while. Otherwise the kernel decides.
     None,
 }
 
@@ -67,16 +68,16 @@ impl Default for SyncMode {
 /// Why batches were not written, or will not become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteFailure {
-    /// No room on the disk. Writes are taken again once there is.
+    /// The disk is full. Writes succeed again once there is space.
     Full,
-    /// The disk refused the write; the log itself is whole.
+    /// The write failed, but the log is intact.
     Io,
-    /// A sync failed, or a failed write could not be undone: this log takes no more writes until it is opened again.
+    /// A sync failed, or a failed write could not be undone. The log refuses writes until it is reopened.
     Poisoned,
 }
 
-/// Who is told how far a log has come. Called on journal threads and by [`PendingSync::run`], one call at a time for a log: it must not block,
-/// and of the log's handle it may call only [`LogHandle::write`].
+/// Receives a log's write progress. Journal threads and [`PendingSync::run`] call it, one call at a time for each log.
+/// The methods must not block, and the only method of the log's handle that they may call is [`LogHandle::write`].
 pub trait Completions: Send + Sync + 'static {
     /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode, `flushed`
     /// follows. A journal thread syncs between the two calls.
@@ -85,8 +86,9 @@ pub trait Completions: Send + Sync + 'static {
     /// Everything below `end` (exclusive) survives power loss.
     fn flushed(&self, end: Offset);
 
-    /// Nothing at or above `from` was written, or, when poisoned, will become durable. Batches that were queued before
-    /// the caller heard of it are dropped without another call; the next one that is written must begin at `from`.
+    /// Nothing at or above `from` was written. If the log is poisoned, nothing at or above `from` will become durable.
+    /// Batches that the caller queued before this call are dropped without another call. The next batch must begin at
+    /// `from`.
     fn failed(&self, from: Offset, why: WriteFailure);
 }
 
@@ -99,8 +101,8 @@ pub struct JournalOptions {
     pub chore_threads: usize,
     /// Sealed and idle files kept open; see [`limits::OPEN_FILES`].
     pub open_files: usize,
-    /// Logs that keep their files open between writes, up to three each. Any further log syncs and closes its files
-    /// after every write.
+    /// The number of logs that may keep their files open between writes, up to three files each. Any further log syncs
+    /// and closes its files after every write.
     pub awake_logs: usize,
 }
 
@@ -127,8 +129,8 @@ impl Default for JournalOptions {
     }
 }
 
-/// The journal of one data directory: a few threads that write any number of logs. Dropping it writes what is
-/// queued, closes the logs and stops the threads.
+/// The journal of one data directory: a few threads that write any number of logs. Dropping it writes the queued
+/// batches, closes the logs and stops the threads.
 #[derive(Debug)]
 pub struct Journal {
     pool: Arc<Pool>,
@@ -136,10 +138,10 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Starts the threads. `root` holds all logs, and the room on its file system is watched.
+    /// Starts the threads. All logs are under `root`, and the journal monitors the free space of its file system.
     ///
     /// # Errors
-    /// When a thread cannot be started or the room on the disk cannot be read.
+    /// Fails if a thread cannot be started or the free space cannot be read.
     pub fn start(
         disk: Arc<dyn Disk>,
         root: &Path,
@@ -150,8 +152,8 @@ impl Journal {
         Ok(Self { pool, threads })
     }
 
-    /// Opens and recovers a log; blocking. A directory has one open log at a time: one whose last handle was dropped is
-    /// waited for until it is closed.
+    /// Opens and recovers a log. Blocking. A directory can have only one open log, so this waits if an earlier log in
+    /// it is still closing.
     ///
     /// # Errors
     /// See [`OpenRefused`]. A log that is refused can still be inspected, repaired and dropped.
@@ -178,7 +180,7 @@ impl Journal {
         Ok((LogHandle { owner, reader }, recovered))
     }
 
-    /// Room on the disk when it was last looked at.
+    /// The disk space at the last measurement.
     #[must_use]
     pub fn space(&self) -> Space {
         self.pool.room().space()
@@ -196,21 +198,21 @@ impl Journal {
         Arc::clone(self.pool.files().disk())
     }
 
-    /// Whether only the reserve of the disk is left, so that no new records should be admitted.
+    /// Whether free space is down to the reserve. If so, callers should refuse new records.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.pool.room().is_full()
     }
 
-    /// How many threads it has.
+    /// The number of journal threads.
     #[must_use]
     pub fn threads(&self) -> usize {
         self.threads.count()
     }
 }
 
-/// One log of a journal. Cheap to clone. With its last handle the log is closed in the background; with
-/// [`LogHandle::close`], at once.
+/// A handle to one log of a journal. It is cheap to clone. Dropping the last handle closes the log in the background,
+/// and [`LogHandle::close`] closes it at once.
 #[derive(Clone)]
 pub struct LogHandle {
     owner: Arc<Owner>,
@@ -226,7 +228,7 @@ impl fmt::Debug for LogHandle {
     }
 }
 
-/// What all handles of a log share.
+/// The state that all handles of a log share. Dropping it closes the log.
 struct Owner {
     queued_log: Arc<QueuedLog>,
     pool: Arc<Pool>,
@@ -240,8 +242,8 @@ impl Drop for Owner {
 }
 
 impl LogHandle {
-    /// Queues a batch whose next offset is `end` (exclusive); never blocks. How much may be queued is the caller's
-    /// budget. What becomes of it is told to the log's [`Completions`].
+    /// Queues a batch that ends at `end` (exclusive). It never blocks, so the caller must limit how much it queues. The
+    /// log's [`Completions`] receive the outcome.
     pub fn write(&self, batch: Bytes, end: Offset) {
         debug_assert!(
             felix_model::BatchHeader::parse(&batch).is_ok_and(|header| header.next_offset() == end)
@@ -257,56 +259,57 @@ impl LogHandle {
         self.owner.queued_log.sync
     }
 
-    /// A reader, for any thread that may block.
+    /// Returns a reader. Use it only on threads that may block.
     #[must_use]
     pub fn reader(&self) -> LogReader {
         self.reader.clone()
     }
 
-    /// Closes the active segment, so that it can be compacted; blocking, while writes go on. An empty one is left as it is.
+    /// Closes the active segment, unless it is empty, so that it can be compacted. Blocks the caller, but not writes.
     pub fn roll(&self) -> Result<(), RollFailed> {
         self.owner.queued_log.roll()
     }
 
-    /// Replaces closed segments by ones without what `keep` lets go; blocking, while writes and reads go on. `pause` is
-    /// called about every 256 KiB with the bytes read since; its break ends the compaction, and so does closing the log.
-    /// One log of a journal is compacted at a time; the others wait.
-    /// What was committed until then stays done. A log that is closed is left alone.
+    /// Rewrites the closed segments without the records that `keep` rejects. Blocks the caller, but not writes or
+    /// reads. A journal compacts one log at a time, and does not compact a closed log.
+    ///
+    /// `pause` is called about every 256 KiB with the bytes read since its last call. Compaction stops if `pause`
+    /// returns `Break` or the log is closed. Segments that were already replaced stay replaced.
     pub fn compact(
         &self,
         options: CompactOptions,
         keep: &mut dyn Keep,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
-        // Taken before the log is kept open: one that is to be closed does not wait for others.
+        // Wait for the turn before keeping the log open, so that closing it never waits for another log's compaction.
         let _turn = self.owner.pool.compaction_turn();
         self.owner.queued_log.compact(options, keep, pause)
     }
 
-    /// Below it (exclusive) compaction has collapsed the history; see [`LogReader::cleaned_to`].
+    /// The offset below which the log is compacted; see [`LogReader::cleaned_to`].
     #[must_use]
     pub fn cleaned_to(&self) -> Offset {
         self.reader.cleaned_to()
     }
 
-    /// Below it (exclusive) deletions may be gone; see [`LogReader::tombstone_floor`].
+    /// The offset below which tombstones may have been removed; see [`LogReader::tombstone_floor`].
     #[must_use]
     pub fn tombstone_floor(&self) -> Offset {
         self.reader.tombstone_floor()
     }
 
-    /// Writes what is queued and makes it durable; blocking. Answers the durable end (exclusive).
+    /// Writes and syncs the queued batches, and returns the durable end (exclusive). Blocking.
     pub fn flush(&self) -> Result<Offset, SyncFailed> {
         self.owner.queued_log.flush(&self.owner.pool)
     }
 
-    /// Writes what is queued, makes it durable and closes; blocking. Later writes are dropped.
+    /// Writes and syncs the queued batches, then closes the log. Blocking. Later writes are dropped.
     pub fn close(&self) -> Result<(), SyncFailed> {
         self.owner.queued_log.close(&self.owner.pool)
     }
 
-    /// Copies a consistent prefix, everything durable that ends at or below `until` (exclusive), into an empty or
-    /// missing directory of the same disk while writes go on; blocking.
+    /// Copies the durable batches that end at or below `until` (exclusive) into `dir`, which must be an empty or
+    /// missing directory on the same disk. Blocks the caller, but not writes.
     pub fn copy_to(&self, dir: &Path, until: Offset) -> Result<Copied, CopyRefused> {
         self.flush()?;
         backup::copy(

@@ -15,21 +15,21 @@ use crate::socket::Socket;
 use crate::stream::{RecvStream, SendStream, StreamLost};
 use crate::{HEADER_BYTES_MAX, PUSHES_URI, SEND_BUFFER_BYTES, STREAM_URI, request};
 
-/// The largest window of HTTP/2. A smaller one would let unread subscriptions take the room of answers.
+/// The largest window that HTTP/2 allows. With a smaller one, unread subscriptions could fill it and block answers.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// A connection to a broker.
 #[derive(Debug)]
 pub struct Client {
-    /// Closes and watches it.
+    /// The handle that closes and monitors the connection.
     pub connection: Connection,
     requests: SendRequest<Bytes>,
     pushes: Mutex<PushPromises>,
 }
 
 impl Client {
-    /// Starts on a socket whose TLS handshake is done. The broker may have `streams` of its own open, and each stream
-    /// holds up to `window` unread bytes.
+    /// Starts a client on a socket whose TLS handshake is done. The broker may open up to `streams` streams at a time,
+    /// and each stream buffers up to `window` unread bytes.
     pub async fn start(
         socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         streams: u32,
@@ -45,7 +45,7 @@ impl Client {
             .max_concurrent_streams(streams)
             .max_header_list_size(HEADER_BYTES_MAX)
             .max_send_buffer_size(SEND_BUFFER_BYTES)
-            // The defaults close a connection that has many small unread events, or has left many subscriptions.
+            // With the defaults, `h2` closes a connection that has many small unread events or cancelled subscriptions.
             .data_frame_budget(usize::MAX / 2)
             .max_local_error_reset_streams(None)
             .handshake(socket.clone());
@@ -67,7 +67,8 @@ impl Client {
         self.send(request(Method::POST, STREAM_URI))
     }
 
-    /// Asks the broker for a socket to the broker at `address`, `HOST:PORT`. If it refuses, the socket ends at once.
+    /// Asks the broker to relay a connection to the broker at `address` (`HOST:PORT`). If it refuses, the returned
+    /// socket ends at once.
     pub fn relay(&self, address: &str) -> Result<Relay, StreamLost> {
         let authority: Authority = address.parse().map_err(StreamLost::new)?;
         let request = Request::connect(authority)

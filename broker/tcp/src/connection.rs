@@ -16,7 +16,7 @@ use crate::socket::Activity;
 /// Reads and writes the socket of a connection. It must be polled until it ends.
 pub type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// How a dead peer is noticed.
+/// The timers that detect a dead peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Liveness {
     /// The pause between pings.
@@ -25,7 +25,7 @@ pub struct Liveness {
     pub idle_timeout: Duration,
 }
 
-/// Counts that only rise.
+/// A connection's traffic counters. They never decrease.
 #[derive(Clone, Copy, Debug)]
 pub struct Traffic {
     /// Writes to the socket.
@@ -34,7 +34,7 @@ pub struct Traffic {
     pub received: u64,
 }
 
-/// What both ends of a connection can do. It is closed when the last clone is dropped.
+/// A handle to a connection, at either end. Dropping the last clone closes the connection.
 #[derive(Clone, Debug)]
 pub struct Connection {
     state: Arc<State>,
@@ -91,7 +91,7 @@ impl Connection {
         connection
     }
 
-    /// Closes the connection. What the socket has not taken yet is lost.
+    /// Closes the connection. Data that is not yet written to the socket is lost.
     pub fn close(&self) {
         self.state.closing.cancel();
     }
@@ -111,7 +111,7 @@ impl Connection {
         self.state.activity.read_error.get()
     }
 
-    /// Differs from that of every other open connection.
+    /// An id that is unique among open connections.
     pub fn id(&self) -> usize {
         Arc::as_ptr(&self.state).addr()
     }
@@ -121,7 +121,7 @@ impl Connection {
         *self.state.rtt.lock()
     }
 
-    /// What has passed so far.
+    /// The traffic so far.
     pub fn traffic(&self) -> Traffic {
         let totals = *self.state.activity.totals.lock();
         Traffic {

@@ -1,8 +1,8 @@
 //! Carries the streams of the native protocol over one TLS connection on TCP, for networks without UDP.
 //!
-//! The framing is HTTP/2. A stream that the client opens is a request, and one that the broker opens is a push. Each has
-//! its own flow control, so an unread stream holds up no other. The callers do TLS. A `CONNECT` request carries a whole
-//! connection to another broker.
+//! The framing is HTTP/2. A stream that the client opens is a request, and one that the broker opens is a push. Each
+//! has its own flow control, so an unread stream does not block the others. The callers do TLS. A `CONNECT` request
+//! carries a whole connection to another broker.
 //!
 //! Begin with [`Client`] and [`Server`].
 
@@ -21,9 +21,9 @@ pub use self::relay::Relay;
 pub use self::server::{Accepted, Server, ServerLimits};
 pub use self::stream::{RecvStream, SendStream, StreamLost};
 
-/// The first request of a connection. It is never answered, and the broker's streams are pushed on it.
+/// The URI of a connection's first request. The broker never answers it, and pushes its own streams on it.
 const PUSHES_URI: &str = "https://felix/pushes";
-/// Every other request, and every push.
+/// The URI of every other request and of every push.
 const STREAM_URI: &str = "https://felix/stream";
 
 /// The bytes of one stream that may wait for the socket.

@@ -9,12 +9,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 const READ_BYTES: usize = 64 * 1024;
 
-/// A socket to put below TLS. Unlike a `BufReader`, it has a buffer only while that holds bytes.
+/// Wraps the socket below TLS. Unlike a `BufReader`, it frees its buffer whenever that is empty.
 #[derive(Debug)]
 pub struct ReadAhead<T> {
     inner: T,
     unread: BytesMut,
-    /// Whether the last read brought at least as much as the caller had room for.
+    /// Whether the last read returned enough to fill the caller's buffer.
     is_busy: bool,
 }
 

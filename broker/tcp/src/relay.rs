@@ -1,4 +1,4 @@
-//! A stream as a socket, for a connection to one broker that passes through another.
+//! Presents a stream as a socket, so that one broker can relay a connection to another.
 
 use std::io;
 use std::pin::Pin;

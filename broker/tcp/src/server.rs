@@ -15,38 +15,38 @@ use crate::socket::Socket;
 use crate::stream::{RecvStream, SendStream, StreamLost};
 use crate::{HEADER_BYTES_MAX, PUSHES_URI, SEND_BUFFER_BYTES, STREAM_URI, request};
 
-/// What one client may have open and unread.
+/// Limits on one client's open streams and unread bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerLimits {
     /// Open streams.
     pub streams: u32,
     /// Unread bytes of one stream.
     pub stream_window: u32,
-    /// Unread bytes of all streams. The bookkeeping for small frames may take as much again.
+    /// Unread bytes of all streams. The bookkeeping for small frames may double this memory.
     pub connection_window: u32,
 }
 
-/// What a client opens.
+/// A stream or relay that the client opened.
 #[derive(Debug)]
 pub enum Accepted {
-    /// A stream of the protocol.
+    /// A stream of the native protocol.
     Stream(SendStream, RecvStream),
-    /// A connection to the broker at this address.
+    /// A request to relay a connection to the broker at this address.
     Relay(String, Relay),
 }
 
 /// A connection from a client.
 #[derive(Debug)]
 pub struct Server {
-    /// Closes and watches it.
+    /// The handle that closes and monitors the connection.
     pub connection: Connection,
     accepted: tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>,
     pushes: parking_lot::Mutex<SendResponse<Bytes>>,
 }
 
 impl Server {
-    /// Starts on a socket whose TLS handshake is done. It waits for the client's first request, without a timeout. Then it passes the
-    /// connection's driver to `spawn`.
+    /// Starts a server on a socket whose TLS handshake is done. It waits for the client's first request, without a
+    /// timeout. Then it passes the connection's driver to `spawn`.
     pub async fn start(
         socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         limits: ServerLimits,
@@ -67,11 +67,11 @@ impl Server {
         let mut driver = handshake.await.map_err(StreamLost::new)?;
         let pushes = match driver.accept().await.transpose().map_err(StreamLost::new)? {
             Some((first, pushes)) if first.uri() == PUSHES_URI => pushes,
-            Some(_) | None => return Err(StreamLost::new("the peer is no Felix client")),
+            Some(_) | None => return Err(StreamLost::new("the peer is not a Felix client")),
         };
         let (sender, accepted) = mpsc::unbounded_channel();
         let pings = driver.ping_pong();
-        // A stream that the client resets frees its place at once, while the broker may still serve it.
+        // A reset stream stops counting against the HTTP/2 limit at once, but the broker may still be serving it.
         let served = Arc::new(Semaphore::new(2 * limits.streams as usize));
         let driver = async move {
             while let Some(Ok((request, mut respond))) = driver.accept().await {
@@ -105,7 +105,7 @@ impl Server {
         self.accepted.lock().await.recv().await
     }
 
-    /// Opens a stream to the client; `None` when it takes no more.
+    /// Opens a stream to the client. Returns `None` if the client accepts no more streams.
     pub fn open(&self) -> Option<SendStream> {
         let mut pushes = self.pushes.lock();
         let reset = pushes.poll_reset(&mut Context::from_waker(Waker::noop()));

@@ -1,4 +1,4 @@
-//! Collects the frames that `h2` writes, and records the traffic that tells a silent peer from a busy one.
+//! Buffers the frames that `h2` writes, and records traffic to distinguish a silent peer from a busy one.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// As much as `rustls` encrypts for one system call.
+/// The most that `rustls` encrypts for one system call.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 /// A larger write buffer is freed once it is empty, so that an idle connection stays small.
 const KEPT_BYTES_MAX: usize = 8 * 1024;
@@ -27,7 +27,7 @@ pub(crate) struct Activity {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Totals {
     pub(crate) writes: u64,
-    /// Reads, and writes that waited until the peer made room. Both show that it is alive.
+    /// Counts reads, and blocked writes that resumed. Both show that the peer is alive.
     pub(crate) signs_of_life: u64,
     pub(crate) last_sign: Instant,
     /// Whether something was written after the last sign of life.
@@ -42,7 +42,8 @@ impl Activity {
     }
 }
 
-/// A socket for `h2`. It ignores flushes, because `h2` asks for one after every frame. [`Socket::drive`] flushes instead.
+/// A socket for `h2`. It ignores flushes, because `h2` asks for one after every frame. [`Socket::drive`] flushes
+/// instead.
 #[derive(Debug)]
 pub(crate) struct Socket<T> {
     writer: Arc<Mutex<Writer<T>>>,

@@ -1,4 +1,4 @@
-//! The two directions of a stream. The peer hears that a stream is given up once both are dropped.
+//! The two halves of a stream. Once both are dropped, the peer learns that the stream was abandoned.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ impl StreamLost {
     }
 }
 
-/// The direction away from this end. Dropping it ends the stream after what was written.
+/// The sending half of a stream. Dropping it ends the stream after the data already written.
 #[derive(Debug)]
 pub struct SendStream {
     inner: Arc<Mutex<h2::SendStream<Bytes>>>,
@@ -46,8 +46,8 @@ impl SendStream {
         }
     }
 
-    /// Takes some of the bytes, and cuts what it took off a chunk that it did not take whole. Returns how many whole
-    /// chunks and how many bytes it took.
+    /// Writes as much of `chunks` as flow control allows. A partly written chunk keeps its unwritten rest. Returns the
+    /// number of whole chunks and the number of bytes written.
     pub fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -55,7 +55,8 @@ impl SendStream {
     ) -> Poll<Result<(usize, usize), StreamLost>> {
         let mut inner = self.inner.lock();
         let wanted: usize = chunks.iter().map(Bytes::len).sum();
-        // Granting room wakes the task that waits in `stopped`, which is this one. Tokio would wake another thread for it.
+        // Granting capacity wakes the task that waits in `stopped`, which is this task, and Tokio would wake another
+        // thread for that. So replace the waker until the write is done.
         let is_watched = Arc::weak_count(&self.inner) > 0;
         if is_watched {
             let _ = inner.poll_reset(&mut Context::from_waker(Waker::noop()));
@@ -86,22 +87,22 @@ impl SendStream {
         Poll::Ready(Ok((whole, bytes)))
     }
 
-    /// Ends the stream after what was written, unless it has ended already.
+    /// Ends the stream after the data already written, unless it has already ended.
     pub fn finish(&mut self) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            // It fails only if the peer has given the stream up.
+            // This fails only if the peer has abandoned the stream.
             let _ = self.inner.lock().send_data(Bytes::new(), true);
         }
     }
 
-    /// Ends both directions, and drops what has not been sent.
+    /// Ends both directions, and discards unsent data.
     pub fn reset(&mut self) {
         self.has_ended = true;
         self.inner.lock().send_reset(Reason::CANCEL);
     }
 
-    /// Resolves when the peer gives the stream up or the connection is lost, and at once if the stream has ended. Poll it
-    /// in the task that writes, because `h2` wakes only one.
+    /// Resolves when the peer abandons the stream or the connection is lost, or at once if the stream has ended. Poll
+    /// it in the task that writes, because `h2` wakes only one task.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let (inner, has_ended) = (Arc::downgrade(&self.inner), self.has_ended);
         poll_fn(move |cx| match inner.upgrade().filter(|_| !has_ended) {
@@ -128,11 +129,11 @@ fn why_closed(stream: &mut h2::SendStream<Bytes>) -> StreamLost {
     }
 }
 
-/// The direction towards this end.
+/// The receiving half of a stream.
 #[derive(Debug)]
 pub struct RecvStream {
     state: Receiving,
-    /// Counts a client's stream on the broker until it is no longer served.
+    /// On the broker, counts this stream against the client's limit until it is dropped.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -189,7 +190,7 @@ fn poll_body(
                 (count, bytes) = (count + 1, bytes + data.len());
                 *chunk = data;
             }
-            // The next call meets it again.
+            // Return the data first. The next call gets the same result again.
             _ if count > 0 => break,
             Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(StreamLost::new(error))),
             Poll::Ready(None) => return Poll::Ready(Ok(None)),

@@ -1,4 +1,4 @@
-//! Streams over a connection in memory, on a paused clock. A sleep takes no time, and ends once all tasks are idle.
+//! Tests streams over an in-memory connection. The clock is paused, so a sleep ends as soon as all tasks are idle.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,7 +27,7 @@ const LIVENESS: Liveness = Liveness {
     keep_alive: Duration::from_secs(2),
     idle_timeout: Duration::from_secs(6),
 };
-/// The clock is paused, so this passes only when nothing else can happen.
+/// The clock is paused, so this timeout fires only when no task can make progress.
 const FOR_EVER: Duration = Duration::from_secs(600);
 
 async fn client(socket: DuplexStream) -> Client {
@@ -105,7 +105,7 @@ async fn the_frames_of_several_streams_leave_in_one_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_waits_for_a_stop_hears_of_it_after_a_write() {
+async fn stopped_still_resolves_after_a_write() {
     let (client, server) = pair().await;
     let mut events = server.open().unwrap();
     let recv = client.accept().await.unwrap();
@@ -152,7 +152,7 @@ async fn a_relay_carries_a_whole_connection() {
     let relay = outer.relay("[::1]:5000").unwrap();
     let client = Client::start(relay, 64, WINDOW, LIVENESS).await.unwrap();
     let Some(Accepted::Relay(address, relay)) = entry.accept().await else {
-        panic!("no relay was asked for");
+        panic!("the server did not receive a relay request");
     };
     assert_eq!(address, "[::1]:5000");
     let server = Server::start(relay, LIMITS, LIVENESS, SPAWN).await.unwrap();
@@ -181,7 +181,7 @@ async fn an_unread_stream_holds_up_only_its_writer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_that_are_given_up_use_up_nothing() {
+async fn abandoned_streams_leak_no_capacity() {
     let (client, server) = pair().await;
     for _ in 0..1_100 {
         let (mut send, _recv) = client.open().unwrap();
@@ -276,7 +276,7 @@ async fn a_probe_shows_that_a_peer_with_no_answer_yet_is_alive() {
     assert!(client.connection.traffic().received > before);
 }
 
-/// What a client writes to open three streams, with a reset among them.
+/// Records the bytes that a client sends to open three streams, reset one and finish another.
 async fn recorded_session() -> Vec<u8> {
     let (near, mut far) = duplex(1 << 20);
     let client = client(near).await;
@@ -313,7 +313,7 @@ async fn serve(bytes: &[u8]) {
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
-    /// `PROPTEST_CASES` makes it a campaign.
+    /// Set `PROPTEST_CASES` for a longer run.
     #[test]
     fn damaged_frames_end_the_connection_without_a_panic(
         changes in prop::collection::vec((any::<Index>(), prop_oneof![0..10_u8, any::<u8>()]), 0..4),

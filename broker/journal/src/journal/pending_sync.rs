@@ -9,7 +9,7 @@ use super::LogHandle;
 use super::pool::Pool;
 use super::queued_log::{QueuedLog, Thread};
 
-/// A queued batch that no thread writes yet. Dropping this passes it to the journal's threads.
+/// A queued batch that no thread is writing yet. Dropping this passes it to the journal's threads.
 #[derive(Debug)]
 pub struct PendingSync {
     /// `None` once nothing is left to write.
@@ -18,7 +18,8 @@ pub struct PendingSync {
 }
 
 impl LogHandle {
-    /// Like [`LogHandle::write`]. If the log syncs on commit, has one writer and a fast disk, the caller gets to do the write.
+    /// Like [`LogHandle::write`], but may return the write for the caller to run. It does so if the log syncs on
+    /// commit, has a single writer and is on a fast disk.
     pub fn offer_write(&self, batch: Bytes, end: Offset) -> Option<PendingSync> {
         let queued_log = &self.owner.queued_log;
         if !queued_log.suits_caller() {

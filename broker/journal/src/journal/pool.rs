@@ -1,4 +1,4 @@
-//! The threads of a journal and what they share.
+//! The journal's threads and their shared state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,36 +18,36 @@ use crate::disk::{Disk, DiskError};
 use crate::limits;
 use crate::log::{OpenFiles, PrepareJob, SealJob};
 
-/// What the threads and the handles share.
+/// The state that the journal's threads and the log handles share.
 #[derive(Debug)]
 pub(super) struct Pool {
     files: Arc<OpenFiles>,
     room: Arc<Room>,
     writes: Queue<Arc<QueuedLog>>,
     chores: Agenda<Chore>,
-    /// Earlier than any due time: what is urgent goes first.
+    /// Urgent chores use this as their due time, which sorts them before all others.
     started: Instant,
-    /// Held by the one log that is compacted.
+    /// Held during a compaction, so that only one runs at a time.
     compacting: Mutex<()>,
     open_dirs: Arc<OpenDirs>,
     /// How many more logs may keep their files open between writes.
     awake_left: AtomicUsize,
 }
 
-/// Work that need not be done by a writer thread.
+/// Background work that need not delay a writer thread.
 #[derive(Debug)]
 pub(super) enum Chore {
-    /// Make a periodic log durable.
+    /// Sync a log that is in periodic mode.
     Flush(Arc<QueuedLog>),
     /// Create the next segment's file.
     Prepare(Arc<QueuedLog>, PrepareJob),
     /// Seal a finished segment.
     Seal(Arc<QueuedLog>, SealJob),
-    /// Let go of an idle log's files and memory.
+    /// Close an idle log's files and free its memory.
     Rest(Arc<QueuedLog>),
     /// Close a log whose handles are gone.
     Close(Arc<QueuedLog>),
-    /// Look how much room the disk has.
+    /// Measure the disk's free space.
     Look,
 }
 
@@ -104,20 +104,20 @@ impl Pool {
         self.chores.push(due, chore);
     }
 
-    /// A segment that is not ready in time makes a writer wait.
+    /// Schedules a chore before all others. A writer has to wait if its next segment is not ready in time.
     pub(super) fn plan_urgent(&self, chore: Chore) {
         self.chores.push(self.started, chore);
     }
 
-    /// Waits for the turn to compact a log.
+    /// Waits until no other log is being compacted.
     pub(super) fn compaction_turn(&self) -> MutexGuard<'_, ()> {
         self.compacting.lock()
     }
 
-    /// Closes a log whose handles are gone: here, when there are no threads any more.
+    /// Closes a log whose handles are gone. If the journal's threads have stopped, it closes the log on this thread.
     pub(super) fn close_later(self: &Arc<Self>, queued_log: &Arc<QueuedLog>) {
         if self.chores.is_stopped() {
-            // What could be told about it has been told to the log's completions.
+            // The log's completions have already received any error.
             let _ = queued_log.close(self);
         } else {
             self.plan(Instant::now(), Chore::Close(Arc::clone(queued_log)));
@@ -128,7 +128,7 @@ impl Pool {
         let mut worker = Worker::default();
         while let Some(queued_log) = self.writes.pop(&mut worker) {
             while queued_log.turn(self, Thread::Journal) {
-                // The log gives way only if another is waiting.
+                // Keep writing this log unless another is waiting.
                 if !self.writes.is_empty() {
                     self.writes.push(queued_log);
                     break;
@@ -209,7 +209,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // Writers first: what they write may leave chores behind.
+        // Stop the writers first, because their writes may schedule more chores.
         self.pool.writes.stop();
         for thread in self.writers.drain(..) {
             let _ = thread.join();

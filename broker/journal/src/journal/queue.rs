@@ -1,4 +1,4 @@
-//! The two queues of the pool: logs that have something to write, and chores that have a time.
+//! The pool's two queues: one for logs with batches to write, and one for scheduled chores.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A first-in, first-out queue for several threads.
 ///
-/// The thread that went to sleep last is woken first, because its caches are warm. While items follow each other closely,
-/// one idle thread spins briefly before it sleeps, which saves the next item a wake-up.
+/// The thread that went to sleep last is woken first, because its caches are warm. While items follow each other
+/// closely, one idle thread spins briefly before it sleeps, which saves the next item a wake-up.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     state: Mutex<State<T>>,
@@ -98,7 +98,7 @@ impl<T> Queue<T> {
     }
 }
 
-/// Work that is due at a time.
+/// A queue of items ordered by due time.
 #[derive(Debug)]
 pub(super) struct Agenda<T> {
     state: Mutex<Due<T>>,
@@ -140,7 +140,7 @@ impl<T> Agenda<T> {
         }
     }
 
-    /// The next item whose time has come; waits for it. Once the agenda is stopped, everything left is due, then none.
+    /// Waits for the next item that is due. After a stop, it returns the remaining items at once, and then `None`.
     pub(super) fn pop(&self) -> Option<T> {
         let mut state = self.lock();
         loop {
@@ -156,7 +156,7 @@ impl<T> Agenda<T> {
             if wait.is_zero() || state.stopped {
                 let item = state.items.remove(&key);
                 if !state.items.is_empty() {
-                    // Another thread may sleep until a later time than what is first now.
+                    // Other threads may be sleeping past the due time of the next item.
                     self.changed.notify_one();
                 }
                 return item;
@@ -165,7 +165,7 @@ impl<T> Agenda<T> {
         }
     }
 
-    /// Makes everything due and lets the threads go once nothing is left.
+    /// Makes all items due. The threads exit once the queue is empty.
     pub(super) fn stop(&self) {
         self.lock().stopped = true;
         self.changed.notify_all();

@@ -1,4 +1,4 @@
-//! One log of a journal: its inbox, its log, and whoever is told about it.
+//! One log of a journal, with its inbox of queued batches and its completion callbacks.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,8 +19,8 @@ use crate::log::{
     AppendFailed, CompactFailed, CompactOptions, Compacted, Keep, Log, RollFailed, SyncFailed,
 };
 
-/// A log with its inbox. Whoever holds `writer` may take from the inbox, so batches are written in the order in which
-/// they were queued, by whichever thread.
+/// A log with its inbox. A thread must hold `writer` to take from the inbox, so batches are written in queue order
+/// whichever thread writes them.
 pub(super) struct QueuedLog {
     inbox: Mutex<Inbox>,
     writer: Mutex<Writer>,
@@ -29,18 +29,18 @@ pub(super) struct QueuedLog {
     rest_planned: AtomicBool,
     /// Whether the last write was a single batch that was synced quickly.
     was_quick_sync: AtomicBool,
-    /// Whether the log is closed. Held for reading by whoever works on its files without holding the log, so that a
-    /// closed log is left alone: its directory may be opened again.
+    /// Whether the log is closed. A thread that works on the log's files without holding `writer` holds this for
+    /// reading. That keeps it from touching a closed log, whose directory may have been reopened.
     closed: RwLock<bool>,
-    /// Held until the log is closed.
+    /// The exclusive claim on the log's directory, held until the log is closed.
     claim: Mutex<Option<Claim>>,
 }
 
-/// Whose thread writes a group.
+/// The kind of thread that writes a group of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Thread {
     Journal,
-    /// A task that the completions wake may be bound to this thread, so they are not called before the sync.
+    /// The caller's own thread. A task that the completions wake may be bound to it, so they run only after the sync.
     Caller,
 }
 
@@ -55,8 +55,8 @@ struct Inbox {
 pub(super) struct Writer {
     log: Log,
     completions: Arc<dyn Completions>,
-    /// A failure was reported: batches are dropped until one begins at the log's end, for they were queued before the
-    /// caller knew.
+    /// Set after a failure is reported. Batches are then dropped until one begins at the log's end, because the others
+    /// were queued before the caller knew of the failure.
     rewinding: bool,
     poison_told: bool,
     last_write: Instant,
@@ -71,7 +71,7 @@ impl fmt::Debug for QueuedLog {
     }
 }
 
-/// A log that is held.
+/// Exclusive access to a log.
 pub(super) struct WriterGuard<'a>(MutexGuard<'a, Writer>);
 
 impl std::ops::Deref for WriterGuard<'_> {
@@ -113,7 +113,7 @@ impl QueuedLog {
         }
     }
 
-    /// Puts a batch into the inbox; whether the log now has to be queued.
+    /// Adds a batch to the inbox. Returns whether the caller must now queue the log for a writer thread.
     pub(super) fn push(&self, batch: Bytes) -> bool {
         let mut inbox = self.inbox();
         if inbox.closed {
@@ -123,7 +123,7 @@ impl QueuedLog {
         !std::mem::replace(&mut inbox.queued, true)
     }
 
-    /// Holds the log. Nothing is written meanwhile.
+    /// Locks the log, which blocks writes.
     pub(super) fn log(&self) -> WriterGuard<'_> {
         WriterGuard(self.writer())
     }
@@ -146,7 +146,7 @@ impl QueuedLog {
         inbox.queued
     }
 
-    /// What goes out in the next write.
+    /// Takes the batches for the next write from the inbox.
     fn take(&self) -> Vec<Bytes> {
         let mut inbox = self.inbox();
         let mut bytes = 0;
@@ -204,7 +204,7 @@ impl QueuedLog {
         self.plan_chores(writer, pool);
     }
 
-    /// Leaves to the chore threads what need not be done here.
+    /// Schedules the background work that follows a write.
     fn plan_chores(self: &Arc<Self>, writer: &mut Writer, pool: &Arc<Pool>) {
         if !self.rest_planned.load(Ordering::Acquire) && !pool.try_stay_awake() {
             return writer.rest();
@@ -229,20 +229,20 @@ impl QueuedLog {
         }
     }
 
-    /// Makes durable what is written now, without holding up further writes.
+    /// Syncs the batches written so far, without blocking further writes.
     pub(super) fn flush_in_background(&self) {
-        // Before the capture: a write that comes after it plans the next flush.
+        // Clear this before the sync starts, so that any later write schedules another flush.
         self.flush_planned.store(false, Ordering::Release);
         let Some(_open) = self.stay_open() else {
             return;
         };
-        // Whoever has to know of a failure has heard of it.
+        // The log's completions report any failure.
         let _ = self.flush_open();
     }
 
-    /// Makes durable what is written now. Nothing is held up meanwhile.
+    /// Syncs the batches written so far, without blocking writes. The caller must keep the log open.
     fn flush_open(&self) -> Result<(), SyncFailed> {
-        // Not kept: finishing holds the log as well.
+        // Release the lock at once, because finishing the sync takes it again.
         let job = self.writer().log.begin_sync()?;
         let Some(job) = job else { return Ok(()) };
         let result = job.run();
@@ -252,7 +252,7 @@ impl QueuedLog {
         result.map(drop)
     }
 
-    /// Takes a prepared segment.
+    /// Creates the next segment's file and passes it to the log.
     pub(super) fn prepared(&self, job: &crate::log::PrepareJob) {
         let Some(_open) = self.stay_open() else {
             return;
@@ -282,7 +282,7 @@ impl QueuedLog {
         }
     }
 
-    /// Closes the active segment, makes it durable and seals it. Nothing is held up meanwhile.
+    /// Closes, syncs and seals the active segment, without blocking writes.
     pub(super) fn roll(&self) -> Result<(), RollFailed> {
         let Some(_open) = self.stay_open() else {
             return Ok(());
@@ -317,7 +317,7 @@ impl QueuedLog {
         Ok(())
     }
 
-    /// Compacts what is closed. A log that is to be closed does not wait for the end of it.
+    /// Compacts the closed segments. Closing the log interrupts the compaction.
     pub(super) fn compact(
         &self,
         options: CompactOptions,
@@ -343,7 +343,7 @@ impl QueuedLog {
         result
     }
 
-    /// Lets an idle log's files and memory go; when to look again if it is not idle.
+    /// Closes an idle log's files and frees its memory. If the log is not idle, returns when to check again.
     pub(super) fn rest(&self, now: Instant, at_once: bool) -> Option<Instant> {
         let _open = self.stay_open()?;
         let mut writer = self.writer();
@@ -356,7 +356,7 @@ impl QueuedLog {
         None
     }
 
-    /// Writes what is queued and makes it durable.
+    /// Writes and syncs the queued batches.
     pub(super) fn flush(self: &Arc<Self>, pool: &Arc<Pool>) -> Result<Offset, SyncFailed> {
         let mut writer = self.writer();
         self.drain(&mut writer, pool);
@@ -365,11 +365,11 @@ impl QueuedLog {
         result
     }
 
-    /// Writes what is queued, makes it durable and takes no more.
+    /// Writes and syncs the queued batches, and refuses further ones.
     pub(super) fn close(self: &Arc<Self>, pool: &Arc<Pool>) -> Result<(), SyncFailed> {
         self.inbox().closed = true;
-        // Waits for background work that is under way, and keeps out what has not begun. A second call waits for the
-        // first, for its caller may open the directory again.
+        // The lock waits for running background work and keeps new work from starting. A second `close` also waits for
+        // the first, because its caller may reopen the directory next.
         let mut closed = self.closed.write();
         if std::mem::replace(&mut *closed, true) {
             return Ok(());
@@ -379,7 +379,7 @@ impl QueuedLog {
         writer.log.take_back_chores();
         writer.rest();
         writer.log.reader().shared().close_files();
-        // The directory may be opened again from here on: nothing of this log touches it any more.
+        // This log no longer touches the directory, so it may now be reopened.
         drop(self.claim().take());
         if writer.log.is_poisoned() {
             Err(SyncFailed::Poisoned)
@@ -398,13 +398,13 @@ impl QueuedLog {
         }
     }
 
-    /// Keeps the log from being closed while its files are worked on; none when it is closed.
+    /// Keeps the log open while the caller works on its files. Returns `None` if it is already closed.
     pub(super) fn stay_open(&self) -> Option<RwLockReadGuard<'_, bool>> {
         let closed = self.closed.read();
         (!*closed).then_some(closed)
     }
 
-    /// The log is about to be closed in the background.
+    /// Marks the log as closing, so that reopening its directory waits instead of failing.
     pub(super) fn last_handle_gone(&self) {
         if let Some(claim) = &*self.claim() {
             claim.closing();
@@ -420,19 +420,18 @@ impl QueuedLog {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        // A panic in the middle of an append leaves bytes past the end that nobody was told of; the next append
-        // overwrites them.
+        // A panic during an append leaves unreported bytes past the log's end. The next append overwrites them.
         self.writer.lock()
     }
 }
 
-/// After a longer sync, two wake-ups no longer matter, and the journal's threads do the next one.
+/// If a sync takes longer than this, saving two wake-ups no longer matters, so a journal thread does the next one.
 const QUICK_SYNC: Duration = Duration::from_millis(1);
 
 const IDLE: Duration = Duration::from_millis(limits::IDLE_CLOSE_MS);
 
 impl Writer {
-    /// Drops what was queued before the caller heard of a failure.
+    /// Drops the batches that were queued before the caller learned of a failure.
     fn without_stale(&mut self, mut group: Vec<Bytes>) -> Vec<Bytes> {
         if !self.rewinding {
             return group;
@@ -449,7 +448,7 @@ impl Writer {
         }
     }
 
-    /// Appends a group. A batch that cannot be appended does not take those before it with it.
+    /// Appends a group of batches. If one is invalid, the batches before it are still appended.
     fn append(&mut self, group: &[Bytes]) -> Result<(), AppendFailed> {
         match self.log.append(group) {
             Err(AppendFailed::NotContiguous { .. } | AppendFailed::Malformed(_)) => group
@@ -461,7 +460,7 @@ impl Writer {
 
     fn append_failed(&mut self, failed: &AppendFailed) {
         match failed {
-            // A write that could not be undone may be found by recovery, whatever made it fail.
+            // If a failed write could not be undone, recovery may find it. So report poisoning, whatever the cause.
             _ if self.log.is_poisoned() => self.poisoned(),
             AppendFailed::Poisoned => self.poisoned(),
             AppendFailed::Full => self.fail(WriteFailure::Full),
