@@ -1,15 +1,14 @@
-//! The command line of Felix, as a library so that tests and other tools can run its commands.
+//! The Felix command line. It is a library, so that tests and other tools can run its commands.
 //!
-//! What lives here: the definition of every command, the contexts file, what is printed and how,
-//! the exit statuses, the measurements of `bench`, and `dev`, which runs a control plane and a
-//! broker in this process. Commands speak to servers only through the public client and the HTTP
-//! routes that anybody may use: if a command needs more, the client is what lacks it.
+//! This crate has the commands, the contexts file, the output formats and the exit statuses. It also has the benchmarks
+//! of `bench`, and `dev`, which runs a control plane and a broker in this process. Commands use only the public client
+//! and the public HTTP routes. If a command needs more, extend the client.
 //!
-//! What never does: decisions about records, offsets or permissions. A refusal is shown as the
-//! server gave it, with the exit status that scripts rely on; nothing is guessed on the way.
+//! It makes no decisions about records, offsets or permissions. It shows a server's refusal unchanged, with an exit
+//! status that scripts can rely on.
 //!
-//! Where to begin: [`cli`] says what can be typed, [`run`] carries it out through [`commands`],
-//! [`output`] and [`exit`] are what comes back.
+//! Begin with [`cli`], which defines the arguments. [`run`] executes them through [`commands`]. [`output`] prints the
+//! results, and [`exit`] defines the exit statuses.
 
 pub mod api;
 pub mod bench;
@@ -43,8 +42,8 @@ use exit::{Exit, Failure};
 use settings::Given;
 use surroundings::Surroundings;
 
-/// Carries out one command line and says how the process should end. Results go to standard
-/// output, everything else to standard error.
+/// Runs one command line and returns the exit status. Results go to standard output, and everything else to standard
+/// error.
 pub async fn run(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     run_boxed(args, surroundings).await
 }
@@ -100,17 +99,17 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     }
 }
 
-/// Takes a command line apart.
+/// Parses a command line.
 ///
 /// # Errors
-/// clap's own error, which is also how `--help` and `--version` come back.
+/// Returns clap's error. clap also returns `--help` and `--version` as errors.
 pub fn parse(args: Vec<OsString>) -> Result<(Cli, Given), clap::Error> {
     let matches = match cli::command().try_get_matches_from(&args) {
         Ok(matches) => matches,
         Err(error) if error.kind() == ErrorKind::UnknownArgument => {
             return Err(cli::suggest_option(error, &cli::command(), &args));
         }
-        // Help is only put together for a command line that may need it.
+        // Build the help only after parsing fails, because a valid command line does not need it.
         Err(error) => {
             let with_help = cli::with_short_help(cli::command());
             return Err(with_help.try_get_matches_from(args).err().unwrap_or(error));
@@ -122,7 +121,7 @@ pub fn parse(args: Vec<OsString>) -> Result<(Cli, Given), clap::Error> {
 
 fn report_usage(error: &clap::Error, json: bool) -> Exit {
     if !error.use_stderr() {
-        // `--help` into a closed pipe is nobody's problem.
+        // Ignore a closed pipe while printing `--help`.
         let _ = error.print();
         return Exit::Ok;
     }
@@ -146,7 +145,7 @@ fn report_failure(failure: &Failure, json: bool) {
     } else {
         failure.for_people()
     };
-    // When standard error is gone, the exit status is all that is left to say.
+    // If standard error is closed, the exit status still reports the failure.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 

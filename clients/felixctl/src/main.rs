@@ -1,4 +1,4 @@
-//! The command line of Felix. All of it is in the library; this is only its process.
+//! The `felixctl` binary. It starts a runtime and calls the library.
 
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         Ok(runtime) => {
             let args = std::env::args_os().collect();
             let exit = runtime.block_on(felixctl::run(args, Surroundings::read()));
-            // A read of standard input cannot be cancelled; it must not hold up the end.
+            // A read of standard input cannot be cancelled, so do not wait for it.
             runtime.shutdown_background();
             exit
         }

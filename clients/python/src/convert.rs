@@ -8,7 +8,7 @@ use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple,
 };
 
-/// `name` is for the error message.
+/// Converts a Python object. `name` identifies it in error messages.
 pub(crate) fn from_python(object: &Bound<'_, PyAny>, name: &str, depth: usize) -> PyResult<Value> {
     if depth > Value::DEPTH_MAX {
         return Err(PyTypeError::new_err(format!("{name} is nested too deeply")));
@@ -21,7 +21,7 @@ pub(crate) fn from_python(object: &Bound<'_, PyAny>, name: &str, depth: usize) -
         Value::Text(text.to_cow()?.into_owned())
     } else if let Ok(dict) = object.cast::<PyDict>() {
         let mut fields = Vec::with_capacity(dict.len());
-        // A copy, because converting may run Python code that changes the dictionary.
+        // Iterate over a copy, because converting may run Python code that changes the dictionary.
         for (key, value) in dict.copy()?.iter().filter(|(_, value)| !value.is_none()) {
             let key: String = key.extract()?;
             let value = from_python(&value, &key, depth + 1)?;
@@ -54,13 +54,13 @@ pub(crate) fn from_python(object: &Bound<'_, PyAny>, name: &str, depth: usize) -
     })
 }
 
-/// Lists become tuples.
+/// Converts a value to a Python object. Lists become tuples.
 pub(crate) fn to_python<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
     match value {
         Value::Null => Ok(py.None().into_bound(py)),
         Value::Bool(flag) => flag.into_bound_py_any(py),
         Value::Int(number) => number.into_bound_py_any(py),
-        // With the stable ABI, 128 bits take several operations.
+        // Prefer 64 bits, because converting 128 bits takes several calls with the stable ABI.
         Value::Long(number) => match i64::try_from(*number) {
             Ok(number) => number.into_bound_py_any(py),
             Err(_) => number.into_bound_py_any(py),

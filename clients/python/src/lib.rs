@@ -81,7 +81,7 @@ impl Queue {
         self.socket.as_ref().map_or(-1, |ends| ends.0.as_raw_fd())
     }
 
-    /// Waits without the GIL, and says whether there is an answer.
+    /// Waits without the GIL, and returns whether an answer is ready.
     fn wait(&self, py: Python<'_>, seconds: f64) -> bool {
         let timeout = Duration::try_from_secs_f64(seconds).unwrap_or_default();
         self.results.wait(Duration::ZERO) || py.detach(|| self.results.wait(timeout))

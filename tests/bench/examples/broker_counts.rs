@@ -1,4 +1,5 @@
-//! `broker_counts broker_publish|broker_get TIMES` sends requests through a whole broker, which runs on one thread of this process.
+//! `broker_counts broker_publish|broker_get TIMES` sends requests through a whole broker, which runs on one thread of
+//! this process.
 //!
 //! The broker is configured by the environment. `FELIX_TOKEN` must allow writing the stream and the cache `counted`
 //! of `dev/default`.

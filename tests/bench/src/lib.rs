@@ -1,10 +1,10 @@
-//! The hot path, one operation at a time, so that its instructions can be counted.
+//! Runs each operation of the hot path in isolation, so that its instructions can be counted.
 //!
-//! What lives here: a loop for each of the four operations that a message pays for, [`OPERATIONS`], and the program
-//! that runs one of them a given number of times. `tests/bench/counts` runs it under valgrind, which counts the same
-//! on a noisy machine, and compares with `counts.txt`.
+//! [`OPERATIONS`] has a loop for each of the four operations that every message goes through, and the binary runs one
+//! of them a given number of times. `tests/bench/counts` runs it under valgrind, whose counts are stable on a noisy
+//! machine, and compares the result with `counts.txt`.
 //!
-//! What never lives here: a clock. How long things take is measured by `tests/bench/peers`, side by side with others.
+//! This crate never measures time. `tests/bench/peers` does that, side by side with other systems.
 //!
 //! Begin with [`OPERATIONS`].
 
@@ -27,14 +27,14 @@ const PAYLOAD: usize = 256;
 /// Payloads in a batch.
 const BATCH: usize = 64;
 
-/// Subscribers that a delivery is made for.
+/// The number of subscribers in the delivery benchmark.
 const READERS: u64 = 100;
 
-/// An operation by name, and how to do it a number of times. The answer depends on every single one, so that none
-/// can be left out.
+/// An operation's name, and a function that runs it a number of times. The result depends on every run, so the compiler
+/// cannot optimise any of them away.
 pub type Operation = (&'static str, fn(u64) -> u64);
 
-/// What is counted.
+/// The operations whose instructions are counted.
 pub const OPERATIONS: &[Operation] = &[
     ("frame_decode", frame_decode),
     ("append_durable", append_durable),
@@ -47,7 +47,7 @@ fn payloads() -> Payloads {
     Payloads::build((0..BATCH).map(|_| payload.as_slice())).unwrap_or_else(|_| unreachable_list())
 }
 
-/// A list of 64 payloads of 256 bytes is within every bound.
+/// A fallback that is never used, because 64 payloads of 256 bytes are within every limit.
 fn unreachable_list() -> Payloads {
     Payloads {
         bytes: Bytes::from_static(&[0, 0, 0, 0]),
@@ -55,7 +55,7 @@ fn unreachable_list() -> Payloads {
     }
 }
 
-/// Takes one acknowledged keyed publish of 64 payloads off a stream's buffer and reads it.
+/// Splits a keyed, acknowledged publish of 64 payloads off a stream's buffer and decodes it.
 fn frame_decode(times: u64) -> u64 {
     let outgoing = Outgoing {
         request: Some(Request {

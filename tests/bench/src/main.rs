@@ -1,4 +1,4 @@
-//! `felix-bench OPERATION TIMES`: does one operation a number of times; see the library.
+//! `felix-bench OPERATION TIMES` runs one operation a number of times. The library lists the operations.
 
 use std::process::ExitCode;
 

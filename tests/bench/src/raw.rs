@@ -1,7 +1,7 @@
-//! `felix-bench-raw BROKER TENANT TOKEN CA_FILE STREAM BATCHES RECORDS BYTES PID`: appends and fetches raw batches, and says
-//! what each GB cost the process PID (the broker) and this one, in CPU seconds.
+//! `felix-bench-raw BROKER TENANT TOKEN CA_FILE STREAM BATCHES RECORDS BYTES PID` appends and fetches raw batches. It
+//! reports the CPU seconds per GB of the broker, whose process id is PID, and of this process.
 //!
-//! The stream exists and is empty. Only what was answered counts; 64 appends are in flight.
+//! The stream must exist and be empty. 64 appends are in flight, and only answered ones count.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -14,10 +14,10 @@ use felix_model::batch::{BatchBuilder, BatchOptions};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Appends that wait for their answer.
+/// The number of appends in flight.
 const IN_FLIGHT: usize = 64;
 
-/// Of the kernel's clock for processes, a second.
+/// Clock ticks per second in `/proc/PID/stat`.
 const TICKS: f64 = 100.0;
 
 #[tokio::main]
@@ -128,7 +128,7 @@ async fn fetch(raw: &Raw, stream: &str, records: u64) -> Outcome<u64> {
     Ok(bytes)
 }
 
-/// Time, and the CPU seconds of the broker and of this process.
+/// The start time, and the CPU seconds that the broker and this process had used by then.
 struct Meter {
     at: Instant,
     broker: f64,
@@ -158,7 +158,7 @@ impl Meter {
     }
 }
 
-/// CPU seconds of a process so far, its own and the kernel's for it.
+/// The user and system CPU seconds that a process has used so far.
 fn cpu(pid: &str) -> Outcome<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let (_, fields) = text.rsplit_once(')').ok_or("no such process")?;

@@ -1,4 +1,4 @@
-//! Requests of Kafka clients, made of the input and then damaged; see `kafka-listener/tests/entry/made.rs`.
+//! Generates Kafka requests from the input and then corrupts them; see `kafka-listener/tests/entry/made.rs`.
 #![no_main]
 
 #[path = "../../../kafka-listener/tests/entry/made.rs"]

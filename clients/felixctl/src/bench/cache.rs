@@ -1,4 +1,4 @@
-//! Gets and puts of a cache on disk: clients that have one call in flight each.
+//! Measures gets and puts on a durable cache. Each client has one call in flight.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use felix_client::Cache;
 use serde_json::json;
 
-use super::closed::{self, Jumping, Loops};
+use super::closed::{self, Loops, Random};
 use super::stream::Stream;
 use super::{Clients, Machine, shown};
 use crate::cli::CacheBench;
@@ -34,7 +34,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// Puts under way while the cache is filled.
+/// The number of concurrent puts that fill the cache.
 const FILLING: u64 = 256;
 
 pub(super) async fn run(
@@ -69,8 +69,8 @@ async fn measure(
     let workers = caches.into_iter().enumerate().map(|(number, cache)| {
         let (value, keys) = (value.clone(), args.keys);
         move |loops: Arc<Loops>| async move {
-            let mut drawn = Jumping::new(number);
-            while loops.go_on() {
+            let mut drawn = Random::new(number);
+            while loops.should_continue() {
                 let key = key(drawn.below(keys));
                 let began = Instant::now();
                 if puts {
@@ -78,7 +78,7 @@ async fn measure(
                 } else {
                     cache.get(&key).await.map(drop)
                 }?;
-                loops.did(began, 1);
+                loops.record(began, 1);
             }
             Ok(())
         }
@@ -101,12 +101,12 @@ async fn measure(
     Ok(Report::one("felixctl.bench.cache/1", FIELDS, &report))
 }
 
-/// A value of so many bytes.
+/// Builds a value of `bytes` bytes.
 pub(super) fn payload(bytes: u64) -> Bytes {
     Bytes::from(vec![b'x'; usize::try_from(bytes).unwrap_or_default()])
 }
 
-/// The key of a number; as long as redis-benchmark's.
+/// Formats a number as a key of the same length as redis-benchmark's keys.
 pub(super) fn key(number: u64) -> String {
     format!("key:{number:012}")
 }

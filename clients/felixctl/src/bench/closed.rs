@@ -1,4 +1,4 @@
-//! Closed loops: workers that begin their next call when the last one was answered.
+//! Runs closed-loop workers, each of which starts its next call when the previous one is answered.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::cli::Common;
 use crate::exit::Failure;
 use crate::progress;
 
-/// What the workers of a measurement share.
+/// The state that a benchmark's workers share.
 #[derive(Debug)]
 pub(super) struct Loops {
     measuring: AtomicBool,
@@ -22,13 +22,13 @@ pub(super) struct Loops {
     times: Mutex<Times>,
 }
 
-/// What was measured.
+/// The result of a benchmark.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Measured {
-    /// What the workers did, in the unit they counted in.
+    /// The work completed, in the workers' own unit, such as calls or records.
     pub(super) done: u64,
     pub(super) seconds: f64,
-    /// How long one call took.
+    /// The latency of the calls.
     pub(super) times: Percentiles,
 }
 
@@ -39,26 +39,25 @@ impl Measured {
 }
 
 impl Loops {
-    /// Whether the worker shall go on.
-    pub(super) fn go_on(&self) -> bool {
+    /// Whether the worker should continue.
+    pub(super) fn should_continue(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// Counts a call that began then and did this much.
-    pub(super) fn did(&self, began: Instant, much: u64) {
+    /// Records a call that started at `began` and completed `amount` units of work.
+    pub(super) fn record(&self, began: Instant, amount: u64) {
         if self.measuring.load(Ordering::Relaxed) {
-            self.done.fetch_add(much, Ordering::Relaxed);
+            self.done.fetch_add(amount, Ordering::Relaxed);
             let mut times = self.times.lock();
             times.record(began.elapsed());
         }
     }
 }
 
-/// Runs the workers through warm-up and measurement. A worker that ends on its own account ends the measurement when
-/// it is the last, and at once when it failed.
+/// Runs the workers through the warm-up and the measurement. It ends early if all workers finish or one fails.
 ///
 /// # Errors
-/// That of the first worker that fails.
+/// Returns the error of the first worker that fails.
 pub(super) async fn run<W, F>(
     common: &Common,
     workers: impl Iterator<Item = W>,
@@ -97,7 +96,7 @@ where
     })
 }
 
-/// Lets the workers work for a while, or until none is left.
+/// Waits until `time` has passed or all workers have finished.
 async fn wait(
     time: std::time::Duration,
     running: &mut JoinSet<Result<(), Failure>>,
@@ -115,16 +114,16 @@ async fn wait(
     }
 }
 
-/// Numbers that jump about below a bound, the same ones for the same start.
+/// A pseudo-random number generator. The same seed gives the same numbers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Jumping(u64);
+pub(super) struct Random(u64);
 
-impl Jumping {
+impl Random {
     pub(super) fn new(start: usize) -> Self {
         Self((start as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
-    /// The next one, below `bound`, which must not be 0.
+    /// The next number below `bound`, which must not be 0.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         // xorshift64, by George Marsaglia.
         self.0 ^= self.0 << 13;
@@ -139,8 +138,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jumping_numbers_stay_below_their_bound_and_differ() {
-        let mut numbers = Jumping::new(3);
+    fn random_numbers_stay_below_their_bound_and_differ() {
+        let mut numbers = Random::new(3);
         let drawn: std::collections::BTreeSet<u64> =
             (0..100).map(|_| numbers.below(1_000)).collect();
         assert!(drawn.len() > 50, "{drawn:?}");

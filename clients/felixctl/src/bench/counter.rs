@@ -1,4 +1,4 @@
-//! Additions to the counters of a cache on disk: clients that have several under way each.
+//! Measures adds to the counters of a durable cache. Each client has several adds in flight.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::cache::key;
-use super::closed::{self, Jumping, Loops};
+use super::closed::{self, Loops, Random};
 use super::stream::Stream;
 use super::{Clients, Machine, shown};
 use crate::cli::CounterBench;
@@ -59,12 +59,12 @@ async fn measure(
     let workers = counters.into_iter().enumerate().map(|(number, counter)| {
         let keys = args.keys;
         move |loops: Arc<Loops>| async move {
-            let mut drawn = Jumping::new(number);
-            while loops.go_on() {
+            let mut drawn = Random::new(number);
+            while loops.should_continue() {
                 let key = key(drawn.below(keys));
                 let began = Instant::now();
                 counter.add(&key, 1).await?;
-                loops.did(began, 1);
+                loops.record(began, 1);
             }
             Ok(())
         }

@@ -1,5 +1,5 @@
-//! Deliveries a second: one publisher, batches, many subscribers, and a window that the slowest of
-//! them moves.
+//! Measures deliveries a second from one publisher to many subscribers. The publisher stays at most one window of
+//! batches ahead of the slowest subscriber.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,26 +42,26 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// Acknowledgements the publisher leaves outstanding; the window is what bounds it.
+/// The most acknowledgements that the publisher leaves outstanding. The window is what limits its rate.
 const ACKS_OUTSTANDING: usize = 64;
-/// Records in flight to all subscribers together, which the default window is made from.
+/// The records in flight to all subscribers together. The default window is derived from it.
 const RECORDS_IN_FLIGHT: u64 = 64 * 1024;
 
-/// What publisher and subscribers share.
+/// The state that the publisher and the subscribers share.
 #[derive(Debug)]
 struct Shared {
     base: Instant,
     measuring: AtomicBool,
     fanout: u64,
     batch: u64,
-    /// A permit for each batch that may still go out.
+    /// Holds a permit for each batch that may still be published.
     window: Semaphore,
-    /// By batch number modulo their count: how many subscribers have the batch.
+    /// The number of subscribers that received each batch, indexed by batch number modulo the window.
     have: Vec<AtomicU64>,
     times: Mutex<Times>,
 }
 
-/// What one subscriber received; only it writes here.
+/// One subscriber's counts. Only that subscriber updates them.
 #[derive(Debug, Default)]
 struct Received {
     records: AtomicU64,
@@ -85,7 +85,7 @@ pub(super) async fn run(app: &App, settings: &Settings, args: &Fanout) -> Result
     measured
 }
 
-/// Batches in flight: enough to keep everybody busy, few enough that what waits is no throughput.
+/// The number of batches in flight: enough to keep all tasks busy, but too few for queueing to inflate the throughput.
 fn window(args: &Fanout) -> u64 {
     let batch = args.batch as u64;
     let records = args.window.unwrap_or_else(|| {
@@ -166,7 +166,7 @@ async fn receive(
     shared: Arc<Shared>,
     own: Arc<Received>,
 ) -> Result<(), Failure> {
-    // Records of the stream up to here, those that were lost included.
+    // The number of records passed so far, including lost ones.
     let mut position: u64 = 0;
     let mut completed: u64 = 0;
     loop {
@@ -197,7 +197,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The batch number and the time of sending that a payload begins with.
+/// Reads the batch number and the send time from the start of a payload.
 fn stamp(payload: &Bytes) -> (u64, u64) {
     let number = |at: usize| {
         payload
@@ -209,13 +209,13 @@ fn stamp(payload: &Bytes) -> (u64, u64) {
 }
 
 impl Shared {
-    /// One more subscriber has this batch. The last one lets another batch go out.
+    /// Counts one more subscriber that received this batch. After the last subscriber, another batch may be published.
     fn has(&self, number: u64) {
         let slot = usize::try_from(number % self.have.len() as u64).unwrap_or_default();
         let Some(have) = self.have.get(slot) else {
             return;
         };
-        // A slot is used again only after all have its batch, which is what the window is for.
+        // The window ensures that a slot is reused only after all subscribers received its batch.
         if have.fetch_add(1, Ordering::AcqRel) + 1 == self.fanout {
             have.store(0, Ordering::Release);
             self.window.add_permits(1);
@@ -246,7 +246,7 @@ impl Shared {
     }
 }
 
-/// What was counted.
+/// The totals of one measurement.
 struct Totals {
     deliveries: u64,
     lost: u64,
@@ -282,7 +282,7 @@ impl Source {
         Ok(())
     }
 
-    /// Publishes one batch. Its records share one payload: one allocation a batch, none a record.
+    /// Publishes one batch. Its records share one payload, so a batch needs only one allocation.
     async fn publish(&mut self) -> Result<(), Failure> {
         let mut payload = BytesMut::with_capacity(self.payload_bytes);
         payload.put_u64(self.number);

@@ -1,5 +1,5 @@
-//! A group's workers that take records and acknowledge all of them at once, on a durable stream of one shard that was
-//! filled before.
+//! Measures a group's workers on a durable, pre-filled stream with one shard. Each worker polls for records and
+//! acknowledges them in one call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// Records published at a time, and batches under way, while the stream is filled.
+/// The records per batch while the stream is filled. `FILLING` is the number of batches in flight.
 const FILLED_AT_ONCE: u64 = 256;
 const FILLING: usize = 32;
 
@@ -95,7 +95,7 @@ async fn measure(
     Ok(Report::one("felixctl.bench.group/1", FIELDS, &report))
 }
 
-/// Publishes what will be worked on.
+/// Publishes the records that the workers will consume.
 async fn fill(client: &Client, stream: &str, args: &GroupBench) -> Result<(), Failure> {
     let publisher = client.publisher(stream)?;
     let payload = payload(args.common.payload_bytes);
@@ -132,7 +132,7 @@ impl Work {
             wait: Duration::from_millis(200),
             ..PollOptions::default()
         };
-        while loops.go_on() && self.left.load(Ordering::Relaxed) > 0 {
+        while loops.should_continue() && self.left.load(Ordering::Relaxed) > 0 {
             let began = Instant::now();
             let records = self.group.poll(0, &options).await?;
             if records.is_empty() {
@@ -151,7 +151,7 @@ impl Work {
             }
             let done = claims.len() as u64;
             self.left.fetch_sub(done, Ordering::Relaxed);
-            loops.did(began, done);
+            loops.record(began, done);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Acknowledged records a second: N publishers, each with a bounded number of batches in flight.
+//! Measures acknowledged records a second from several publishers, each with a bounded number of batches in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// What all publishers share.
+/// The state that all publishers share.
 #[derive(Debug)]
 struct Shared {
     base: Instant,
@@ -125,7 +125,7 @@ async fn measure(
     Ok(shared.report(args, records, seconds))
 }
 
-/// Lets the publishers work for a while; the first that fails ends the measurement.
+/// Waits until `time` has passed, or until a publisher fails.
 async fn wait(
     time: std::time::Duration,
     publishers: &mut JoinSet<Result<(), Failure>>,

@@ -1,5 +1,5 @@
-//! Publish acked -> delivered to every subscriber. One record is in flight: the next goes out when
-//! the last subscriber has this one, or at a steady rate.
+//! Measures the time from a publish to its acknowledgement, and to its delivery to every subscriber. One record is in
+//! flight. The next is sent when all subscribers have received it, or at a steady rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,7 +46,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// What publisher and subscribers share.
+/// The state that the publisher and the subscribers share.
 #[derive(Debug)]
 struct Shared {
     base: Instant,
@@ -57,7 +57,7 @@ struct Shared {
     /// Records received by all subscribers together.
     arrived: AtomicU64,
     all_arrived: Notify,
-    /// From due to received, of every subscriber.
+    /// Each subscriber's latency, from a record's due time to its receipt.
     each: Mutex<Times>,
 }
 
@@ -146,7 +146,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The publisher and its clock.
+/// The publisher, with its send schedule and its latencies.
 struct Pace {
     publisher: Publisher,
     payload: Bytes,
@@ -168,9 +168,8 @@ impl Pace {
         Ok(())
     }
 
-    /// When the next record is due. At a steady rate, a record that could not go out in time
-    /// because the one before was still under way was due then, not now: the wait is latency too.
-    /// A sleep that the timer made too long is the harness's own and is not.
+    /// Waits until the next record is due, and returns the time that its latency counts from. If the previous record
+    /// delayed this one, the delay counts as latency. If the benchmark's own timer overslept, it does not.
     async fn due(&self, next: &mut Instant) -> Instant {
         let Some(interval) = self.interval else {
             return Instant::now();

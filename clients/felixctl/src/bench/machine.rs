@@ -1,4 +1,4 @@
-//! What kind of machine a figure was measured on. A figure without this is hearsay.
+//! Describes the machine that a benchmark ran on, so that its results can be compared.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The facts printed beside every measurement.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct Machine {
-    /// Processor, as it calls itself.
+    /// The processor's model name.
     pub cpu_model: String,
     /// Processors this process may use.
     pub cpus: usize,
@@ -15,16 +15,16 @@ pub struct Machine {
     pub memory_bytes: u64,
     /// Kernel release.
     pub kernel: String,
-    /// Tasks that wanted to run during the last minute, this process included.
+    /// The one-minute load average, including this process.
     pub load_1m: f64,
-    /// Whether the compiler optimised this program. A figure of a debug build means nothing.
+    /// Whether this is an optimised build. Results from a debug build are meaningless.
     pub optimised: bool,
     /// Version of this program.
     pub felixctl: String,
 }
 
 impl Machine {
-    /// Looks at this machine. What cannot be found out is empty or zero.
+    /// Reads this machine's details. Unknown fields are empty or zero.
     #[must_use]
     pub fn look() -> Self {
         let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
@@ -39,7 +39,7 @@ impl Machine {
         }
     }
 
-    /// One line for people.
+    /// Formats the details as one readable line.
     #[must_use]
     pub fn line(&self) -> String {
         let build = if self.optimised {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_facts_are_read_from_what_linux_says() {
+    fn the_details_are_parsed_from_proc_files() {
         assert_eq!(
             cpu_model("processor\t: 0\nmodel name\t: AMD EPYC\n"),
             "AMD EPYC"
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_found_out_is_empty() {
+    fn unknown_details_are_empty() {
         assert_eq!(cpu_model(""), "");
         assert_eq!(memory_bytes("x"), 0);
         assert_eq!(load(""), 0.0);

@@ -1,9 +1,12 @@
 //! `felixctl bench`: latency, fan-out, ingest, caches, counters and groups, measured the same way every time.
 //!
-//! Rules every measurement here keeps: only what arrived counts; what is in flight is bounded, so
-//! that a queue is never mistaken for throughput; nothing is recorded during the warm-up; a late
-//! start that the system caused is part of the latency (no coordinated omission); and a figure is
-//! printed together with the machine it was measured on.
+//! Every benchmark follows these rules:
+//!
+//! * Only records that arrived are counted.
+//! * The work in flight is bounded, so queueing cannot inflate the throughput.
+//! * Nothing is recorded during the warm-up.
+//! * If the system delays a request's start, the delay counts as latency (no coordinated omission).
+//! * Each result is printed with the machine that it was measured on.
 
 mod cache;
 mod closed;
@@ -33,16 +36,15 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::settings::Settings;
 
-/// Nothing arriving for this long while something is in flight ends a measurement: records were
-/// lost, and waiting would only hide it.
+/// A benchmark fails if records are in flight and none arrives for this long, because they must have been lost.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Smallest payload: two numbers travel in it.
+/// The smallest payload. It must hold two `u64`s.
 const PAYLOAD_BYTES_MIN: u64 = 16;
 
-/// Carries out one measurement and prints it.
+/// Runs one benchmark and prints its report.
 ///
 /// # Errors
-/// When there is nobody to measure, or records were lost.
+/// Fails if the broker cannot be reached, or if records were lost.
 pub fn run(app: &App, args: &cli::Bench) -> Result<(), Failure> {
     let common = match &args.command {
         BenchCommand::Latency(args) => &args.common,
@@ -75,8 +77,7 @@ pub fn run(app: &App, args: &cli::Bench) -> Result<(), Failure> {
     Ok(app.output.report(&report)?)
 }
 
-/// A runtime of the measurement's own, so that its threads are as many as were asked for and
-/// nothing else runs on them.
+/// Builds a separate runtime, so that the benchmark has exactly the requested threads to itself.
 fn runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
@@ -116,7 +117,7 @@ fn check(common: &Common) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A client for measuring, with this many connections.
+/// Connects a client with `connections` connections.
 async fn connect(app: &App, settings: &Settings, connections: usize) -> Result<Client, Failure> {
     let builder = crate::commands::client_builder(app, settings)
         .await?
@@ -136,7 +137,7 @@ impl Clients {
         Ok(Self(clients))
     }
 
-    /// Makes a handle for each of `count` workers, on the clients in turn.
+    /// Creates a handle for each of `count` workers, spread round-robin over the clients.
     fn spread<T, E>(
         &self,
         count: usize,
@@ -154,11 +155,11 @@ impl Clients {
     }
 }
 
-/// What is said when records that were acknowledged did not arrive.
+/// The error for acknowledged records that never arrived.
 fn lost(received: u64, expected: u64) -> Failure {
     Failure::failed(format!(
         "nothing arrived for {} s: {received} of {expected} records were received",
         SILENCE_MAX.as_secs()
     ))
-    .with_hint("an in-memory stream drops what a subscriber cannot take; --durable loses nothing")
+    .with_hint("an in-memory stream drops records when a subscriber is too slow; try --durable")
 }

@@ -1,11 +1,11 @@
-//! How a measurement reads: batches as they came, nothing unpacked that need not be.
+//! Reads a benchmark's subscription in whole batches, to decode as little as possible.
 
 use bytes::Bytes;
 use felix_client::{Client, Subscription};
 
 use crate::exit::Failure;
 
-/// What came in one frame.
+/// A summary of one received batch.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) records: u64,
@@ -13,7 +13,7 @@ pub(super) struct Chunk {
     pub(super) last: Bytes,
 }
 
-/// Subscribes to what is published from now on.
+/// Subscribes to new records only.
 pub(super) async fn open(client: &Client, stream: &str) -> Result<Subscription, Failure> {
     Ok(client.subscribe(stream).await?)
 }
@@ -28,7 +28,7 @@ pub(super) async fn next(subscription: &mut Subscription) -> Result<Chunk, Failu
         };
         let mut records = 0;
         let mut last = Bytes::new();
-        // Every record is looked at, as a program would, but only the newest is kept.
+        // Visit every record, as an application would, but keep only the newest.
         for payload in batch.payloads() {
             records += 1;
             last = payload;

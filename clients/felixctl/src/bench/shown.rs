@@ -7,7 +7,7 @@ use super::{Machine, Percentiles};
 use crate::output::Field;
 use crate::parse::show_size;
 
-/// A field with two digits at most, however exact the number is.
+/// A number rounded to one decimal place.
 pub(super) const fn rounded(name: &'static str) -> Field {
     Field::shown(name, |value| {
         value
@@ -16,7 +16,7 @@ pub(super) const fn rounded(name: &'static str) -> Field {
     })
 }
 
-/// A large number with its thousands set apart.
+/// A large number with spaces between its thousands.
 pub(super) const fn thousands(name: &'static str) -> Field {
     Field::shown(name, |value| {
         let Some(number) = value.as_f64() else {
@@ -56,7 +56,7 @@ pub(super) fn put_percentiles(report: &mut Value, prefix: &str, percentiles: &Pe
     }
 }
 
-/// Puts the percentiles into a report that has no others.
+/// Adds the percentiles to a report without a prefix.
 pub(super) fn put_all(report: &mut Value, percentiles: &Percentiles) {
     if let Some(report) = report.as_object_mut() {
         report.extend(to_map(percentiles));

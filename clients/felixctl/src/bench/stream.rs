@@ -1,4 +1,4 @@
-//! The stream or cache a measurement runs on: its own, made before and removed after, unless a stream is named.
+//! Creates a temporary stream or cache for a benchmark and deletes it afterwards, unless the user named a stream.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use crate::commands::{App, Collection};
 use crate::exit::Failure;
 use crate::settings::Settings;
 
-/// How a stream for measuring is set up.
+/// The settings of a temporary stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kind<'a> {
     pub(super) durable: bool,
@@ -19,12 +19,12 @@ pub(super) struct Kind<'a> {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) name: String,
-    /// How to remove it, when it is ours.
+    /// The API that deletes it, if the benchmark created it.
     own: Option<Collection>,
 }
 
 impl Stream {
-    /// Takes the stream that was named, or makes one.
+    /// Uses the stream that the user named, or creates a temporary one.
     pub(super) async fn open(
         app: &App,
         settings: &Settings,
@@ -40,7 +40,7 @@ impl Stream {
         Self::make(app, settings, "stream", |name| spec(name, kind)).await
     }
 
-    /// Makes a cache of one shard on disk.
+    /// Creates a durable cache with one shard.
     pub(super) async fn cache(app: &App, settings: &Settings) -> Result<Self, Failure> {
         let spec = |name: &str| json!({"cache": name, "shards": 1, "sync": "periodic"});
         Self::make(app, settings, "cache", spec).await
@@ -62,7 +62,8 @@ impl Stream {
         })
     }
 
-    /// Removes it if it is ours. A failure is only worth a word: the figures are there.
+    /// Deletes the stream or cache if the benchmark created it. A failure only warns, because the results are still
+    /// valid.
     pub(super) async fn close(self) {
         if let Some(all) = self.own
             && let Err(failure) = all.delete(&self.name).await

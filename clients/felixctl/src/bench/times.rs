@@ -1,13 +1,13 @@
-//! Latencies: recorded in nanoseconds, shown in microseconds at the percentiles that matter.
+//! Records latencies in nanoseconds, and reports their percentiles in microseconds.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longer than this is recorded as this: a minute of silence is an outage, not a latency.
+/// Latencies are capped at one minute, because anything longer is an outage.
 const LONGEST: Duration = Duration::from_secs(60);
-/// Significant digits kept: values are right to one part in a thousand.
+/// The significant digits to keep. Values are accurate to one part in a thousand.
 const DIGITS: u8 = 3;
 
 /// A growing set of latencies. Recording allocates nothing.
@@ -19,17 +19,17 @@ pub struct Times {
 /// Percentiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Percentiles {
-    /// How many were measured.
+    /// The number of samples.
     pub count: u64,
     /// Smallest.
     pub min_us: f64,
     /// Median.
     pub p50_us: f64,
-    /// 90 of 100 are not above.
+    /// The 90th percentile.
     pub p90_us: f64,
-    /// 99 of 100 are not above.
+    /// The 99th percentile.
     pub p99_us: f64,
-    /// 999 of 1000 are not above.
+    /// The 99.9th percentile.
     pub p999_us: f64,
     /// Largest.
     pub max_us: f64,
@@ -60,9 +60,9 @@ impl Times {
         self.histogram.saturating_record(nanos.max(1));
     }
 
-    /// Adds all of another set.
+    /// Adds all latencies of another set.
     pub fn merge(&mut self, other: &Self) {
-        // Both have the same bounds, so nothing can be out of them.
+        // This cannot fail, because both histograms have the same bounds.
         let _ = self.histogram.add(&other.histogram);
     }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_zero_and_an_outage_is_a_minute() {
+    fn an_empty_set_reports_zero_and_latencies_are_capped_at_a_minute() {
         let mut times = Times::new();
         assert_eq!(times.percentiles(), Percentiles::default());
         times.record(Duration::from_secs(3_600));

@@ -1,4 +1,4 @@
-//! A watch that begins with every current value: how long until it has them all, and until the first change.
+//! Measures how long a retained watch takes to receive all current values, and then the first change.
 
 use std::time::Instant;
 
@@ -58,7 +58,7 @@ async fn measure(
             }
             other => {
                 return Err(Failure::failed(format!(
-                    "{held} of {} values came, and then {other:?}",
+                    "the watch delivered {held} of {} values, then an unexpected {other:?}",
                     args.keys
                 )));
             }

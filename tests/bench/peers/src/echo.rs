@@ -1,5 +1,5 @@
-//! Measures what the transport alone allows: an echo of 256-byte messages over QUIC or over TLS on TCP, between two
-//! threads on loopback. Prints one JSON object.
+//! Measures the transport alone, by echoing 256-byte messages over QUIC or over TLS on TCP, between two threads on
+//! loopback. Prints one JSON object.
 //!
 //! ```text
 //! echo quic|tls CERTIFICATE KEY IN_FLIGHT SECONDS

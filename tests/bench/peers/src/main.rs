@@ -1,5 +1,5 @@
-//! Loads a NATS server through async-nats over TLS, in the shapes of `felixctl bench`: one client thread, bounded
-//! windows, deliveries counted when they are received. Prints one JSON object.
+//! Benchmarks a NATS server through async-nats over TLS, with the same workloads as `felixctl bench`. It uses one
+//! client thread and bounded windows, and counts deliveries on receipt. Prints one JSON object.
 //!
 //! ```text
 //! bench-peers fanout    URL CA FANOUT PAYLOAD_BYTES SECONDS
@@ -22,7 +22,7 @@ use tokio::task::LocalSet;
 
 type Failed = Box<dyn Error + Send + Sync>;
 
-/// Records in a batch, and the windows, of the fan-out shape.
+/// Records per batch in the fan-out workload.
 const BATCH: u64 = 64;
 
 fn main() -> Result<(), Failed> {
@@ -45,7 +45,7 @@ fn main() -> Result<(), Failed> {
             "latency" => latency(load).await,
             "jetstream" => jetstream(load).await,
             "pull" => pull(load).await,
-            other => Err(format!("{other} is no shape").into()),
+            other => Err(format!("unknown workload {other}").into()),
         }
     })?;
     println!("{result}");
@@ -72,7 +72,7 @@ impl Load {
     }
 }
 
-/// What the subscribers received, and how the publisher hears of it.
+/// The subscribers' counts, and a signal that wakes the publisher when they change.
 struct Received {
     counts: Vec<Cell<u64>>,
     total: Cell<u64>,
@@ -213,13 +213,13 @@ async fn create_stream(
     Ok(context.get_or_create_stream(config).await?)
 }
 
-/// Messages published for each second of the measurement before it begins.
+/// The messages to publish in advance for each second of the measurement.
 const PULLED_PER_SECOND: u64 = 100_000;
 
 /// Messages a worker asks for at a time.
 const PULL: usize = 32;
 
-/// Workers that pull and acknowledge what was published before. An acknowledgement of this peer is not answered.
+/// Measures workers that pull and acknowledge pre-published messages. NATS does not answer these acknowledgements.
 async fn pull(load: Load) -> Result<serde_json::Value, Failed> {
     use async_nats::jetstream::consumer::pull::Config;
     let context = async_nats::jetstream::new(load.connect().await?);
