@@ -28,6 +28,7 @@ const FIELDS: &[Field] = &[
     Field::plain("seconds"),
     Field::plain("clients"),
     Field::plain("connections"),
+    Field::plain("replication"),
     shown::thousands("keys"),
     shown::bytes("payload_bytes"),
     Field::plain("threads"),
@@ -47,7 +48,7 @@ pub(super) async fn run(
             "--clients, --connections and --keys must be at least 1",
         ));
     }
-    let held = Stream::cache(app, settings).await?;
+    let held = Stream::cache(app, settings, args.replication).await?;
     let measured = measure(app, settings, args, &held.name).await;
     held.close().await;
     measured
@@ -92,6 +93,7 @@ async fn measure(
         "seconds": measured.seconds,
         "clients": args.clients,
         "connections": args.connections,
+        "replication": args.replication,
         "keys": args.keys,
         "payload_bytes": args.common.payload_bytes,
         "threads": args.common.threads,

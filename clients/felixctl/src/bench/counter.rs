@@ -42,7 +42,7 @@ pub(super) async fn run(
             "--clients, --connections, --in-flight and --keys must be at least 1",
         ));
     }
-    let held = Stream::cache(app, settings).await?;
+    let held = Stream::cache(app, settings, 1).await?;
     let measured = measure(app, settings, args, &held.name).await;
     held.close().await;
     measured

@@ -41,8 +41,21 @@ impl Stream {
     }
 
     /// Creates a durable cache with one shard.
-    pub(super) async fn cache(app: &App, settings: &Settings) -> Result<Self, Failure> {
-        let spec = |name: &str| json!({"cache": name, "shards": 1, "sync": "periodic"});
+    pub(super) async fn cache(
+        app: &App,
+        settings: &Settings,
+        copies: u32,
+    ) -> Result<Self, Failure> {
+        let consistency = if copies > 1 { "Quorum" } else { "Leader" };
+        let spec = |name: &str| {
+            json!({
+                "cache": name,
+                "shards": 1,
+                "sync": "periodic",
+                "replication_factor": copies,
+                "consistency": consistency,
+            })
+        };
         Self::make(app, settings, "cache", spec).await
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn run(
     settings: &Settings,
     args: &WatchBench,
 ) -> Result<Report, Failure> {
-    let held = Stream::cache(app, settings).await?;
+    let held = Stream::cache(app, settings, 1).await?;
     let measured = measure(app, settings, args, &held.name).await;
     held.close().await;
     measured

@@ -149,6 +149,9 @@ pub struct CacheBench {
     /// Number of keys; each call picks one at random
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     pub keys: u64,
+    /// Copies of the cache; with more than one, answers wait for a majority
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub replication: u32,
 }
 
 /// Additions per second to the counters of a durable cache.
