@@ -29,7 +29,6 @@ mod ballast;
 mod follow;
 mod metered;
 mod open;
-mod pending_sync;
 mod pool;
 mod queue;
 mod queued_log;
@@ -37,7 +36,6 @@ mod retain;
 mod room;
 
 pub use metered::disk_with_ballast;
-pub use pending_sync::PendingSync;
 use pool::Pool;
 use queued_log::QueuedLog;
 pub use room::Room;
@@ -76,11 +74,11 @@ pub enum WriteFailure {
     Poisoned,
 }
 
-/// Receives a log's write progress. Journal threads and [`PendingSync::run`] call it, one call at a time for each log.
+/// Receives a log's write progress. Journal threads call it, one call at a time for each log.
 /// The methods must not block, and the only method of the log's handle that they may call is [`LogHandle::write`].
 pub trait Completions: Send + Sync + 'static {
-    /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode, `flushed`
-    /// follows. A journal thread syncs between the two calls.
+    /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode, the sync and
+    /// `flushed` follow.
     fn written(&self, end: Offset);
 
     /// Everything below `end` (exclusive) survives power loss.

@@ -9,8 +9,8 @@ use crate::common::{batch, batch_at, expected, values};
 use bytes::Bytes;
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{
-    Completions, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, PendingSync,
-    RetentionPolicy, SimDisk, SyncFailed, SyncMode, WriteFailure,
+    Completions, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, RetentionPolicy,
+    SimDisk, SyncFailed, SyncMode, WriteFailure,
 };
 use felix_model::{Offset, TimeMs};
 
@@ -158,70 +158,6 @@ fn on_commit_reports_flushed_after_written_and_survives_a_power_cut() {
     drop((handle, journal));
     let (log, _) = Log::open(Arc::new(disk), Path::new("/a"), LogOptions::default()).unwrap();
     assert_eq!(values(&log.reader(), Offset(0)), expected(0..3));
-}
-
-/// Writes one batch at a time until the journal leaves a sync to the caller. Returns it with that batch's end.
-fn pending_sync(handle: &LogHandle, events: &Events) -> (PendingSync, u64) {
-    let mut end = handle.reader().end().0;
-    loop {
-        end += 1;
-        if let Some(pending) = handle.offer_write(batch(end - 1, 1), Offset(end)) {
-            return (pending, end);
-        }
-        events.wait(|event| *event == Event::Flushed(end));
-    }
-}
-
-#[test]
-fn a_sync_on_the_callers_thread_reports_nothing_before_it_is_durable() {
-    let disk = SimDisk::new(1);
-    let journal = start(&disk);
-    let (handle, events) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
-    let (pending, end) = pending_sync(&handle, &events);
-    let gate = Arc::new(Gate::default());
-    gate.close_for(&disk, CallKind::Sync, "/a");
-    let caller = std::thread::spawn(|| pending.run());
-    gate.wait_for(1);
-    let during = events.all();
-    // The journal's threads take over what arrives meanwhile.
-    write(&handle, end..end + 2);
-    gate.open();
-    caller.join().unwrap();
-    assert_eq!(during.last(), Some(&Event::Flushed(end - 1)));
-    events.wait(|event| *event == Event::Flushed(end + 2));
-    disk.power_cut(5);
-    drop((handle, journal));
-    let (log, _) = Log::open(Arc::new(disk), Path::new("/a"), LogOptions::default()).unwrap();
-    assert_eq!(values(&log.reader(), Offset(0)), expected(0..end + 2));
-}
-
-#[test]
-fn the_journal_does_a_sync_that_the_caller_drops() {
-    let disk = SimDisk::new(1);
-    let journal = start(&disk);
-    let (handle, events) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
-    let (pending, end) = pending_sync(&handle, &events);
-    drop(pending);
-    events.wait(|event| *event == Event::Flushed(end));
-    assert_eq!(values(&handle.reader(), Offset(0)), expected(0..end));
-}
-
-#[test]
-fn a_sync_that_fails_on_the_callers_thread_is_not_reported_as_flushed() {
-    let disk = SimDisk::new(1);
-    let journal = start(&disk);
-    let (handle, events) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
-    let (pending, end) = pending_sync(&handle, &events);
-    let gate = Arc::new(Gate::default());
-    gate.close_for(&disk, CallKind::Sync, "/a");
-    let caller = std::thread::spawn(|| pending.run());
-    gate.wait_for(1);
-    disk.fail(disk.calls(), Fault::Io);
-    gate.open();
-    caller.join().unwrap();
-    let failed = Event::Failed(end - 1, WriteFailure::Poisoned);
-    assert_eq!(events.all().last(), Some(&failed));
-    assert!(!events.all().contains(&Event::Flushed(end)));
 }
 
 #[test]

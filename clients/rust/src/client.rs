@@ -127,7 +127,7 @@ impl Client {
     /// The full name of a stream or cache for a call. An invalid name gives `not_found`.
     pub(crate) fn named(&self, name: &str) -> Result<Names, CallFailed> {
         self.target(name).map_err(|why| {
-            let failure = Failure::new(Code::NotFound, format!("no such stream: {why}"));
+            let failure = Failure::new(Code::NotFound, format!("no such stream or cache: {why}"));
             CallFailed::Refused(failure.with_retry(felix_wire::Retry::Fatal).into())
         })
     }

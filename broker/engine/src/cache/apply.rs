@@ -32,9 +32,6 @@ impl CacheShard {
     }
 
     fn committed(&mut self, flight: Flight, effects: &mut Vec<CacheEffect>) {
-        if flight.records.len() > 1 {
-            self.prefetch_records(&flight.records);
-        }
         for (offset, record) in (flight.base.0..).map(Offset).zip(flight.records) {
             self.overlay.settle(offset, &record);
             self.apply(offset, record);
@@ -42,21 +39,6 @@ impl CacheShard {
         for (ticket, outcome) in flight.answers {
             effects.push(CacheEffect::Answer { ticket, outcome });
         }
-    }
-
-    /// A batch is often applied on another core than the one that decided it.
-    fn prefetch_records(&self, records: &[Staged]) {
-        let (mut entries, mut counters) = (Vec::new(), Vec::new());
-        for record in records {
-            if let Staged::Put { key, .. } = record {
-                entries.push(&**key);
-            } else if let Staged::Add { key, .. } = record {
-                counters.push(&**key);
-            }
-        }
-        self.values
-            .prefetch(self.index.prefetch(entries.into_iter()));
-        self.sums.prefetch(counters.into_iter());
     }
 
     fn apply(&mut self, offset: Offset, record: Staged) {

@@ -12,7 +12,7 @@ use super::JournalOptions;
 use super::metered::MeteredDisk;
 use super::open::OpenDirs;
 use super::queue::{Agenda, Queue, Worker};
-use super::queued_log::{QueuedLog, Thread};
+use super::queued_log::QueuedLog;
 use super::room::Room;
 use crate::disk::{Disk, DiskError};
 use crate::limits;
@@ -127,7 +127,7 @@ impl Pool {
     fn write_until_stopped(self: &Arc<Self>) {
         let mut worker = Worker::default();
         while let Some(queued_log) = self.writes.pop(&mut worker) {
-            while queued_log.turn(self, Thread::Journal) {
+            while queued_log.turn(self) {
                 // Keep writing this log unless another is waiting.
                 if !self.writes.is_empty() {
                     self.writes.push(queued_log);

@@ -27,21 +27,11 @@ pub(super) struct QueuedLog {
     pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
     rest_planned: AtomicBool,
-    /// Whether the last write was a single batch that was synced quickly.
-    was_quick_sync: AtomicBool,
     /// Whether the log is closed. A thread that works on the log's files without holding `writer` holds this for
     /// reading. That keeps it from touching a closed log, whose directory may have been reopened.
     closed: RwLock<bool>,
     /// The exclusive claim on the log's directory, held until the log is closed.
     claim: Mutex<Option<Claim>>,
-}
-
-/// The kind of thread that writes a group of batches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Thread {
-    Journal,
-    /// The caller's own thread. A task that the completions wake may be bound to it, so they run only after the sync.
-    Caller,
 }
 
 #[derive(Default)]
@@ -107,7 +97,6 @@ impl QueuedLog {
             sync,
             flush_planned: AtomicBool::new(false),
             rest_planned: AtomicBool::new(false),
-            was_quick_sync: AtomicBool::new(false),
             closed: RwLock::new(false),
             claim: Mutex::new(Some(claim)),
         }
@@ -128,17 +117,12 @@ impl QueuedLog {
         WriterGuard(self.writer())
     }
 
-    /// Whether the next write will likely be one short sync of files that are open.
-    pub(super) fn suits_caller(&self) -> bool {
-        self.was_quick_sync.load(Ordering::Relaxed) && self.rest_planned.load(Ordering::Relaxed)
-    }
-
     /// Writes one group, and returns whether more is queued.
-    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>, thread: Thread) -> bool {
+    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>) -> bool {
         let mut writer = self.writer();
         let group = self.take();
         if !group.is_empty() {
-            self.write(&mut writer, group, pool, thread);
+            self.write(&mut writer, group, pool);
         }
         drop(writer);
         let mut inbox = self.inbox();
@@ -162,13 +146,7 @@ impl QueuedLog {
         inbox.batches.drain(..fitting).collect()
     }
 
-    fn write(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        group: Vec<Bytes>,
-        pool: &Arc<Pool>,
-        thread: Thread,
-    ) {
+    fn write(self: &Arc<Self>, writer: &mut Writer, group: Vec<Bytes>, pool: &Arc<Pool>) {
         let mut group = writer.without_stale(group);
         if group.is_empty() {
             return;
@@ -187,18 +165,14 @@ impl QueuedLog {
         drop(space);
         let end = writer.log.end();
         writer.last_write = Instant::now();
-        let has_written = end > before && !writer.log.is_poisoned();
-        let synced = (thread == Thread::Caller && has_written).then(|| writer.log.sync_records());
-        if has_written {
+        if end > before && !writer.log.is_poisoned() {
             writer.completions.written(end);
         }
         if let Err(failed) = result {
             writer.append_failed(&failed);
         }
         if self.sync == SyncMode::OnCommit && end > before {
-            let result = synced.unwrap_or_else(|| writer.log.sync_records());
-            let is_quick = group.len() == 1 && writer.last_write.elapsed() < QUICK_SYNC;
-            self.was_quick_sync.store(is_quick, Ordering::Relaxed);
+            let result = writer.log.sync_records();
             writer.report_flush(&result);
         }
         self.plan_chores(writer, pool);
@@ -394,7 +368,7 @@ impl QueuedLog {
             if group.is_empty() {
                 return;
             }
-            self.write(writer, group, pool, Thread::Journal);
+            self.write(writer, group, pool);
         }
     }
 
@@ -424,9 +398,6 @@ impl QueuedLog {
         self.writer.lock()
     }
 }
-
-/// If a sync takes longer than this, saving two wake-ups no longer matters, so a journal thread does the next one.
-const QUICK_SYNC: Duration = Duration::from_millis(1);
 
 const IDLE: Duration = Duration::from_millis(limits::IDLE_CLOSE_MS);
 

@@ -28,7 +28,6 @@ use super::losses::Losses;
 pub(crate) use super::open_failed::RecoveryError;
 use super::single_copies::SingleCopies;
 use super::space::SpaceGate;
-use super::spare_worker::SpareWorker;
 use crate::metrics::Metrics;
 
 /// Bytes read at a time while a log is replayed.
@@ -48,7 +47,6 @@ pub(crate) struct Store {
     pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
-    spare_worker: SpareWorker,
     metrics: Arc<Metrics>,
 }
 
@@ -145,7 +143,6 @@ impl Store {
             root: root.to_owned(),
             cluster: OnceLock::new(),
             corrupt: Mutex::default(),
-            spare_worker: SpareWorker::default(),
             metrics,
         })
     }
@@ -163,7 +160,6 @@ impl Store {
             confirmations: super::tracker(),
             failed: AtomicBool::new(false),
             on_failure: Box::new(on_failure),
-            spare_worker: self.spare_worker.clone(),
             metrics: Arc::clone(&self.metrics),
         });
 
@@ -296,11 +292,7 @@ impl Log {
                 quorum.wrote(end);
                 leader.write(batch, end);
             }
-            _ => {
-                if let Some(pending) = self.handle.offer_write(batch, end) {
-                    self.progress.spare_worker.try_run(|| pending.run());
-                }
-            }
+            _ => self.handle.write(batch, end),
         }
     }
 
@@ -432,7 +424,6 @@ struct Progress {
     confirmations: TaskTracker,
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
-    spare_worker: SpareWorker,
     on_failure: Box<dyn Fn() + Send + Sync>,
     metrics: Arc<Metrics>,
 }

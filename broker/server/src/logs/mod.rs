@@ -25,7 +25,6 @@ pub(crate) mod registry;
 pub(crate) mod report;
 mod single_copies;
 mod space;
-mod spare_worker;
 pub(crate) mod spec;
 mod stalled;
 pub(crate) mod standby;
