@@ -119,26 +119,28 @@ impl Values {
     }
 
     /// Stores a copy of a value, and evicts others to stay within the budget.
+    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn insert(&mut self, offset: Offset, key: Key, value: Bytes) {
         if self.admits(&key, value.len()) {
-            self.place(offset, key, value, false);
+            self.place(offset, key, &value, false);
             self.shrink();
         }
     }
 
     /// Stores a value even if it exceeds the budget, and marks it as recently used. The caller evicts with
     /// [`Values::pop`].
+    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn hold(&mut self, offset: Offset, key: Key, value: Bytes) {
-        self.place(offset, key, value, true);
+        self.place(offset, key, &value, true);
     }
 
-    fn place(&mut self, offset: Offset, key: Key, value: Bytes, asked_for: bool) {
+    fn place(&mut self, offset: Offset, key: Key, value: &[u8], asked_for: bool) {
         self.remove(offset);
         self.used += Self::cost(&key, value.len());
         let held = Some(Slot {
             offset,
             key,
-            value: Arc::from(&*value),
+            value: Arc::from(value),
             asked_for,
         });
         let slot = match self.free.pop() {
