@@ -128,6 +128,46 @@ impl Session {
         match message {
             Message::Subscribe { wanted } => self.subscribe(wanted, now).map(Some),
             Message::SubscribeMany { .. } => Ok(None),
+            Message::CacheWatch { cache: alias } => {
+                let cache = self.cache(&alias, "watch", |rights| &rights.watch);
+                let cache = cache.map_err(|fault| tell(fault.cache(&alias)))?;
+                self.begin(now, Fault::new(Code::WatchFailed, "").cache(&alias))?;
+                Ok(Some(Effect::Watch(cache)))
+            }
+            Message::Throttle { bits_per_second } => self.throttle(bits_per_second),
+            Message::Refresh { token } => {
+                self.needs(Feature::Refresh, "refresh", None)?;
+                if self.refreshing {
+                    let message = "a newer sign-in is already being checked";
+                    return Err(tell(Fault::bad_request(message)));
+                }
+                self.begin(now, Fault::new(Code::Unavailable, ""))?;
+                self.refreshing = true;
+                Ok(Some(Effect::Refresh(token)))
+            }
+            Message::SignOut => {
+                self.needs(Feature::Refresh, "sign_out", None)?;
+                Ok(Some(Effect::SignOut))
+            }
+            Message::Publish(_)
+            | Message::CounterAdd { .. }
+            | Message::CachePut { .. }
+            | Message::CacheDelete { .. }
+            | Message::CachePutIf { .. }
+            | Message::CacheDeleteIf { .. } => self.queue_write(message, now, people),
+            Message::CacheGet { .. }
+            | Message::StateGet { .. }
+            | Message::Read { .. }
+            | Message::OffsetForTime { .. } => self.start_read(message),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`dispatch` sends no other message here"
+    )]
+    fn queue_write(&mut self, message: Message, now: Duration, people: &People) -> Outcome {
+        match message {
             Message::Publish(publish) => self.publish(publish, now, people),
             Message::CounterAdd {
                 counter,
@@ -214,6 +254,16 @@ impl Session {
                 });
                 Ok(None)
             }
+            _ => Ok(None),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`dispatch` sends no other message here"
+    )]
+    fn start_read(&mut self, message: Message) -> Outcome {
+        match message {
             Message::CacheGet {
                 cache: alias,
                 key,
@@ -223,12 +273,6 @@ impl Session {
                 let cache = cache.and_then(|cache| plain_key(&key).map(|()| cache));
                 let cache = cache.map_err(|fault| tell(fault.cache(&alias).id(Some(id))))?;
                 self.ask(Ask::CacheGet { cache, key, id })
-            }
-            Message::CacheWatch { cache: alias } => {
-                let cache = self.cache(&alias, "watch", |rights| &rights.watch);
-                let cache = cache.map_err(|fault| tell(fault.cache(&alias)))?;
-                self.begin(now, Fault::new(Code::WatchFailed, "").cache(&alias))?;
-                Ok(Some(Effect::Watch(cache)))
             }
             Message::StateGet {
                 stream,
@@ -298,21 +342,7 @@ impl Session {
                     id,
                 )
             }
-            Message::Throttle { bits_per_second } => self.throttle(bits_per_second),
-            Message::Refresh { token } => {
-                self.needs(Feature::Refresh, "refresh", None)?;
-                if self.refreshing {
-                    let message = "a newer sign-in is already being checked";
-                    return Err(tell(Fault::bad_request(message)));
-                }
-                self.begin(now, Fault::new(Code::Unavailable, ""))?;
-                self.refreshing = true;
-                Ok(Some(Effect::Refresh(token)))
-            }
-            Message::SignOut => {
-                self.needs(Feature::Refresh, "sign_out", None)?;
-                Ok(Some(Effect::SignOut))
-            }
+            _ => Ok(None),
         }
     }
 

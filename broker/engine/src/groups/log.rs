@@ -34,23 +34,22 @@
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
 
-use std::sync::Arc;
-use std::time::Duration;
+mod batches;
+mod fields;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::sync::Arc;
+
+use bytes::Bytes;
 use felix_model::batch::BuildRefused;
 use felix_model::{
     BatchBuilder, BatchOptions, Generation, Offset, Record, Records, RetryPolicy, TimeMs, patch,
 };
 
-use super::io::Effect;
+pub(super) use self::batches::GroupLogWriter;
+use self::fields::VERSION;
+pub(super) use self::fields::{Fields, Writer};
 use super::ranges::Run;
 use super::{Cron, Retained, ShardSettings};
-
-const VERSION: u8 = 1;
-
-/// A batch is closed at this size, so that it stays well below the batch size limit even with a large last record.
-const BATCH_BYTES: usize = 1 << 20;
 
 /// A stored change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,141 +154,6 @@ pub enum GroupLogRefused {
     /// Its batch cannot be read.
     #[error("a batch of the group log cannot be read: {0}")]
     Batch(#[from] felix_model::BatchRefused),
-}
-
-/// Collects records for the group log into batches.
-#[derive(Debug)]
-pub(super) struct GroupLogWriter {
-    generation: Generation,
-    builder: Option<BatchBuilder>,
-    /// The offset of the first record in the builder.
-    base: u64,
-    /// The offset the next record gets.
-    next: u64,
-}
-
-impl GroupLogWriter {
-    pub(super) fn new(end: Offset, generation: Generation) -> Self {
-        Self {
-            generation,
-            builder: None,
-            base: end.0,
-            next: end.0,
-        }
-    }
-
-    /// The end of what was pushed, exclusive.
-    pub(super) fn end(&self) -> u64 {
-        self.next
-    }
-
-    pub(super) fn push_change(
-        &mut self,
-        now: TimeMs,
-        key: &[u8],
-        change: &Change,
-        effects: &mut Vec<Effect>,
-    ) -> u64 {
-        let mut value = Writer::new();
-        change.encode(&mut value);
-        self.push(now, Some(key), &value.0, effects)
-    }
-
-    pub(super) fn push_planned(
-        &mut self,
-        now: TimeMs,
-        key: &[u8],
-        planned: &Planned,
-        effects: &mut Vec<Effect>,
-    ) -> u64 {
-        let mut value = Writer::new();
-        planned.encode(&mut value);
-        self.push(now, Some(key), &value.0, effects)
-    }
-
-    /// Writes a record that is about the shard.
-    pub(super) fn push_shard(&mut self, now: TimeMs, value: &Writer, effects: &mut Vec<Effect>) {
-        self.push(now, None, &value.0, effects);
-    }
-
-    /// Writes a checkpoint as one batch, whatever its size, so that it is atomic.
-    pub(super) fn push_checkpoint(
-        &mut self,
-        now: TimeMs,
-        states: &[(Bytes, Writer)],
-        effects: &mut Vec<Effect>,
-    ) -> Result<u64, BuildRefused> {
-        self.finish(effects);
-        let mut builder = BatchBuilder::new(options());
-        let time = millis(now);
-        builder.push(time, None, Some(&Writer::of(kind::CHECKPOINT).0), &[])?;
-        for (key, state) in states {
-            builder.push(time, Some(key), Some(&state.0), &[])?;
-        }
-        let at = self.next;
-        self.next += u64::from(builder.records());
-        self.builder = Some(builder);
-        self.finish(effects);
-        Ok(at)
-    }
-
-    /// Adds a record and returns its offset. Every field is bounded, so the record always fits a batch.
-    fn push(
-        &mut self,
-        now: TimeMs,
-        key: Option<&[u8]>,
-        value: &[u8],
-        effects: &mut Vec<Effect>,
-    ) -> u64 {
-        let full = self
-            .builder
-            .as_ref()
-            .is_some_and(|builder| builder.bytes() + value.len() > BATCH_BYTES);
-        if full {
-            self.finish(effects);
-        }
-        let builder = self
-            .builder
-            .get_or_insert_with(|| BatchBuilder::new(options()));
-        let pushed = builder.push(millis(now), key, Some(value), &[]);
-        debug_assert!(
-            pushed.is_ok(),
-            "a group log record does not fit a batch: {pushed:?}"
-        );
-        let at = self.next;
-        self.next += u64::from(pushed.is_ok());
-        at
-    }
-
-    /// Pushes a write for the records added since the last call.
-    pub(super) fn finish(&mut self, effects: &mut Vec<Effect>) {
-        let Some(builder) = self.builder.take() else {
-            return;
-        };
-        let base = self.base;
-        self.base = self.next;
-        match builder.finish() {
-            Ok(mut batch) => {
-                patch(&mut batch, Offset(base), self.generation);
-                effects.push(Effect::Write {
-                    batch: batch.freeze(),
-                    end: Offset(self.next),
-                });
-            }
-            Err(error) => debug_assert!(false, "cannot build a group log batch: {error}"),
-        }
-    }
-}
-
-fn options() -> BatchOptions {
-    BatchOptions {
-        internal: true,
-        ..BatchOptions::default()
-    }
-}
-
-fn millis(now: TimeMs) -> i64 {
-    i64::try_from(now.0).unwrap_or(i64::MAX)
 }
 
 /// Encodes a record as a batch of its own, which preserves its key, headers and time.
@@ -568,161 +432,10 @@ impl Entry {
     }
 }
 
-/// Encodes the value of a group log record.
-#[derive(Clone, Debug)]
-pub(super) struct Writer(pub(super) BytesMut);
-
-impl Writer {
-    fn new() -> Self {
-        Self(BytesMut::with_capacity(64))
-    }
-
-    pub(super) fn of(kind: u8) -> Self {
-        let mut out = Self::new();
-        out.kind(kind);
-        out
-    }
-
-    fn kind(&mut self, kind: u8) {
-        self.0.put_u8(VERSION);
-        self.0.put_u8(kind);
-    }
-
-    fn kind_and_runs(&mut self, kind: u8, runs: &[Run]) {
-        self.kind(kind);
-        self.runs(runs.iter().copied(), runs.len());
-    }
-
-    pub(super) fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.0.put_u8((number & 0x7f) as u8 | 0x80);
-            number >>= 7;
-        }
-        self.0.put_u8(number as u8);
-    }
-
-    pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.0.put_slice(bytes);
-    }
-
-    pub(super) fn policy(&mut self, policy: Option<RetryPolicy>) {
-        self.number(policy.is_some().into());
-        if let Some(policy) = policy {
-            self.number(policy.attempts.into());
-            self.number(policy.backoff_ms());
-            self.number(policy.backoff_max_ms());
-            self.number(policy.multiplier.into());
-            self.number(policy.jitter_percent.into());
-        }
-    }
-
-    pub(super) fn number_pairs(&mut self, pairs: impl ExactSizeIterator<Item = (u64, u64)>) {
-        self.number(pairs.len() as u64);
-        for (first, second) in pairs {
-            self.number(first);
-            self.number(second);
-        }
-    }
-
-    /// Runs ascend and do not overlap.
-    pub(super) fn runs(&mut self, runs: impl Iterator<Item = Run>, count: usize) {
-        self.number(count as u64);
-        let mut end = 0;
-        for run in runs {
-            self.number(run.start.saturating_sub(end));
-            self.number(run.count);
-            end = run.start.saturating_add(run.count);
-        }
-    }
-}
-
-/// Decodes the value of a group log record. It never allocates for more than the input can hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fields(Bytes);
-
-impl Fields {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn byte(&mut self) -> Option<u8> {
-        let byte = *self.0.first()?;
-        let _ = self.0.split_to(1);
-        Some(byte)
-    }
-
-    pub(super) fn number(&mut self) -> Option<u64> {
-        let mut number = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f).checked_shl(shift)?;
-            if byte & 0x80 == 0 {
-                return Some(number);
-            }
-        }
-        None
-    }
-
-    pub(super) fn small(&mut self) -> Option<u32> {
-        self.number()?.try_into().ok()
-    }
-
-    pub(super) fn bytes(&mut self) -> Option<Bytes> {
-        let length = usize::try_from(self.number()?).ok()?;
-        (length <= self.0.len()).then(|| self.0.split_to(length))
-    }
-
-    pub(super) fn text(&mut self) -> Option<Arc<str>> {
-        let bytes = self.bytes()?;
-        std::str::from_utf8(&bytes).ok().map(Arc::from)
-    }
-
-    /// The outer `None` means that the field is malformed.
-    pub(super) fn policy(&mut self) -> Option<Option<RetryPolicy>> {
-        if self.number()? == 0 {
-            return Some(None);
-        }
-        let mut policy = RetryPolicy::default();
-        policy.attempts = self.small()?;
-        policy.backoff = Duration::from_millis(self.number()?);
-        policy.backoff_max = Duration::from_millis(self.number()?);
-        policy.multiplier = self.small()?;
-        policy.jitter_percent = self.small()?;
-        Some(Some(policy))
-    }
-
-    pub(super) fn runs(&mut self) -> Option<Vec<Run>> {
-        let mut end = 0_u64;
-        self.pairs(|fields| {
-            let start = end.checked_add(fields.number()?)?;
-            let count = fields.number()?;
-            end = start.checked_add(count)?;
-            Some(Run { start, count })
-        })
-    }
-
-    pub(super) fn number_pairs(&mut self) -> Option<Vec<(u64, u64)>> {
-        self.pairs(|fields| Some((fields.number()?, fields.number()?)))
-    }
-
-    pub(super) fn pairs<T>(
-        &mut self,
-        mut one: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Option<Vec<T>> {
-        let count = self.number()?;
-        // Each item takes at least two bytes, so the input's length caps the allocation for a false count.
-        let mut list = Vec::with_capacity(usize::try_from(count).ok()?.min(self.0.len() / 2));
-        for _ in 0..count {
-            list.push(one(self)?);
-        }
-        Some(list)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::groups::io::Effect;
 
     fn changes() -> Vec<Change> {
         let runs = vec![

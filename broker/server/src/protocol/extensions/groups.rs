@@ -132,12 +132,12 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
     caller.answer(Ok(Reply::ScheduleCancel(ScheduleCancelled { existed })));
 }
 
+/// Decodes a call that asks for records, and passes other calls on.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only group and schedule calls here"
+    reason = "the next function decodes the other calls"
 )]
 fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
-    let question = |shard, ask, form| Ok(Question { shard, ask, form });
     match ask {
         Wire::GroupPoll(poll) => {
             let ask = GroupRequest::Poll(Poll {
@@ -150,7 +150,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 bytes_max: poll.max_bytes as usize,
                 record_bytes_max: RECORD_BYTES_MAX,
             });
-            question(poll.shard, ask, Form::Polled)
+            Ok(question(poll.shard, ask, Form::Polled))
         }
         Wire::GroupClaim(claim) => {
             let poll = Poll {
@@ -164,32 +164,11 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 record_bytes_max: RECORD_BYTES_MAX,
             };
             let sequential = claim.sequential;
-            question(
+            Ok(question(
                 claim.shard,
                 GroupRequest::Claim { poll, sequential },
                 Form::Claimed,
-            )
-        }
-        Wire::GroupSettingsGet(get) => {
-            let (group, shards, reply) = (name(&get.group)?, spec.shards, Reply::GroupSettingsGet);
-            question(
-                get.shard,
-                GroupRequest::Settings { group },
-                Form::Settings { shards, reply },
-            )
-        }
-        Wire::GroupSettingsSet(set) => {
-            let (group, shards, reply) = (name(&set.group)?, spec.shards, Reply::GroupSettingsSet);
-            let settings = ShardSettings {
-                group: set.settings,
-                shard: set.shard,
-                shards,
-            };
-            question(
-                set.shard,
-                GroupRequest::SetSettings { group, settings },
-                Form::Settings { shards, reply },
-            )
+            ))
         }
         Wire::GroupWait(wait) => {
             let ask = GroupRequest::Wait(Poll {
@@ -202,13 +181,28 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 bytes_max: 0,
                 record_bytes_max: RECORD_BYTES_MAX,
             });
-            question(wait.shard, ask, Form::Waited)
+            Ok(question(wait.shard, ask, Form::Waited))
         }
+        other => read_settlement(state, spec, other),
+    }
+}
+
+/// Decodes a call that settles claims, and passes other calls on.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the next function decodes the other calls"
+)]
+fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+    match ask {
         Wire::GroupRelease(release) => {
             let consumer = release.consumer.as_ref();
             let settled = Settling::new(state, &release.group, &release.claims, consumer)?;
             let (ask, items) = settled.ask(Verb::Release);
-            question(release.shard, ask, Form::Settled(Settles::Release, items))
+            Ok(question(
+                release.shard,
+                ask,
+                Form::Settled(Settles::Release, items),
+            ))
         }
         Wire::GroupFail(fail) => {
             let (reason, delay_ms) = (fail.reason.as_str(), fail.delay_ms);
@@ -220,37 +214,33 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 items: vec![Item { offset, attempts }],
                 holder: Some(holder_of(state, fail.consumer.as_ref())?),
             });
-            question(fail.shard, ask, Form::Failed)
-        }
-        Wire::GroupPolicyGet(get) => {
-            let group = name(&get.group)?;
-            question(get.shard, GroupRequest::Policy { group }, Form::Policy)
-        }
-        Wire::GroupPolicySet(set) => {
-            let (group, policy) = (name(&set.group)?, set.policy);
-            question(
-                set.shard,
-                GroupRequest::SetPolicy { group, policy },
-                Form::PolicySet,
-            )
+            Ok(question(fail.shard, ask, Form::Failed))
         }
         Wire::GroupAck(ack) => {
             let settled = Settling::new(state, &ack.group, &ack.claims, ack.consumer.as_ref())?;
             let (ask, items) = settled.ask(Verb::Ack);
-            question(ack.shard, ask, Form::Settled(Settles::Ack, items))
+            Ok(question(ack.shard, ask, Form::Settled(Settles::Ack, items)))
         }
         Wire::GroupNack(nack) => {
             let settled = Settling::new(state, &nack.group, &nack.claims, nack.consumer.as_ref())?;
             let delay_ms = nack.delay_ms;
             let (ask, items) = settled.ask(Verb::Nack { delay_ms });
-            question(nack.shard, ask, Form::Settled(Settles::Nack, items))
+            Ok(question(
+                nack.shard,
+                ask,
+                Form::Settled(Settles::Nack, items),
+            ))
         }
         Wire::GroupExtend(extend) => {
             let consumer = extend.consumer.as_ref();
             let settled = Settling::new(state, &extend.group, &extend.claims, consumer)?;
             let ms = extend.extend_ms;
             let (ask, items) = settled.ask(Verb::Extend { ms });
-            question(extend.shard, ask, Form::Settled(Settles::Extend, items))
+            Ok(question(
+                extend.shard,
+                ask,
+                Form::Settled(Settles::Extend, items),
+            ))
         }
         Wire::GroupSetAside(aside) => {
             let consumer = aside.consumer.as_ref();
@@ -258,7 +248,59 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             let reason = aside.reason.as_str();
             let reason = (!reason.is_empty()).then(|| reason.into());
             let (ask, items) = settled.ask(Verb::Bury { reason });
-            question(aside.shard, ask, Form::Settled(Settles::SetAside, items))
+            Ok(question(
+                aside.shard,
+                ask,
+                Form::Settled(Settles::SetAside, items),
+            ))
+        }
+        other => read_management(spec, other),
+    }
+}
+
+/// Decodes a call that inspects or changes a group, and passes other calls on.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the next function decodes the other calls"
+)]
+fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+    match ask {
+        Wire::GroupSettingsGet(get) => {
+            let (group, shards, reply) = (name(&get.group)?, spec.shards, Reply::GroupSettingsGet);
+            Ok(question(
+                get.shard,
+                GroupRequest::Settings { group },
+                Form::Settings { shards, reply },
+            ))
+        }
+        Wire::GroupSettingsSet(set) => {
+            let (group, shards, reply) = (name(&set.group)?, spec.shards, Reply::GroupSettingsSet);
+            let settings = ShardSettings {
+                group: set.settings,
+                shard: set.shard,
+                shards,
+            };
+            Ok(question(
+                set.shard,
+                GroupRequest::SetSettings { group, settings },
+                Form::Settings { shards, reply },
+            ))
+        }
+        Wire::GroupPolicyGet(get) => {
+            let group = name(&get.group)?;
+            Ok(question(
+                get.shard,
+                GroupRequest::Policy { group },
+                Form::Policy,
+            ))
+        }
+        Wire::GroupPolicySet(set) => {
+            let (group, policy) = (name(&set.group)?, set.policy);
+            Ok(question(
+                set.shard,
+                GroupRequest::SetPolicy { group, policy },
+                Form::PolicySet,
+            ))
         }
         Wire::GroupDeadLetters(list) => {
             let ask = GroupRequest::Letters {
@@ -267,23 +309,23 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 limit: page(list.limit),
                 payloads: list.want_values,
             };
-            question(list.shard, ask, Form::Letters)
+            Ok(question(list.shard, ask, Form::Letters))
         }
         Wire::GroupRedrive(redrive) => {
             let (group, which) = (name(&redrive.group)?, which(redrive.offsets.as_ref()));
-            question(
+            Ok(question(
                 redrive.shard,
                 GroupRequest::Redrive { group, which },
                 Form::Moved(Moves::Redrive),
-            )
+            ))
         }
         Wire::GroupDiscard(discard) => {
             let (group, which) = (name(&discard.group)?, which(discard.offsets.as_ref()));
-            question(
+            Ok(question(
                 discard.shard,
                 GroupRequest::Discard { group, which },
                 Form::Moved(Moves::Discard),
-            )
+            ))
         }
         Wire::GroupSeek(seek) => {
             let (group, if_new) = (name(&seek.group)?, seek.if_new);
@@ -292,42 +334,63 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 Start::Latest => SeekTo::Latest,
                 Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
             };
-            question(
+            Ok(question(
                 seek.shard,
                 GroupRequest::Seek { group, to, if_new },
                 Form::Sought,
-            )
+            ))
         }
         Wire::GroupDescribe(describe) => {
             let group = name(&describe.group)?;
-            question(
+            Ok(question(
                 describe.shard,
                 GroupRequest::Describe { group },
                 Form::Described,
-            )
+            ))
         }
         Wire::GroupDelete(delete) => {
             let group = name(&delete.group)?;
-            question(delete.shard, GroupRequest::Delete { group }, Form::Deleted)
+            Ok(question(
+                delete.shard,
+                GroupRequest::Delete { group },
+                Form::Deleted,
+            ))
         }
         Wire::GroupList(list) => {
             let after = list.after.as_ref().map(name).transpose()?;
             let limit = page(list.limit);
-            question(
+            Ok(question(
                 list.shard,
                 GroupRequest::List { after, limit },
                 Form::Listed,
-            )
+            ))
         }
+        other => read_schedule(spec, other),
+    }
+}
+
+/// Decodes a call about schedules.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "dispatch sends only group and schedule calls here"
+)]
+fn read_schedule(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+    match ask {
         Wire::RecurringAdd(add) => recurring(spec, add),
-        Wire::RecurringList(list) => {
-            question(list.shard, GroupRequest::Recurrences, Form::Recurrences)
-        }
+        Wire::RecurringList(list) => Ok(question(
+            list.shard,
+            GroupRequest::Recurrences,
+            Form::Recurrences,
+        )),
         Wire::ScheduleAdd(add) => schedule(spec, &add),
         Wire::ScheduleCancel(cancel) => {
             let id = schedule_id(&cancel.id)?;
             let shard = cancel.shard.unwrap_or(0);
-            question(shard, GroupRequest::Cancel { id }, Form::Cancelled)
+            Ok(question(
+                shard,
+                GroupRequest::Cancel { id },
+                Form::Cancelled,
+            ))
         }
         Wire::ScheduleList(list) => {
             let (shard, after) = match &list.cursor {
@@ -340,10 +403,14 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 limit: page(list.limit),
                 records: list.want_values,
             };
-            question(shard, ask, Form::Schedules { shard, next })
+            Ok(question(shard, ask, Form::Schedules { shard, next }))
         }
         _ => Err(Failure::new(Code::Internal, "not a call on a group")),
     }
+}
+
+fn question(shard: u32, ask: GroupRequest, form: Form) -> Question {
+    Question { shard, ask, form }
 }
 
 /// The fields shared by the calls that settle claims.

@@ -1,0 +1,167 @@
+//! Encodes and decodes the fields in the value of a group log record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use felix_model::RetryPolicy;
+
+use crate::groups::ranges::Run;
+
+/// The first byte of every value.
+pub(super) const VERSION: u8 = 1;
+
+/// Encodes the value of a group log record.
+#[derive(Clone, Debug)]
+pub(in crate::groups) struct Writer(pub(in crate::groups) BytesMut);
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        Self(BytesMut::with_capacity(64))
+    }
+
+    pub(in crate::groups) fn of(kind: u8) -> Self {
+        let mut out = Self::new();
+        out.kind(kind);
+        out
+    }
+
+    pub(super) fn kind(&mut self, kind: u8) {
+        self.0.put_u8(VERSION);
+        self.0.put_u8(kind);
+    }
+
+    pub(super) fn kind_and_runs(&mut self, kind: u8, runs: &[Run]) {
+        self.kind(kind);
+        self.runs(runs.iter().copied(), runs.len());
+    }
+
+    pub(in crate::groups) fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.0.put_u8((number & 0x7f) as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.put_u8(number as u8);
+    }
+
+    pub(in crate::groups) fn bytes(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.0.put_slice(bytes);
+    }
+
+    pub(in crate::groups) fn policy(&mut self, policy: Option<RetryPolicy>) {
+        self.number(policy.is_some().into());
+        if let Some(policy) = policy {
+            self.number(policy.attempts.into());
+            self.number(policy.backoff_ms());
+            self.number(policy.backoff_max_ms());
+            self.number(policy.multiplier.into());
+            self.number(policy.jitter_percent.into());
+        }
+    }
+
+    pub(in crate::groups) fn number_pairs(
+        &mut self,
+        pairs: impl ExactSizeIterator<Item = (u64, u64)>,
+    ) {
+        self.number(pairs.len() as u64);
+        for (first, second) in pairs {
+            self.number(first);
+            self.number(second);
+        }
+    }
+
+    /// Runs ascend and do not overlap.
+    pub(in crate::groups) fn runs(&mut self, runs: impl Iterator<Item = Run>, count: usize) {
+        self.number(count as u64);
+        let mut end = 0;
+        for run in runs {
+            self.number(run.start.saturating_sub(end));
+            self.number(run.count);
+            end = run.start.saturating_add(run.count);
+        }
+    }
+}
+
+/// Decodes the value of a group log record. It never allocates for more than the input can hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::groups) struct Fields(pub(super) Bytes);
+
+impl Fields {
+    pub(in crate::groups) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn byte(&mut self) -> Option<u8> {
+        let byte = *self.0.first()?;
+        let _ = self.0.split_to(1);
+        Some(byte)
+    }
+
+    pub(in crate::groups) fn number(&mut self) -> Option<u64> {
+        let mut number = 0_u64;
+        for shift in (0..64).step_by(7) {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+            if byte & 0x80 == 0 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    pub(in crate::groups) fn small(&mut self) -> Option<u32> {
+        self.number()?.try_into().ok()
+    }
+
+    pub(in crate::groups) fn bytes(&mut self) -> Option<Bytes> {
+        let length = usize::try_from(self.number()?).ok()?;
+        (length <= self.0.len()).then(|| self.0.split_to(length))
+    }
+
+    pub(in crate::groups) fn text(&mut self) -> Option<Arc<str>> {
+        let bytes = self.bytes()?;
+        std::str::from_utf8(&bytes).ok().map(Arc::from)
+    }
+
+    /// The outer `None` means that the field is malformed.
+    pub(in crate::groups) fn policy(&mut self) -> Option<Option<RetryPolicy>> {
+        if self.number()? == 0 {
+            return Some(None);
+        }
+        let mut policy = RetryPolicy::default();
+        policy.attempts = self.small()?;
+        policy.backoff = Duration::from_millis(self.number()?);
+        policy.backoff_max = Duration::from_millis(self.number()?);
+        policy.multiplier = self.small()?;
+        policy.jitter_percent = self.small()?;
+        Some(Some(policy))
+    }
+
+    pub(in crate::groups) fn runs(&mut self) -> Option<Vec<Run>> {
+        let mut end = 0_u64;
+        self.pairs(|fields| {
+            let start = end.checked_add(fields.number()?)?;
+            let count = fields.number()?;
+            end = start.checked_add(count)?;
+            Some(Run { start, count })
+        })
+    }
+
+    pub(in crate::groups) fn number_pairs(&mut self) -> Option<Vec<(u64, u64)>> {
+        self.pairs(|fields| Some((fields.number()?, fields.number()?)))
+    }
+
+    pub(in crate::groups) fn pairs<T>(
+        &mut self,
+        mut one: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<Vec<T>> {
+        let count = self.number()?;
+        // Each item takes at least two bytes, so the input's length caps the allocation for a false count.
+        let mut list = Vec::with_capacity(usize::try_from(count).ok()?.min(self.0.len() / 2));
+        for _ in 0..count {
+            list.push(one(self)?);
+        }
+        Some(list)
+    }
+}
