@@ -212,7 +212,8 @@ impl KafkaProducers {
                 Some(newest) => {
                     self.by_age.insert((newest.base, producer));
                 }
-                // Batches in flight never evict committed ones, so this producer has no committed batch.
+                // All of this producer's batches were rolled back, so forget it. It had no committed batch: `admit`
+                // never drops one to make room for a batch in flight.
                 None => {
                     self.producers.remove(&producer);
                 }

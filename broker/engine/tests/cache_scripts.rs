@@ -1,4 +1,5 @@
-//! Scripts of a cache's shard in `testdata/cache/`: commands, and below `----` what the shard did.
+//! Runs the scripts in `testdata/cache/` against a cache shard. Each lists commands, then `----`, then the expected
+//! output.
 //!
 //! ```text
 //! cache durable [commit=flushed] | cache memory bytes=N

@@ -88,7 +88,7 @@ pub struct Config {
     /// Bytes that may be in flight to one client connection.
     #[serde(deserialize_with = "bytes")]
     pub subscriber_egress_max_bytes: u64,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub subscriber_queue_capacity: Option<u64>,
     /// [Not needed](#settings-of-other-felix-brokers).
     pub subscriber_writer_lanes: Option<u64>,

@@ -60,7 +60,8 @@ impl LogId {
 }
 
 impl Marks {
-    /// Splits a committed offset's metadata into a position and a mark. The mark is kept for [`open`](Self::open).
+    /// Parses a committed offset and its metadata, and returns the position. Stores the rest, which identifies the log
+    /// that the offset belongs to, as the partition's [`Mark`] for [`open`](Self::open).
     pub(crate) fn decode(
         &self,
         partition: &Partition,

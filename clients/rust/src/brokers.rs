@@ -484,7 +484,7 @@ impl Brokers {
         }
     }
 
-    /// The current entry broker, if its connection is alive.
+    /// The address of the broker that requests go to by default (the entry broker), if its connection is alive.
     pub(crate) fn current(&self) -> Option<Address> {
         Some(self.open_link(None, 0)?.broker.clone())
     }

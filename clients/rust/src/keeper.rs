@@ -20,7 +20,7 @@ use crate::session::{Opened, RequestFailed, TOKEN_RENEWALS, is_about_token, open
 use crate::token::TokenSource;
 use crate::transport::{Connection, SendStream};
 
-/// A renewal stream that lasted this long counts as having worked.
+/// If the broker refuses the token again within this time of reopening the renewal stream, pause before retrying.
 const KEPT: Duration = Duration::from_secs(1);
 
 /// Starts the renewal task. It ends with the connection, or when the handle aborts it.

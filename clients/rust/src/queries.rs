@@ -155,8 +155,8 @@ impl Client {
         answer!(answer, ShardInspection, request_id).map(|inspection| *inspection.view)
     }
 
-    /// One page of the entry broker's live subscriptions. Without `limit`, the broker chooses the page size. Needs the
-    /// permission to view nodes.
+    /// One page of the live subscriptions on the broker that this client sends requests to by default. Without `limit`,
+    /// the broker chooses the page size. Needs the permission to view nodes.
     pub async fn subscriptions(
         &self,
         filter: SubscriptionFilter,

@@ -186,7 +186,7 @@ pub(crate) async fn with_token<T, F: Future<Output = Result<T, RequestFailed>>>(
     }
 }
 
-/// Opens a stream that stays open.
+/// Opens and authenticates a long-lived stream. For a single request, use [`ask`].
 pub(crate) async fn open(connection: &Connection, auth: Auth) -> Result<Opened, RequestFailed> {
     let (send, mut frames) = begin(connection, &[auth.into()]).await?;
     let granted = welcome(&mut frames).await?;

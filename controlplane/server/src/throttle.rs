@@ -128,8 +128,8 @@ impl Throttle {
         act(source, account)
     }
 
-    /// Ends a delay. It takes the source from `reserve`, because the address may map to another account by now. An
-    /// account is never evicted while a request waits in it.
+    /// Stops counting a delayed request as waiting. Pass the `source` that `reserve` returned: looking the address up
+    /// again could give a different account. An account with waiting requests is never evicted.
     fn done(&self, source: Source) {
         let mut sources = self.sources.lock();
         if let Some(account) = sources.get_mut(&source) {

@@ -38,7 +38,7 @@ pub(super) enum Via {
     Session,
     /// By a token sent with every request.
     Token,
-    /// By the key of `felixctl console`, which acts with its context.
+    /// By the access key of a local `felixctl console`. Requests use the credentials of the felixctl context.
     Context,
 }
 

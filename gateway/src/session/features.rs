@@ -6,7 +6,7 @@
 pub(crate) enum Feature {
     /// Refusals by a limit have a code of their own.
     RateLimited = 1,
-    /// Events and publishes as binary frames; ours.
+    /// Events and publishes as binary frames. An extension specific to this gateway.
     Binary = 1 << 1,
     /// Several subscriptions in one message; ours.
     Resume = 1 << 2,

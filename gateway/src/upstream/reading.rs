@@ -41,7 +41,7 @@ enum Stage {
     Opening(Attaching),
     Own {
         source: Box<Subscription>,
-        /// The offset at which it may join the feed.
+        /// The offset that this subscription must reach before it may join the shared feed.
         caught_up_at: Option<u64>,
         /// Its position in the feed, once it has joined. It reads on its own up to that position.
         place: Option<Reader<StreamKey>>,

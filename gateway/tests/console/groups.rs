@@ -1,4 +1,4 @@
-//! Tests moving a group, and its dead letters.
+//! Tests changing a consumer group's offsets, and listing, redriving and discarding its dead letters.
 
 use felix_client::{Claim, PollOptions};
 use serde_json::{Value, json};

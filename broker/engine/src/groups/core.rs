@@ -50,7 +50,7 @@ pub(super) enum Mode {
     Claim,
     /// Those, and the records that follow them in their keys.
     ClaimSequence,
-    /// No records. It only waits until one is available.
+    /// The poll takes no records. It only waits until a record is available.
     Wait,
 }
 

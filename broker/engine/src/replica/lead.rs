@@ -58,7 +58,8 @@ impl Replica {
         self.leading().is_some_and(|leading| leading.is_serving)
     }
 
-    /// Asks for a round that starts after this call, and returns its number; see [`Effect::Confirmed`].
+    /// Requests a new round of messages in which a majority confirms that this replica still leads. Returns the round's
+    /// number, which [`Effect::Confirmed`] reports on success, or `None` if this replica is not serving as leader.
     pub fn confirm(&mut self) -> Option<u64> {
         let Role::Leading(leading) = &mut self.role else {
             return None;

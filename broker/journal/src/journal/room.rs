@@ -1,13 +1,17 @@
-//! Tracks the free space of the disk, and decides which writes may use its reserve.
+//! Tracks the free space of the disk, and decides which writes are allowed when little is left.
+//!
+//! The reserve is the amount of free space below which the disk counts as full. The ballast is space that the broker
+//! preallocates and releases when a write finds no room. It counts as free space here.
 //!
 //! ```text
-//! free space, with the ballast
-//!   reserve          the disk is full: leaders admit no new records
-//!   reserve / 2      records that were admitted earlier stop
-//!   ballast / 8      positions and deletions stop; control batches, promises and marks go on
+//! free space below   effect
+//!   reserve          leaders accept no new records
+//!   reserve / 2      records that were already accepted are no longer written
+//!   ballast / 8      group positions and deletions are no longer written; control batches and metadata files still are
 //! ```
 //!
-//! Another program can take everything but the ballast at once. The records in flight then get half of the ballast.
+//! Another program can suddenly use up all free space except the ballast. Records that were already accepted may then
+//! use up to half of the ballast.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

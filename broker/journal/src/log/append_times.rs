@@ -20,7 +20,7 @@ use crate::reader::LogReader;
 
 const ENTRY_BYTES: u64 = 20;
 
-/// Fewer obsolete entries than this fit into one page, and are not worth rewriting the file.
+/// The file is rewritten only if at least this many entries are obsolete. Fewer would free less than a 4 KiB page.
 const PRUNED_MIN: u64 = 200;
 
 /// Every record below `next` was appended at or before `time`.

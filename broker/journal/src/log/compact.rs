@@ -429,7 +429,8 @@ impl Run<'_> {
     }
 }
 
-/// The most input for one new segment, in segment sizes. It bounds the work that an interruption wastes.
+/// Compaction merges at most this many times the target segment size into one new segment. This limits the work that is
+/// lost if it is interrupted.
 const GROUP_SEGMENTS_MAX: u64 = 8;
 
 /// The space that compaction leaves free on the disk.

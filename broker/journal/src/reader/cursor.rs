@@ -38,7 +38,7 @@ impl<'a> Cursor<'a> {
         offset: u64,
     ) -> Result<Self, Refused> {
         let end = segment.bytes();
-        // Taken after the length, so that it covers every batch below it.
+        // Read the generations after the segment's length, so that they cover every batch before `end`.
         let generations = shared.source().as_ref().map(|source| source.generations());
         let point = segment.point_before(shared, offset)?;
         let (position, expected, promised) = match point {

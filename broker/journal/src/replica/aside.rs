@@ -32,7 +32,8 @@ pub fn set_aside(
     let (disk, log) = (disk.as_ref(), log.reader());
     let from = from.max(log.start());
     let path = to.join(format!("{:020}.log", from.0));
-    // A crash during the cut leaves a shorter log, which must not replace the complete file.
+    // Keep the copy from an earlier attempt. If that attempt crashed while truncating the log, a new copy would miss
+    // records.
     if disk.open_read_only(&path).is_ok() {
         return Ok(true);
     }

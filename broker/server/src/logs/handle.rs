@@ -68,7 +68,8 @@ struct Slot<S: Spec> {
     /// The error from the last attempt to open the shard, if that failed.
     open_failure: Mutex<Option<String>>,
     admitted: TaskTracker,
-    /// The [`Tenure`] of an in-memory shard in a cluster.
+    /// For an in-memory shard in a cluster: the generation in which this broker leads it, as of catalogue revision
+    /// `revision`. Together they form a [`Tenure`].
     generation: AtomicU32,
     revision: AtomicU64,
     state: S::PerShard,

@@ -1,8 +1,9 @@
 //! Tracks which token each connection uses, and ends its work when the token expires or is revoked.
 //!
 //! All streams and subscriptions that one connection opens with one token share a login. When the token expires or is
-//! revoked, the login ends and each of them stops. A new token for the same principal renews the login. Each task
-//! compares the login's serial once per turn, and is woken when it changes.
+//! revoked, the login ends and each of them stops. A new token for the same principal renews the login. A counter,
+//! `serial`, increases when the login is renewed or ends. Each task checks it on every pass of its loop, and is woken
+//! when it changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};

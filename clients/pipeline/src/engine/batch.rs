@@ -73,7 +73,8 @@ impl Transformer<'_> {
             ..
         } in self.destinations
         {
-            // To write with the source's schema, an output is compared with the whole input.
+            // An encoder without a fixed schema needs the whole decoded value: it compares the output with that value,
+            // and reuses the source's bytes if they are equal.
             if transform.value.is_none() || encoders.iter().any(|encoder| encoder.fixed.is_none()) {
                 return None;
             }

@@ -205,8 +205,9 @@ impl QueueFeed {
         Ok(records)
     }
 
-    /// Whether a notice may concern the held records. The first records may come from a recreated topic, and a gap in
-    /// the offsets may be a reset.
+    /// Whether to wait for librdkafka's log lines (the notices) before delivering the held records. True for the first
+    /// records read, since the topic may have been recreated, and after an offset gap, since fetching may have been
+    /// reset.
     fn may_follow_notice(&self) -> bool {
         let mut next = self.next.filter(|_| self.has_read);
         self.held

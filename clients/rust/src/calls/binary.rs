@@ -281,7 +281,8 @@ impl<A: Asks> Dispatched<A> {
     }
 }
 
-/// Waits for the answer to a call. If `is_renewed`, a call refused for an expired token counts as not sent.
+/// Waits for the answer to a call. `is_renewed` means that the token source can supply a new token. In that case, a
+/// refusal for an expired token is returned as `NotSent`, so that the call can be retried.
 async fn receive(
     mut sent: Sent,
     repeat: Repeat,

@@ -110,7 +110,8 @@ impl AuditBuffer {
         self.write_pages(authority, pages).await;
     }
 
-    /// Writes all pending notes and begins a new round.
+    /// Writes all buffered audit events and resets the repeat counts, so the next event of each kind is written at
+    /// once.
     pub(crate) async fn write(&self, authority: &Authority) {
         let _one = self.writing.lock().await;
         let pages = self.guard().take_all();

@@ -93,7 +93,7 @@ pub(crate) async fn run(
 
 async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
     let (mut detector, mut counts) = (Detector::default(), HeartbeatCounts::new());
-    // Verdicts are written in the background: other instances rely on this loop to pass heartbeats on.
+    // Mark brokers down in a background task, so that this loop keeps sharing heartbeats with the other instances.
     let mut writing = tokio::task::JoinSet::new();
     loop {
         let began = Instant::now();
