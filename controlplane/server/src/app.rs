@@ -72,7 +72,8 @@ impl App {
         Self { member, ..self }
     }
 
-    /// Gives new streams and caches the configured `sync`. Repeating the creation of an existing one stays harmless.
+    /// Sets the configured default `sync` on the streams and caches that a command creates. It skips existing ones, so
+    /// that a repeated create request does not conflict with their settings.
     pub(crate) fn with_default_sync(&self, mut command: Command) -> Command {
         if let Command::CreateResources {
             tenant_id,
@@ -103,19 +104,19 @@ impl App {
         command
     }
 
-    /// See [`Heartbeats::observed`].
+    /// Returns each live broker's free disk space and progress counter; see [`Heartbeats::observed`].
     pub(crate) fn observed(&self) -> Observed {
         self.heartbeats.observed(&self.authority)
     }
 
-    /// The catalogue with everything that the brokers have reported.
+    /// Returns the cluster's health, built from the catalogue and the brokers' reports.
     pub(crate) fn health(&self) -> ClusterHealth {
         let mut health = self.heartbeats.reports.health(&self.authority);
         health.observe(&self.observed());
         health
     }
 
-    /// Drops everything but the authority.
+    /// Drops all shared state except the `Authority`, and returns that.
     pub(crate) fn into_authority(self) -> Authority {
         self.authority
     }

@@ -99,9 +99,10 @@ pub struct Authority {
     seen: watch::Receiver<Arc<Catalogue>>,
     vault: Arc<RwLock<Vault>>,
     history: Arc<Mutex<History>>,
-    /// The error that stops this process from writing or following, in addition to the ledger's own status.
+    /// The error, if any, that stops this process from writing or from applying other instances' records. The ledger
+    /// reports its own errors separately.
     trouble: watch::Receiver<Option<String>>,
-    /// Weak, because the writer closes the ledger when the last clone is dropped.
+    /// A weak reference, so that the writer can close the ledger when the last `Authority` is dropped.
     ledger: Weak<Box<dyn Ledger>>,
 }
 
@@ -171,21 +172,21 @@ impl Authority {
             .map_err(late)?
     }
 
-    /// See [`Ledger::pool_heartbeats`].
+    /// Shares broker heartbeats with the other instances; see [`Ledger::pool_heartbeats`].
     pub(crate) async fn pool_heartbeats(&self, heard: Vec<BrokerId>) -> Option<HeartbeatCounts> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Heartbeats(heard, answer)).await.ok()?;
         answered.await.ok()?
     }
 
-    /// See [`Ledger::pool_disks`].
+    /// Shares the brokers' disk space with the other instances; see [`Ledger::pool_disks`].
     pub(crate) async fn pool_disks(&self, reports: DiskReports) -> Option<DiskReports> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Disks(reports, answer)).await.ok()?;
         answered.await.ok()?
     }
 
-    /// See [`Ledger::pool_reports`].
+    /// Shares the brokers' shard reports with the other instances; see [`Ledger::pool_reports`].
     pub(crate) async fn pool_reports(&self, exchange: ReportExchange) -> Option<Vec<PooledReport>> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Reports(exchange, answer)).await.ok()?;
@@ -272,7 +273,8 @@ impl Authority {
         self.submit_with(command, Vec::new(), None).await
     }
 
-    /// As [`Authority::submit`], for a command that may give brokers copies of existing shards.
+    /// As [`Authority::submit`], but also passes the brokers' free disk space, for a command that may place replicas of
+    /// existing shards.
     pub(crate) async fn submit_observing(
         &self,
         command: Command,

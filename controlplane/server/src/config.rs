@@ -19,8 +19,8 @@ use crate::limits::{SESSION_SECONDS, SIGN_IN_SECONDS, TOKEN_SECONDS};
 
 /// The settings of a control plane. Flags override the environment, which overrides the file and the defaults.
 ///
-/// A key's environment variable is `FELIX_CONTROLPLANE_` plus its name in capitals. The published names also work
-/// (`FELIX_BOOTSTRAP_*`, `FELIX_REGION_ID`, `FELIX_EXCHANGE_TOKEN_TTL_SECONDS`, `FELIX_SHUTDOWN_PREDRAIN_MS`).
+/// A key's environment variable is `FELIX_CONTROLPLANE_` plus its name in capitals. The original Felix's names also
+/// work (`FELIX_BOOTSTRAP_*`, `FELIX_REGION_ID`, `FELIX_EXCHANGE_TOKEN_TTL_SECONDS`, `FELIX_SHUTDOWN_PREDRAIN_MS`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -291,7 +291,7 @@ const FOREIGN: &[&str] = &[
     "config",
 ];
 
-/// Keys that can also be set through their published variable, which has only the prefix `FELIX_`.
+/// Keys that can also be set through the original Felix's variable, which has only the prefix `FELIX_`.
 const KNOWN: &[&str] = &[
     "bootstrap_enabled",
     "bootstrap_bind_addr",
@@ -338,7 +338,7 @@ impl Config {
         short.chain(["FELIX_CONTROLPLANE_".to_owned()]).collect()
     }
 
-    /// Not generic, so that it is compiled only once.
+    /// The body of `load`. It is not generic, so that it is compiled only once.
     fn load_with(file: Option<&Path>, flags: Figment) -> Result<Self, ConfigRefused> {
         let figment = felix_process::defaults_and_file::<Self>(file).map_err(|refused| {
             let file = file.map(PathBuf::from).unwrap_or_default();

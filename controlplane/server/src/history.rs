@@ -1,4 +1,4 @@
-//! Keeps recent changes for the catalogue feed and the four published feeds.
+//! Keeps recent changes for the catalogue feed, and for the tenant, namespace, stream and cache feeds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::limits::{
     CHANGES_BYTES_PER_ANSWER, CHANGES_PER_ANSWER, FEED_ROWS, HISTORY_BYTES, HISTORY_ENTRIES,
 };
 
-/// One of the published feeds.
+/// One of the four change feeds of the original Felix API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feed {
     Tenants,
@@ -32,7 +32,7 @@ pub(crate) struct History {
     pub(crate) marked_down: BTreeMap<NodeId, TimeMs>,
 }
 
-/// The last rows of one published feed; their numbers are consecutive and end before `next`.
+/// The newest rows of one change feed. Their sequence numbers are consecutive and end before `next`.
 #[derive(Debug, Default)]
 struct Rows {
     next: u64,
@@ -60,7 +60,7 @@ impl History {
         }
     }
 
-    /// Adds an entry with its rows for the published feeds and its size in bytes.
+    /// Adds a ledger entry, with its change feed rows and its size in bytes.
     pub(crate) fn remember(&mut self, entry: Arc<Entry>, changes: Vec<Change>, bytes: usize) {
         for change in changes {
             let [tenants, namespaces, streams, caches] = &mut self.rows;
@@ -123,7 +123,7 @@ impl History {
         }
     }
 
-    /// Returns a published feed's rows from number `since` on, and the number after the last row.
+    /// Returns a change feed's rows from sequence number `since` on, and the number after the last row.
     ///
     /// If row `since` was dropped, the first row has a higher number. If no rows are left, the next number is higher.
     /// Both tell the reader to fetch a snapshot.

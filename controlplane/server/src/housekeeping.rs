@@ -8,7 +8,7 @@ use crate::app::App;
 use crate::clock::now;
 use crate::limits::{AUDIT_NEW_PAUSE, EXPIRY_PAUSE};
 
-/// Writes buffered audit notes: new ones almost at once, repeats at the end of each round, and the rest at shutdown.
+/// Writes buffered audit events: new ones almost at once, repeats after each flush interval, and the rest at shutdown.
 pub(crate) async fn write_audit(app: App) {
     let mut round_ends = Instant::now() + app.audit_buffer.pause();
     loop {
@@ -19,7 +19,7 @@ pub(crate) async fn write_audit(app: App) {
                 round_ends = Instant::now() + app.audit_buffer.pause();
             }
             () = app.audit_buffer.news() => {
-                // Wait briefly, so that a burst of notes goes into one write.
+                // Wait briefly, so that a burst of audit events goes into one write.
                 tokio::select! {
                     () = app.stopping.cancelled() => break,
                     () = sleep(AUDIT_NEW_PAUSE) => app.audit_buffer.write_new(&app.authority).await,
@@ -57,7 +57,7 @@ async fn expire_once(app: &App) {
     for tenant_id in tenants {
         let command = Command::ExpireSessions { tenant_id, now_ms };
         if let Err(error) = app.authority.submit(command).await {
-            // The next round finds them again.
+            // The next sweep finds these sessions again and retries.
             tracing::debug!(%error, "cannot delete expired sessions");
         }
     }

@@ -21,7 +21,7 @@ impl Installation {
         &self.0.authority
     }
 
-    /// Creates the installation's tenant with its roles, unless it exists.
+    /// Creates the system tenant with its roles, unless it exists.
     pub async fn create(&self) -> Result<(), CallRefused> {
         let rules = |(role, actions): (&'static str, &'static [&'static str])| {
             actions.iter().map(move |action| Policy {
@@ -72,7 +72,7 @@ impl Installation {
     }
 }
 
-/// The id of the installation's tenant.
+/// The id of the system tenant, `felix-system`.
 pub(crate) fn tenant() -> Result<TenantId, Refusal> {
     installation::TENANT
         .parse()

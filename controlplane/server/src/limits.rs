@@ -17,11 +17,11 @@ pub const COMMANDS_PER_FLUSH: usize = 256;
 /// The most bytes of records in one flush, which bounds the size of a ledger batch.
 pub const FLUSH_BYTES: usize = 4 * 1024 * 1024;
 
-/// How often commands are decided again after losing a race. Each race has a winner, so only many processes that write
-/// nonstop reach this limit.
+/// How many times commands are retried after another instance wrote first. One instance wins each race, so only many
+/// processes that write nonstop reach this limit.
 pub const RACES_MAX: usize = 32;
 
-/// The pause before retrying after a failure to follow the ledger.
+/// The pause before retrying after a failure to read other instances' records.
 pub const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 
 /// The most queries queued for the ledger. Requests for the newest state share one reply, so the queue drains quickly.
@@ -30,7 +30,7 @@ pub const READS_WAITING_MAX: usize = 4096;
 /// How long a read waits for the newest state. Longer than an election, shorter than a client's timeout.
 pub const CONFIRM_TIME: Duration = Duration::from_secs(8);
 
-/// Bytes of records read from the ledger at a time while starting, and while following.
+/// Bytes of records read from the ledger at a time, at startup and when applying other instances' records.
 pub const REPLAY_BYTES: usize = 4 * 1024 * 1024;
 
 /// Bytes of records that are compressed together. Reading one archived record unpacks them all.
@@ -39,16 +39,16 @@ pub const ARCHIVE_CHUNK_BYTES: usize = 1024 * 1024;
 /// Records that a trim leaves in PostgreSQL's table, for instances that are behind and appends whose answer was lost.
 pub const POSTGRES_RECORDS_KEPT: u64 = 2_000;
 
-/// Entries between snapshots. The ledger is trimmed after each, so a start reads no more than this.
+/// Entries between snapshots. The ledger is trimmed after each snapshot, so startup replays at most this many.
 pub const SNAPSHOT_ENTRIES: u64 = 10_000;
 
-/// Entries kept in memory for followers. A follower that is further behind fetches a snapshot.
+/// Entries kept in memory for clients of the change feed. A client that is further behind fetches a snapshot.
 pub const HISTORY_ENTRIES: usize = 10_000;
 
-/// Bytes of entries kept in memory for followers. This bounds the history when entries are large.
+/// Bytes of entries kept in memory for clients of the change feed. This bounds the history when entries are large.
 pub const HISTORY_BYTES: usize = 64 * 1024 * 1024;
 
-/// Rows kept for each published feed, as in the published control plane.
+/// Rows kept for each of the tenant, namespace, stream and cache feeds, as in the original Felix control plane.
 pub const FEED_ROWS: usize = 10_000;
 
 /// The most rows or entries in one response of a feed.
@@ -84,7 +84,7 @@ pub const DRAIN_TIME: Duration = Duration::from_secs(25);
 /// The most hosts in a PostgreSQL URL.
 pub const POSTGRES_HOSTS_MAX: usize = 8;
 
-/// How long a start waits for a database that is starting too.
+/// How long startup waits for a database that is still starting.
 pub const POSTGRES_START_TIME: Duration = Duration::from_secs(30);
 
 /// The connection timeout for each host.
@@ -116,21 +116,21 @@ pub const POSTGRES_APPEND_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Records read from a database at a time.
 pub const POSTGRES_PAGE_RECORDS: i64 = 10_000;
 
-/// The most distinct audit notes per tenant in one round. Further notes are merged.
+/// The most distinct audit events per tenant in one flush interval. Further events are merged.
 pub const AUDIT_NOTES_PER_TENANT_MAX: usize = 64;
 
-/// The most distinct audit notes in one round across all tenants. In a flood, each costs two records of about 200
-/// bytes.
+/// The most distinct audit events in one flush interval across all tenants. In a flood, each costs two records of about
+/// 200 bytes.
 pub const AUDIT_NOTES_MAX: usize = 512;
 
-/// How long a new audit note waits, so that several share one ledger flush. A crash can lose the logins and refusals of
-/// this period.
+/// How long a new audit event is buffered, so that several share one ledger flush. A crash can lose the logins and
+/// refusals of this period.
 pub const AUDIT_NEW_PAUSE: Duration = Duration::from_millis(200);
 
-/// The length of an audit round, after which the counts of repeated notes are written.
+/// The audit flush interval, after which the counts of repeated events are written.
 pub const AUDIT_PAUSE: Duration = Duration::from_secs(10);
 
-/// The length of an audit round after an overflow.
+/// The audit flush interval after the buffer has overflowed.
 pub const AUDIT_PAUSE_CROWDED: Duration = Duration::from_secs(60);
 
 /// The most audit lines that one request examines, including those that its filter drops.
@@ -140,7 +140,7 @@ pub const AUDIT_LINES_LOOKED_AT: usize = 10_000;
 /// it.
 pub const AUDIT_ENTRIES_READ: usize = 20_000;
 
-/// The largest gap between two audit lines that one read spans. Lines further apart are read one by one.
+/// Audit lines up to this many revisions apart are fetched in one ledger read. Others are read one by one.
 pub const AUDIT_GAP_READ: u64 = 64;
 
 /// The default and the maximum number of audit lines in a page.
@@ -189,19 +189,19 @@ pub const AUTH_FAILURES_PER_SECOND: f64 = 10.0;
 /// The most delayed requests per source. Further ones are refused, because each holds a connection.
 pub const AUTH_WAITING_MAX: u32 = 32;
 
-/// The most sources tracked separately. All others share one account.
+/// The most source addresses that the throttle tracks separately. All others share one failure budget.
 pub const AUTH_PLACES_MAX: usize = 10_000;
 
-/// How long the answer to a heartbeat is held. The broker sends the next one at once.
+/// How long the reply to a heartbeat is delayed. The broker sends the next heartbeat as soon as it gets the reply.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How often heartbeats are pooled and judged.
+/// How often instances share heartbeats and check for silent brokers.
 pub const LIVENESS_ROUND: Duration = Duration::from_millis(100);
 
-/// How often the brokers' disk space is pooled.
+/// How often instances share the brokers' disk space.
 pub const DISK_ROUND: Duration = Duration::from_secs(2);
 
-/// How often the brokers' reports are pooled.
+/// How often instances share the brokers' reports.
 pub const REPORT_ROUND: Duration = Duration::from_millis(250);
 
 /// The age at which a broker's report is discarded. Brokers send one every few seconds at least.
@@ -210,25 +210,27 @@ pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// How long a listing of shards waits, if asked to, for leaders that have just been assigned.
 pub const SETTLING_WAIT: Duration = Duration::from_secs(3);
 
-/// How long the can-stop check waits for new reports.
+/// How long the check whether a broker can be stopped waits for new reports.
 pub const FRESH_REPORTS_WAIT: Duration = Duration::from_secs(7);
 
-/// Silence after which a broker is down: five heartbeats.
+/// How long a broker may send no heartbeat before it is marked down: five heartbeat intervals.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-/// Silence after which a broker is down if its connection has closed. A live broker reconnects well within it.
+/// The shorter heartbeat timeout for a broker whose connection has closed. A live broker reconnects well within it.
 pub const SILENCE_AFTER_CLOSE: Duration = Duration::from_millis(500);
 
-/// Silence of all brokers that suggests a fault of the control plane. When it ends, every broker's wait starts again.
+/// If no broker sends a heartbeat for this long, the control plane itself is probably at fault. When heartbeats resume,
+/// every broker's timeout starts again.
 pub const SILENCE_OF_ALL: Duration = Duration::from_millis(700);
 
-/// Silence of all brokers after which they are marked down anyway. It can be long, because no broker could take over.
+/// If no broker sends a heartbeat for this long, all are marked down anyway. The wait can be long, because no broker
+/// could take over.
 pub const SILENCE_OF_ALL_MAX: Duration = Duration::from_secs(30);
 
 /// Pause between checks of all assignments, while the catalogue changes.
 pub const REPAIR_PAUSE: Duration = Duration::from_secs(3);
 
-/// The shortest such pause, while shards move.
+/// The shortest pause between checks of all assignments, used while shards move.
 pub const MOVE_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long brokers get to report their assignments to a restored ledger. They poll it at least every two seconds.

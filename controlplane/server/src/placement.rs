@@ -1,6 +1,6 @@
 //! Keeps assignments in step with the brokers: repairs them, starts moves, and runs timed actions.
 //!
-//! Every instance runs this. The commands are decided on the newest state, so two instances cannot disagree.
+//! Every instance runs this task. Its commands are checked against the newest state, so two instances cannot disagree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Timers {
 
     /// Advances the timers and returns the commands that are due.
     fn advance(&mut self, cluster: &Cluster, elapsed: Duration) -> Vec<ClusterCommand> {
-        // A longer time means that this process stalled, and brokers had no chance to reach it.
+        // Cap the elapsed time. A long gap means that this process stalled, and brokers had no chance to reach it.
         let elapsed = elapsed.min(2 * REPAIR_PAUSE);
         let (before, mut due) = (std::mem::take(&mut self.brokers), Vec::new());
         self.since_rebalance += elapsed;
@@ -119,7 +119,7 @@ impl Timers {
             self.since_rebalance = Duration::ZERO;
         }
         let status = cluster.status();
-        // The first round does not count, because the recovery may have begun at its very end.
+        // At the first check of a recovery, ignore `elapsed`, because the recovery may have only just begun.
         self.recovering = match (status.recovering, self.recovering.is_zero()) {
             (false, _) => Duration::ZERO,
             (true, true) => MOVE_PAUSE,

@@ -7,7 +7,7 @@ use felix_meta::{RevocationRecord, RevokedKind, TenantEntry};
 
 /// The parts of a token that a revocation can name.
 pub(crate) trait Facets {
-    /// Returns the kinds and ids. Issuers are left out, because a token holds only their digest.
+    /// Returns the kind and id of each part. Issuers are left out, because a token holds only their digest.
     fn names(&self) -> Vec<(RevokedKind, &str)>;
     /// Whether an identity provider authenticated the token's subject or actor.
     fn was_vouched_for(&self) -> bool;
@@ -91,7 +91,7 @@ pub(crate) fn concerning(entry: &TenantEntry, token: &impl Facets) -> Revocation
     let named = named
         .iter()
         .filter_map(|(kind, id)| entry.revocations.get(*kind, id));
-    // Providers are rarely removed, so there are few of these.
+    // Scan all issuer revocations. There are few, because providers are rarely removed.
     let issuers = entry
         .revocations
         .of_kind(RevokedKind::Issuer)

@@ -165,7 +165,8 @@ impl ControlPlane {
         Self::serve_boxed(config, authority, None).await
     }
 
-    /// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+    /// Returns the serving future boxed, so that it is compiled once, here. A plain `async fn` is compiled in every
+    /// crate that awaits it.
     #[inline(never)]
     fn serve_boxed(
         config: Config,
@@ -280,7 +281,7 @@ impl ControlPlane {
         Installation(self.app.clone())
     }
 
-    /// Writes the buffered audit notes now instead of a few seconds later.
+    /// Writes the buffered audit events now instead of a few seconds later.
     pub async fn write_audit(&self) {
         self.app.audit_buffer.write(&self.app.authority).await;
     }
@@ -305,7 +306,7 @@ impl ControlPlane {
             while listeners.join_next().await.is_some() {}
             drop(probes_end);
             let _ = probes.await;
-            // Requests refused during the drain were noted after the audit task's last write.
+            // Write the audit once more, because requests may have been refused after the audit task's last write.
             app.audit_buffer.write(&app.authority).await;
             app.into_authority().ended().await;
         };
@@ -314,7 +315,8 @@ impl ControlPlane {
         }
     }
 
-    /// Serves until `signal` completes, then drains and stops. A second `signal` skips the wait for callers to notice.
+    /// Serves until `signal` completes, then drains and stops. A second `signal` skips the wait for load balancers to
+    /// see that this instance is not ready.
     pub async fn run_until<F: Future<Output = ()>>(self, mut signal: impl FnMut() -> F) {
         signal().await;
         self.drain();

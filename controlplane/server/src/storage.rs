@@ -58,7 +58,8 @@ pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, Ru
     )?)
 }
 
-/// Deleting a stream or lowering its retention is a write, so it must work when another program has filled the disk.
+/// Returns the directory's disk with a ballast file, which is deleted to free space when the disk is full. Deleting a
+/// stream or lowering its retention writes to the ledger, and must work even then.
 fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
     Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }

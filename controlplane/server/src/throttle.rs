@@ -20,7 +20,7 @@ use crate::limits::{
 enum Source {
     V4([u8; 4]),
     V6([u16; 4]),
-    /// The shared account for sources that do not fit in the table.
+    /// Stands for all sources that do not fit in the table. They share one failure budget.
     Overflow,
 }
 
@@ -64,7 +64,7 @@ impl Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TurnedAway;
 
-/// The accounts of all sources. Clones share them.
+/// Tracks the failure budget of each source address. Clones share the budgets.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Throttle {
     sources: Arc<Mutex<BTreeMap<Source, Account>>>,
@@ -87,7 +87,8 @@ impl Throttle {
         self.with(from, now, |_, account| account.left -= 1.0);
     }
 
-    /// Returns the delay and the account that counts it, or [`None`] for no delay. Call `done` after the delay.
+    /// Returns how long to delay a request and the source that it is charged to, or [`None`] for no delay. Call `done`
+    /// after the delay.
     fn reserve(
         &self,
         from: IpAddr,

@@ -70,7 +70,7 @@ pub enum TransferFailed {
     )]
     Nothing(StorageBackend),
     /// The source and the target are the same.
-    #[error("the source and the target are both `{0}`")]
+    #[error("the source and the target are both `{0}`; they must differ")]
     Same(StorageBackend),
     /// The source changed during the copy.
     #[error(
@@ -208,7 +208,8 @@ pub(crate) async fn copy_live(
         bytes += size(&page);
         let (ledger, expected) = (std::sync::Arc::clone(&target), at);
         at = Revision(at.0 + page.len() as u64);
-        // Check every record. A start from the copy replays them all, even those that this process skipped.
+        // Check every record, because a control plane that starts from the copy replays them all, even those that this
+        // process skipped.
         check = blocking(move || {
             page.iter().try_for_each(&mut check)?;
             ledger.append(expected, &page)?;

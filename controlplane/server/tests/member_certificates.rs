@@ -248,7 +248,7 @@ async fn every_message_is_answered_only_for_current_members() {
     }
 }
 
-/// A message of each kind that changes nothing. A kind without a row fails the test.
+/// Returns a harmless example of the named kind of message. A kind without an example fails the test.
 fn example(name: &str) -> Value {
     let vote = json!({ "leader_id": { "term": 0, "node_id": 2 }, "committed": true });
     let fields = match name {

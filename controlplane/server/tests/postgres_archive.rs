@@ -1,4 +1,4 @@
-//! The PostgreSQL ledger while one instance archives the records that another still builds on.
+//! Tests an append to the PostgreSQL ledger while another instance archives the record that the append follows.
 
 use bytes::Bytes;
 use felix_controlplane::Secret;

@@ -15,7 +15,7 @@ use crate::limits::{
 };
 use crate::request;
 
-/// Replaces the address in notes that are merged because the buffer is full.
+/// The placeholder for the client address when a full buffer merges audit events from different addresses.
 const MANY: &str = "many";
 
 /// An event to audit that does not change the catalogue.
@@ -29,10 +29,11 @@ pub(crate) struct Note<'a> {
     pub(crate) reason: &'static str,
 }
 
-/// Holds notes that are not yet in the ledger.
+/// Holds audit events that are not yet in the ledger.
 ///
-/// The first note of each kind is written at once. Repeats are counted, and the counts are written once per round. So a
-/// client that fails a thousand times a second adds two lines per round, and a crash loses only counts.
+/// The first event of each kind is written at once. Repeats are counted, and the counts are written once per flush
+/// interval. So a client that fails a thousand times a second adds two lines per interval, and a crash loses only
+/// counts.
 #[derive(Debug, Default)]
 pub(crate) struct AuditBuffer {
     notes: Mutex<Notes>,
@@ -43,16 +44,16 @@ pub(crate) struct AuditBuffer {
 
 #[derive(Debug, Default)]
 struct Notes {
-    /// This round's notes, by tenant.
+    /// The audit events of the current flush interval, by tenant.
     tenants: BTreeMap<Option<TenantId>, BTreeMap<Key, Tally>>,
     different: usize,
-    /// Whether the buffer overflowed in this round, so that notes were merged.
+    /// Whether the buffer overflowed in this flush interval, so that events were merged.
     overflowed: bool,
-    /// Whether it overflowed in the previous round.
+    /// Whether the buffer overflowed in the previous flush interval.
     overflowed_before: bool,
 }
 
-/// The state of one kind of note in this round.
+/// Counts the repeats of one audit event during a flush interval.
 #[derive(Debug, Default)]
 struct Tally {
     /// The occurrences that are not yet written, if any.
@@ -98,12 +99,12 @@ impl AuditBuffer {
         }
     }
 
-    /// Waits until a new kind of note arrives.
+    /// Waits for an audit event that is not a repeat of a buffered one.
     pub(crate) async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// Writes the notes that have not been written yet in this round.
+    /// Writes the first occurrence of each new audit event. Repeats stay buffered until the flush interval ends.
     pub(crate) async fn write_new(&self, authority: &Authority) {
         let _one = self.writing.lock().await;
         let pages = self.guard().take_new();
@@ -118,8 +119,8 @@ impl AuditBuffer {
         self.write_pages(authority, pages).await;
     }
 
-    /// Puts pages that certainly were not written back into the buffer. A page that may have been written is dropped,
-    /// because writing it twice would inflate its counts.
+    /// Writes the pages to the ledger. A page that certainly was not written goes back into the buffer. A page that may
+    /// have been written is dropped, because writing it twice would inflate its counts.
     async fn write_pages(&self, authority: &Authority, pages: Vec<Page>) {
         for Page { tenant, records } in pages {
             let command = Command::Audited {
@@ -144,7 +145,7 @@ impl AuditBuffer {
         }
     }
 
-    /// Returns the length of the next round, which is longer after an overflow.
+    /// Returns the length of the next flush interval, which is longer after an overflow.
     pub(crate) fn pause(&self) -> Duration {
         let notes = self.guard();
         match notes.overflowed || notes.overflowed_before {
@@ -159,7 +160,7 @@ impl AuditBuffer {
 }
 
 impl Notes {
-    /// Adds a record. Returns `true` if its key is new in this round, so that it should be written soon.
+    /// Adds a record. Returns `true` if its key is new in this flush interval, so the record should be written soon.
     fn add(&mut self, tenant: Option<&TenantId>, key: Key, record: AuditRecord) -> bool {
         let held = self.tenants.get(&tenant.cloned());
         let known = held.is_some_and(|notes| notes.contains_key(&key));
@@ -169,7 +170,8 @@ impl Notes {
             true => (tenant.cloned(), key),
             false => {
                 self.overflowed = true;
-                // Merge it under its tenant if that tenant has notes, so that the tenant's audit shows the overflow.
+                // If the tenant already has buffered events, merge the record under it, so that its audit log shows the
+                // overflow.
                 let tenant = tenant.filter(|_| held.is_some()).cloned();
                 (tenant, key.with_many())
             }
@@ -198,7 +200,7 @@ impl Notes {
         !kept.first_written
     }
 
-    /// Takes the notes whose key has not been written in this round.
+    /// Takes the records whose key has not been written in this flush interval.
     fn take_new(&mut self) -> Vec<Page> {
         self.pages(|kept| match kept.first_written {
             true => None,
@@ -210,7 +212,7 @@ impl Notes {
         })
     }
 
-    /// Takes all pending notes and ends the round.
+    /// Takes all pending records and starts a new flush interval.
     fn take_all(&mut self) -> Vec<Page> {
         let pages = self.pages(|kept| kept.waiting.take());
         *self = Self {
@@ -314,7 +316,7 @@ mod tests {
             let tenant = format!("t{tenant}").parse().unwrap();
             for n in 0..500 {
                 add(&mut notes, Some(&tenant), key(&format!("host{n}")), "");
-                // The bound holds even with frequent writes in between.
+                // The buffer's size limit holds even with frequent writes in between.
                 if n % 50 == 0 {
                     written(notes.take_new());
                 }

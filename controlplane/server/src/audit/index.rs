@@ -14,7 +14,7 @@ use crate::limits::{
     AUDIT_ENTRIES_READ, AUDIT_GAP_READ, AUDIT_INDEX_STEP, AUDIT_LINES_LOOKED_AT, AUDIT_READ_BYTES,
 };
 
-/// Selects a part of an audit.
+/// Selects lines from an audit log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuditQuery {
     /// Return only lines with a higher number.
@@ -44,7 +44,8 @@ fn is_among_records(item: &AuditItem, principal: &str) -> bool {
     records.is_some_and(|records| records.iter().any(|one| one["principal"] == principal))
 }
 
-/// Holds the revisions of each chain's newest lines. It reads the ledger only as far back as callers ask.
+/// Maps the newest lines of each audit log to their ledger revisions. It reads the ledger only as far back as callers
+/// ask.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     known: Mutex<Known>,
@@ -55,8 +56,8 @@ struct Known {
     /// The index covers the revisions after `read_from`, up to and including `read_to`.
     read_from: Revision,
     read_to: Revision,
-    /// Revisions by tenant, with `None` for the cluster. Lines are counted from the end, so a query never reaches those
-    /// of a deleted tenant with the same name.
+    /// The revisions of the audit lines by tenant, with `None` for the cluster. Lines are counted from the newest, so a
+    /// query never reaches those of a deleted tenant with the same name.
     chains: BTreeMap<Option<TenantId>, VecDeque<Revision>>,
 }
 
@@ -64,8 +65,8 @@ impl Index {
     /// Returns a page of a tenant's audit, or of the cluster's.
     ///
     /// One call examines at most [`AUDIT_LINES_LOOKED_AT`] lines and reads about [`AUDIT_ENTRIES_READ`] entries. So a
-    /// page may be short or empty and still not be the last. `head` is the end of the whole chain, which is also the
-    /// last line of the last page.
+    /// page may be short or empty and still not be the last. `head` identifies the newest line of the whole audit log,
+    /// which is also the last line of the last page.
     ///
     /// # Errors
     /// [`ReadFailed`] when the ledger cannot be read.
@@ -139,20 +140,20 @@ impl Index {
     }
 }
 
-/// Consecutive lines of a chain.
+/// Consecutive lines of one audit log.
 struct Lines {
     /// The revision of each line.
     at: Vec<Revision>,
     /// Whether more lines follow.
     more: bool,
-    /// The end of the chain.
+    /// The end of the audit log's hash chain.
     head: ChainHead,
 }
 
 impl Known {
     /// Extends the index up to revision `upto`.
     async fn catch_up(&mut self, authority: &Authority, upto: Revision) -> Result<(), ReadFailed> {
-        // Starting afresh is cheaper than closing a gap that is longer than the index.
+        // If more revisions are missing than the index covers, rebuilding it is cheaper than catching up.
         if upto.0 - self.read_to.0 > self.read_to.0 - self.read_from.0 {
             self.chains.clear();
             (self.read_from, self.read_to) = (upto, upto);
@@ -175,7 +176,7 @@ impl Known {
     }
 }
 
-/// The chain and revision of each line after one revision and up to another.
+/// Finds the audit lines in a range of revisions, excluding its start. Returns each line's tenant and revision.
 async fn lines_between(
     authority: &Authority,
     mut after: Revision,

@@ -11,7 +11,7 @@ use crate::ledger::{
 /// A query for the reader thread.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// Returns a revision that covers every write acknowledged so far.
+    /// Returns a revision that includes every write acknowledged so far.
     Confirm(oneshot::Sender<Result<Revision, ConfirmFailed>>),
     /// Shares the heartbeats received here and returns those of all instances.
     Heartbeats(Vec<BrokerId>, oneshot::Sender<Option<HeartbeatCounts>>),
@@ -46,7 +46,7 @@ pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
             }
             next = asked.try_recv().ok();
         }
-        // One confirmation serves every caller that was queued before it started.
+        // Ask the ledger for its newest revision once, and give the result to every caller that is already waiting.
         if !confirms.is_empty() {
             let confirmed = ledger.confirm();
             for answer in confirms {

@@ -29,8 +29,8 @@ struct State {
     version: u16,
     catalogue: Catalogue,
     secrets: Vec<StoredKey>,
-    /// The hex SHA-256 of the last record in the state. It exposes a snapshot from another history, such as one left
-    /// over after a backup was restored.
+    /// The hex SHA-256 of the last record that the snapshot includes. A mismatch shows that the snapshot belongs to
+    /// another ledger, for example one left over after a backup was restored.
     record: String,
 }
 
@@ -116,8 +116,8 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
     }
 }
 
-/// Builds the record that marks a ledger as restored, so that it learns newer assignments from the brokers. Returns
-/// `None` if the cluster has no brokers.
+/// Builds the record that marks a ledger as restored from a backup. The control plane then fetches newer shard
+/// assignments from the brokers. Returns `None` if the cluster has no brokers.
 pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Option<Bytes>, StartFailed> {
     let (catalogue, now) = (replay(ledger)?.0, crate::clock::now());
     let seen = Position {

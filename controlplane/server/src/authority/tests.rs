@@ -111,7 +111,7 @@ async fn a_writer_that_loses_a_race_catches_up_and_decides_again() {
         rivals: Mutex::new(vec![tenant("c"), tenant("b"), tenant("a")]),
     });
     authority.submit(tenant("x")).await.unwrap();
-    // The rival's `c` is in the ledger by now, so creating it again is refused.
+    // The competing writer has created `c` by now, so creating it again is refused.
     let refused = authority.submit(tenant("c")).await.unwrap_err();
     assert!(matches!(refused, WriteFailed::Refused(_)), "{refused:?}");
     let catalogue = authority.catalogue();
@@ -395,7 +395,7 @@ struct FullLedger {
     refusals: Mutex<usize>,
 }
 
-/// Appends a rival's command before each append, until `rivals` is empty.
+/// Simulates a competing writer: before each append, it appends a command from `rivals`, until none is left.
 #[derive(Debug)]
 struct RacingLedger {
     inner: MemoryLedger,

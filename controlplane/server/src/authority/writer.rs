@@ -36,9 +36,9 @@ pub(super) struct Job {
 
 pub(super) struct Writer {
     ledger: Arc<Box<dyn Ledger>>,
-    /// Only used to wait on several channels at once.
+    /// A runtime that is only used to wait on several channels at once.
     waits: Runtime,
-    /// The state with all decided changes, durable or not. Between flushes it equals the published state.
+    /// The catalogue with all accepted changes, durable or not. Between flushes it equals the one that readers see.
     staged: Catalogue,
     show: watch::Sender<Arc<Catalogue>>,
     trouble: watch::Sender<Option<String>>,
@@ -46,16 +46,16 @@ pub(super) struct Writer {
     history: Arc<Mutex<History>>,
 }
 
-/// A job and its decision.
+/// A queued command and the result of checking it against the catalogue.
 struct Decided {
     job: Job,
     outcome: Result<Option<Staged>, Refused>,
 }
 
-/// A decided change, which may not be durable yet.
+/// An accepted change, which may not be durable yet.
 struct Staged {
     entry: Arc<Entry>,
-    /// The change's rows in the published feeds.
+    /// The rows that this change adds to the tenant, namespace, stream and cache feeds.
     rows: Vec<Change>,
     record: Bytes,
 }
@@ -69,7 +69,7 @@ enum Next {
 
 /// Why a flush did not succeed.
 enum Unwritten {
-    /// Another instance wrote first, so the commands must be decided again.
+    /// Another instance wrote first, so the commands must be checked again against the new state.
     Raced,
     /// The commands fail with this error.
     Failed(WriteFailed),
@@ -99,7 +99,8 @@ impl Writer {
         })
     }
 
-    /// Writes and follows until all command senders are dropped. Then it joins `reading` and closes the ledger.
+    /// Writes commands and applies other instances' records until all command senders are dropped. Then it joins the
+    /// `reading` thread and closes the ledger.
     pub(super) fn run(mut self, mut waiting: mpsc::Receiver<Job>, reading: JoinHandle<()>) {
         let mut moved = self.ledger.watch();
         // Pick up records that were appended since the replay.
@@ -188,13 +189,14 @@ impl Writer {
                 break;
             }
         }
-        // Fail every job, including refusals and no-ops, because they may have been decided on a stale state.
+        // Fail every job, including refusals and no-ops, because their results may be based on a stale state.
         for job in jobs {
             let _ = job.answer.send(Err(failed.clone()));
         }
     }
 
-    /// Decides these jobs and any more that are queued. Returns the decisions and the records to append.
+    /// Checks these jobs, and any more that are queued, against the catalogue. Returns the results and the records to
+    /// append.
     fn decide(
         &mut self,
         mut jobs: VecDeque<Job>,
@@ -269,7 +271,7 @@ impl Writer {
         }))
     }
 
-    /// Checks that a refusal or no-op was decided on the newest state.
+    /// Checks that the ledger has nothing after `decided_at`, so that a refusal or no-op is not based on a stale state.
     fn nothing_newer(&self, decided_at: Revision) -> Result<(), Unwritten> {
         match self.ledger.confirm() {
             Ok(newest) if newest > decided_at => Err(Unwritten::Raced),
@@ -338,7 +340,7 @@ impl Writer {
                 };
                 changed.push((staged, secrets));
             }
-            // Publish the records before an unreadable one, too.
+            // Even if a record was unreadable, publish the records that came before it.
             self.publish(changed);
             read?;
         }

@@ -47,8 +47,8 @@ pub(crate) async fn list(
     Ok(Json(addresses))
 }
 
-/// The ledger holds only Raft addresses. Assume that every member has the same offset between its Raft port and its API
-/// port as this one.
+/// Guesses each member's API URL, because the ledger holds only Raft addresses. It assumes that the distance between
+/// the Raft port and the API port is the same on every member.
 fn member_urls(app: &App) -> Vec<String> {
     let Some(core) = app.member.as_ref().and_then(Weak::upgrade) else {
         return Vec::new();

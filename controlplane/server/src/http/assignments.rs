@@ -59,7 +59,7 @@ pub(crate) async fn list(
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
     let window = paging.read()?;
-    // Later pages do not wait again.
+    // Only the request for the first page waits for new leaders.
     let patience = if filter.settle && filter.cursor.is_none() {
         SETTLING_WAIT
     } else {
@@ -94,8 +94,9 @@ pub(crate) async fn list(
     }))
 }
 
-/// Executes a leader's requests about its own shards and ignores outdated ones. A `recall` gets 409 unless the control
-/// plane was restored, and is ignored unless the broker held the shard. Needs `node.manage` over that broker.
+/// Executes a leader's requests about its own shards and ignores outdated ones. A `recall` reports an assignment that
+/// the broker remembers. It gets 409 unless the control plane was restored from a backup, and is ignored unless the
+/// broker held the shard. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
     request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn change(
@@ -142,7 +143,7 @@ pub(crate) async fn adopt(
     submit(&app, ClusterCommand::Adopt(name("node_id", &node)?)).await
 }
 
-/// The body of a promotion.
+/// The body of a request that shrinks a shard's replica set to its live members.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Promotion {
@@ -196,7 +197,7 @@ pub(super) async fn submit(
     }))
 }
 
-/// A key that sorts as the placements do: streams first, then by name.
+/// Builds a shard's paging cursor. Cursors sort like the listing: streams first, then by name.
 fn cursor(resource: &ResourceId, index: ShardIndex) -> String {
     let is_cache = u8::from(matches!(resource, ResourceId::Cache(_)));
     format!("{is_cache}{}\0{:010}", resource.parts().join("\0"), index.0)

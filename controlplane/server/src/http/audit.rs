@@ -17,8 +17,8 @@ use crate::app::App;
 use crate::audit::AuditQuery;
 use crate::limits::AUDIT_ITEMS;
 
-/// A tenant's audit lines in order, each chained to the one before. Pass `next_after` as `after` to continue. With a
-/// `principal` or `what` filter, a page may be short or empty and still not be the last.
+/// A tenant's audit lines in order, each linked to the previous one by a hash. Pass `next_after` as `after` to
+/// continue. With a `principal` or `what` filter, a page may be short or empty and still not be the last.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/audit", tag = "audit",
     params(("tenant_id" = String, Path), ("after" = Option<u64>, Query), ("limit" = Option<u32>, Query),
         ("principal" = Option<String>, Query), ("what" = Option<String>, Query)),

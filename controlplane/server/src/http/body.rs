@@ -33,7 +33,7 @@ impl FromRequest<App> for Raw {
             _ if knows(app, &parts) => BODY_BYTES_MAX,
             _ => STRANGERS_BODY_BYTES_MAX,
         };
-        // A broken connection also maps to this error, but that client never sees it.
+        // A broken connection also gets the "too large" error, but its client is gone and never sees it.
         let too_large = || Refusal::too_large(format!("the body has more than {limit} bytes"));
         if announced.is_some_and(|length| length > limit) {
             return Err(too_large());

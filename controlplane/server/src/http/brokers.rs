@@ -36,8 +36,10 @@ pub(crate) async fn register(
         .submit_observing(register, app.observed())
         .await?;
     let catalogue = app.authority.catalogue();
-    let broker = with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id)
-        .ok_or_else(|| Refusal::not_found("another disk has registered under this name"))?;
+    let broker =
+        with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id).ok_or_else(|| {
+            Refusal::not_found("a broker with another disk has registered under this name")
+        })?;
     app.heartbeats.heard(broker.id);
     let stored = catalogue.cluster().progress(broker.id);
     Ok(Json(Registered {
@@ -65,7 +67,8 @@ pub(crate) async fn heartbeat(
         progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
-        // Usually another instance was just ahead of this one, and the command writes nothing.
+        // The broker has seen a newer revision, so the ledger may have been restored from a backup. Usually this
+        // instance only lags behind another, and then the command writes nothing.
         let restored = ClusterCommand::Restored {
             seen,
             now: crate::clock::now(),

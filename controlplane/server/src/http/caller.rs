@@ -163,11 +163,11 @@ impl App {
         self.known(outcome)
     }
 
-    /// Verifies a token against the local catalogue. Returns `false` if its key is unknown here, because another
-    /// instance may have just created it.
+    /// Verifies a token against the local catalogue. Returns `false` if its signing key is unknown here, which happens
+    /// when another instance has just created the key.
     ///
     /// # Errors
-    /// Refuses a token that a newer catalogue cannot make valid.
+    /// A refusal if the token is invalid for a reason that a newer catalogue cannot change.
     pub(crate) fn is_known_here(&self, credentials: &Credentials) -> Result<bool, Refusal> {
         let outcome = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;
@@ -179,8 +179,8 @@ impl App {
         }
     }
 
-    /// Authorises a call about one tenant, from that tenant or from a caller with `action` over the installation. Any
-    /// other token from another tenant is refused as if the tenant did not exist.
+    /// Authorises a call about one tenant. The caller must belong to that tenant or have `action` on all tenants. Any
+    /// other caller is refused as if the tenant did not exist.
     pub(crate) fn reach_of(
         &self,
         credentials: &Credentials,
@@ -213,7 +213,7 @@ impl App {
         known.is_ok()
     }
 
-    /// Verifies a token without recording its principal as the caller, as is needed for a token in the body.
+    /// Verifies a token without recording its principal as the caller. Use it for a token in the request body.
     pub(crate) fn principal_of(
         &self,
         credentials: &Credentials,

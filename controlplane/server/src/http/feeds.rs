@@ -1,4 +1,5 @@
-//! Serves the feeds that brokers follow: one ordered feed of the whole catalogue, and the four published ones.
+//! Serves the change feeds that brokers follow: one for the whole catalogue, and one each for tenants, namespaces,
+//! streams and caches.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::app::App;
 use crate::history::Feed;
 use crate::limits::CHANGES_WAIT_MAX;
 
-/// A reader's position in a feed. A missing or non-numeric value means 0, as in the published API.
+/// A reader's position in a feed. A missing or non-numeric value means 0, as in the original Felix API.
 #[derive(Debug, Default)]
 pub(crate) struct Since {
     since: u64,
@@ -72,7 +73,8 @@ pub(crate) async fn catalogue_changes(
     must_view(&app, &credentials)?;
     let since = Revision(at.since);
     if since > app.authority.catalogue().revision() {
-        // The reader may have seen a newer revision at another instance. Catch up, or it would be told to resync.
+        // The client may have seen a newer revision at another instance. Catch up first, so that the client is not told
+        // to resync needlessly.
         app.catch_up().await?;
     }
     // Subscribe before reading, so that no change is missed in between.

@@ -1,4 +1,4 @@
-//! Routes for the features that wait until every broker is upgraded.
+//! Routes that list and enable features which need every broker to be upgraded first.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +93,7 @@ async fn admit(
     Ok(options.dry_run)
 }
 
-/// Returns the features in use afterwards.
+/// Enables features, and returns all those that are in use afterwards.
 async fn enable(
     app: &App,
     features: &BTreeSet<String>,

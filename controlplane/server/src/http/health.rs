@@ -37,8 +37,11 @@ pub(crate) async fn report(
         ));
     }
     let catalogue = app.authority.catalogue();
-    let broker = with_disk(catalogue.cluster(), &node, &report.disk_id)
-        .ok_or_else(|| Refusal::not_found(format!("no broker `{node}` has this disk")))?;
+    let broker = with_disk(catalogue.cluster(), &node, &report.disk_id).ok_or_else(|| {
+        Refusal::not_found(format!(
+            "no broker `{node}` is registered with this disk id"
+        ))
+    })?;
     app.heartbeats.reports.insert(broker.id, report);
     Ok(StatusCode::NO_CONTENT)
 }
@@ -65,7 +68,7 @@ pub(crate) async fn can_stop(
     ))
 }
 
-/// The copies on live brokers that their leaders report as not current. Needs `node.view` over the cluster.
+/// The replicas on live brokers that lag behind, according to their leaders. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/placement/lagging", tag = "nodes", responses((status = 200, body = LaggingCopies)))]
 pub(crate) async fn lagging(
     State(app): State<App>,
@@ -147,7 +150,7 @@ impl App {
     }
 }
 
-/// The live brokers whose release sends reports.
+/// The live brokers whose version is new enough to send shard reports.
 fn reporters(health: &ClusterHealth) -> impl Iterator<Item = BrokerId> {
     let brokers = health.catalogue().cluster().brokers();
     brokers
@@ -155,7 +158,8 @@ fn reporters(health: &ClusterHealth) -> impl Iterator<Item = BrokerId> {
         .map(|broker| broker.id)
 }
 
-/// The brokers that have not reported twice since `before`. The first report may have been on its way already.
+/// The brokers that have not reported twice since `before`. One report is not enough, because it may have been sent
+/// earlier.
 fn stale(before: &ClusterHealth, now: &ClusterHealth) -> Vec<BrokerId> {
     let is_fresh = |id: BrokerId| {
         let reports = before.report(id).zip(now.report(id));

@@ -16,22 +16,22 @@ use crate::app::App;
 use crate::clock::now;
 use crate::request;
 
-/// Large enough for the longest shard name.
+/// The longest audit `target` in a request, in bytes. It fits the longest shard name.
 const TARGET_BYTES_MAX: usize = 1024;
 
 /// The operation that a caller requests from a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HostOperation {
-    /// Read its status. Needs `node.view`, and is not audited.
+    /// Read the host's status. Needs `node.view`, and is not audited.
     View,
     /// Download a shard or the ledger. Needs `backup.create`.
     Download,
     /// Invite a host that is only a broker. Needs `node.manage`.
     InviteBroker,
-    /// Invite a member, which gets the authority's key. Needs `tenant.manage`.
+    /// Invite a control plane member, which gets the certificate authority's key. Needs `tenant.manage`.
     InviteMember,
-    /// Change the hosts' names or authority, or fetch its key. Needs `tenant.manage`.
+    /// Change the hosts' names or certificate authority, or fetch the authority's key. Needs `tenant.manage`.
     ManageCertificates,
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn authorize(
     let principal = caller.principal().subject.to_string();
     let (action, what) = match asked.operation {
         HostOperation::View => return Ok(Json(Authorized { principal })),
-        // Until `cluster finalize` has run, no role has `backup.create`.
+        // Until `cluster finalize` has run, no role has `backup.create`, so accept `node.manage` instead.
         HostOperation::Download if app.authority.catalogue().installation().is_none() => {
             (Action::NodeManage, "downloaded")
         }

@@ -115,11 +115,11 @@ pub(crate) async fn remove(
         .and_then(|entry| entry.service_accounts.get(&account));
     let broker =
         account.and_then(|account| catalogue.cluster().broker_named(&account.display_name));
-    // A host's broker reaches the control plane only through its own member.
+    // Refuse to remove a running host's member, because its broker reaches the control plane only through it.
     if let Some(broker) = broker.filter(|broker| broker.is_live()) {
         let host = &broker.spec.node_id;
         return Err(Refusal::members_refused(format!(
-            "member {member} is the running host {host}; stop it, and use `felixctl cluster invite --replace {host}`"
+            "member {member} belongs to the running host {host}; stop the host, and use `felixctl cluster invite --replace {host}`"
         )));
     }
     core.change_members(Change::Remove { member })

@@ -16,8 +16,8 @@ use super::tokens::node_credential;
 use crate::app::App;
 
 /// Creates a credential that lets a node follow the catalogue and manage itself, and nothing else. Needs `node.manage`
-/// over the node, or over the cluster, and `node.view` over the cluster. The node's rules are written into the
-/// installation's tenant, or into the caller's if there is none.
+/// over the node, or over the cluster, and `node.view` over the cluster. The node's access rules are written into the
+/// system tenant, or into the caller's tenant if there is no system tenant.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/credential", tag = "nodes",
     params(("node_id" = String, Path)), responses((status = 201, body = TokenAnswer)))]
 pub(crate) async fn credential(

@@ -1,4 +1,4 @@
-//! Pages through listings by key instead of by count, so that concurrent changes neither repeat nor skip an item.
+//! Pages through listings by key instead of by position, so that concurrent changes neither repeat nor skip an item.
 
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;

@@ -129,7 +129,7 @@ fn current_copies(health: &ClusterHealth, shard: &Assignment, judged: &ShardHeal
     current.count() as u32
 }
 
-/// The cluster's gauges; none without brokers.
+/// Builds the cluster's gauges. Returns none if the cluster has no brokers.
 pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
     let cluster = health.catalogue().cluster();
     if cluster.is_empty() {

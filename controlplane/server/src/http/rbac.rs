@@ -1,8 +1,8 @@
 //! Routes that manage rules and role assignments.
 //!
-//! A caller can grant only within their own scope. That applies to a rule's object, and to every rule of an assigned
-//! role. The cluster and its nodes are outside every tenant's scope. Rules about them are written at bootstrap, or by
-//! an administrator in the installation's tenant.
+//! A caller can grant access only to objects that the caller may administer. That applies to a rule's object, and to
+//! every rule of an assigned role. No tenant administers the cluster or its nodes. Rules about them are written at
+//! bootstrap, or by an administrator in the system tenant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::app::App;
 use crate::clock::now;
 
 const WHERE_OPERATORS_ARE: &str =
-    "rights on the cluster are given to accounts of the tenant felix-system";
+    "permissions on the cluster are granted to accounts of the tenant felix-system";
 
 /// The rules within the caller's scope. Returns a page if `limit` or `cursor` is given, and a bare array otherwise.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/policies", tag = "rbac",
@@ -182,7 +182,7 @@ fn check_group(who: &str) -> Result<(), Refusal> {
     match group.split_once('#') {
         Some((issuer, name)) if !issuer.is_empty() && !name.is_empty() => Ok(()),
         _ => Err(Refusal::invalid(
-            "a group is written `group:{issuer}#{name}`",
+            "a group must have the form `group:{issuer}#{name}`",
         )),
     }
 }
@@ -202,7 +202,7 @@ fn permitted_policy(
         .holds(Action::RbacPolicyManage, &object)
     {
         let has_installation = app.authority.catalogue().installation().is_some();
-        let message = "the rule's object lies outside what you may give";
+        let message = "you are not allowed to manage rules on this object";
         return Err(Refusal::forbidden(
             match object.tenant().is_none() && has_installation {
                 true => format!("{message}; {WHERE_OPERATORS_ARE}"),
@@ -226,13 +226,13 @@ fn permitted_grouping(
     let action = Action::RbacAssignmentManage;
     if !role_is_within(&catalogue, &caller, action, tenant, &grouping.role) {
         return Err(Refusal::forbidden(
-            "the role holds rules outside what you may give",
+            "the role has permissions that you are not allowed to grant",
         ));
     }
     Ok((name("tenant_id", tenant)?, grouping))
 }
 
-/// Refuses to assign an installation role in a tenant that has no rules for it.
+/// Refuses to assign a system role, such as the cluster administrator's, in a tenant that has no rules for that role.
 fn check_not_of_installation(
     catalogue: &Catalogue,
     tenant: &TenantId,
@@ -285,8 +285,8 @@ fn sees(caller: &Caller, object: &Object) -> bool {
     caller.permissions().holds(Action::RbacView, object)
 }
 
-/// Whether all of a role's permissions lie within the caller's scope for an action. A role without permissions needs
-/// the whole tenant's scope, because it may get any permission later.
+/// Whether the caller may perform `action` on every object that a role has a permission on. For an empty role, the
+/// caller needs `action` on the whole tenant, because the role may get any permission later.
 fn role_is_within(
     catalogue: &Catalogue,
     caller: &Caller,
@@ -318,7 +318,7 @@ fn role_is_within(
         .all(|one| caller.permissions().holds(action, &one.object))
 }
 
-/// Builds a paging key that sorts like the set, part by part.
+/// Joins the parts into a paging key that sorts in the same order as the parts do.
 fn key(parts: &[&str]) -> String {
     parts.join("\u{0}")
 }

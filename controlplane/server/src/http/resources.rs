@@ -80,7 +80,8 @@ fn must_manage_all(
     Ok(())
 }
 
-/// Lists the items in request order. Those in the event were created, and the rest already existed.
+/// Builds the response, with the items in request order. Items that `event` names were created, and the rest already
+/// existed.
 fn answer(
     app: &App,
     tenant: &str,

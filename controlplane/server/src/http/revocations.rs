@@ -57,7 +57,7 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(revocation)))
 }
 
-/// Ends a principal's sessions and revokes its tokens. This is the published route.
+/// Ends a principal's sessions and revokes its tokens. This route is compatible with the original Felix API.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/refresh-tokens/revoke", tag = "revocations",
     params(("tenant_id" = String, Path)), request_body = RevokeSpec,
     responses((status = 200, body = RevokeAnswer)))]
@@ -98,12 +98,12 @@ async fn revoke(
             ended_sessions,
             ..
         }) => Ok((revocation, ended_sessions)),
-        // `Revoke` never produces another event.
+        // A `Revoke` command produces no other kind of event, so this cannot happen.
         _ => Err(Refusal::internal()),
     }
 }
 
-/// Returns a character that sorts the kinds in the catalogue's order.
+/// Returns a prefix for paging keys, so that the kinds of revocation sort as they do in the catalogue.
 fn order(kind: RevokedKind) -> char {
     match kind {
         RevokedKind::Principal => '0',

@@ -14,7 +14,8 @@ use super::{consistency, openapi, watch};
 use crate::app::App;
 use crate::limits::BODY_BYTES_MAX;
 
-/// One closure per handler, so that the descriptions do not all share one stack frame.
+/// Registers each handler in its own closure, so that their OpenAPI descriptions are not all built in one large stack
+/// frame.
 macro_rules! handlers {
     ($($module:ident: $($handler:ident),+;)+) => {
         &[$($(|| routes!(super::$module::$handler),)+)+]
@@ -70,7 +71,7 @@ fn api() -> OpenApiRouter<App> {
         .fold(api, |api, handler| api.routes(handler()))
 }
 
-/// This document.
+/// The OpenAPI document of this API.
 #[utoipa::path(get, path = "/v1/openapi.json", tag = "system", security(()),
     responses((status = 200, body = Object)))]
 async fn document() -> Json<Value> {

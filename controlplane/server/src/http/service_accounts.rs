@@ -116,7 +116,7 @@ pub(crate) async fn delete(
     credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
     let tenant_id = manager(&app, &credentials, &tenant)?;
-    // Deleting an invitation withdraws it.
+    // An invitation is an account that may be deleted here, which withdraws the invitation.
     if !name.starts_with(installation::INVITATION_PREFIX) {
         check_not_of_host(&app, &tenant_id, &name)?;
     }
@@ -218,7 +218,8 @@ fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<TenantI
     name("tenant_id", tenant)
 }
 
-/// Refuses an account that only hosts may create, disable and delete.
+/// Refuses changes to an account that is reserved for a `felix-host` machine. Only hosts create, disable and delete
+/// those.
 fn check_not_of_host(app: &App, tenant: &TenantId, account: &str) -> Result<(), Refusal> {
     let prefixes = [installation::MEMBER_PREFIX, installation::INVITATION_PREFIX];
     let is_reserved = prefixes.iter().any(|prefix| account.starts_with(prefix));

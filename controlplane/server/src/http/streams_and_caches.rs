@@ -43,7 +43,7 @@ pub(crate) struct Call {
 struct Names {
     tenant_id: String,
     namespace: String,
-    /// Empty in the paths that list and create.
+    /// The name of the stream or cache. It is empty in list and create requests.
     #[serde(default, alias = "stream", alias = "cache")]
     name: String,
 }
@@ -214,7 +214,7 @@ impl Call {
         })
     }
 
-    /// The record after a write that changed nothing.
+    /// Looks up the current stream or cache, for the response to a write that changed nothing.
     fn unchanged(&self, kind: Kind) -> Result<Record, Refusal> {
         let found = self.find(kind);
         found.map_err(|missing| {
@@ -279,7 +279,7 @@ impl Kind {
             Self::Cache => Action::CacheRead,
         };
         Refusal::forbidden(format!(
-            "this needs a right such as `{read}` or `{}`",
+            "this needs a permission such as `{read}` or `{}`",
             self.action()
         ))
     }

@@ -1,4 +1,5 @@
-//! Routes that manage a namespace's templates and open rooms from them.
+//! Routes that manage a namespace's templates and open rooms. A room is a set of streams and caches made from a
+//! template.
 //!
 //! Setting a template needs `ns.manage`. Opening a room needs `template.use` over the namespace, and permission to use
 //! each of the room's streams and caches. So users need no general permission to create streams, and cannot fill the
@@ -161,7 +162,7 @@ fn must(
     Ok(caller)
 }
 
-/// Refuses unless the caller may use each part of the room in some way.
+/// Refuses unless the caller has some permission to use each of the room's streams and caches.
 fn must_use(
     caller: &Caller,
     record: &TemplateRecord,
@@ -180,7 +181,7 @@ fn must_use(
             stream,
         };
         if !any(&USE_OF_STREAMS, &resource) {
-            let message = format!("this needs a right to use stream `{stream}`");
+            let message = format!("this needs permission to use stream `{stream}`");
             return Err(Refusal::forbidden(message));
         }
     }
@@ -192,7 +193,7 @@ fn must_use(
             cache,
         };
         if !any(&USE_OF_CACHES, &resource) {
-            let message = format!("this needs a right to use cache `{cache}`");
+            let message = format!("this needs permission to use cache `{cache}`");
             return Err(Refusal::forbidden(message));
         }
     }
@@ -212,7 +213,8 @@ fn held(
         .map_err(|missing| Refusal::not_found(missing.to_string()))
 }
 
-/// Lists the room's parts in template order. Those in the event were created, and the rest already existed.
+/// Builds the response, with the room's streams and caches in template order. Those that `event` names were created,
+/// and the rest already existed.
 fn answer(
     app: &App,
     record: &TemplateRecord,
@@ -232,7 +234,8 @@ fn answer(
         true => ItemStatus::Created,
         false => ItemStatus::Unchanged,
     };
-    let gone = || Refusal::not_found("a part of the room was deleted during this request");
+    let gone =
+        || Refusal::not_found("a stream or cache of the room was deleted during this request");
     let (tenant, namespace) = (record.tenant_id.as_ref(), record.namespace.as_ref());
     let catalogue = app.authority.catalogue();
     let mut answer = ResourcesAnswer::default();

@@ -1,4 +1,5 @@
-//! Old ledger records, compressed. The audit, backups and new raft members still read them; a start does not.
+//! Stores old ledger records in compressed files. Audit queries, backups and new Raft members read them, but startup
+//! does not.
 //!
 //! ```text
 //!   <log directory>.archive/<first>-<end>.zst    the batches from offset first up to end (exclusive)
@@ -18,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::ReadFailed;
 use crate::limits::ARCHIVE_CHUNK_BYTES;
 
-/// Reads a log together with what was trimmed from its start.
+/// Reads records from a log, or from its archive if they were trimmed from the log.
 #[derive(Debug)]
 pub(crate) struct Archive {
     disk: Arc<dyn Disk>,
@@ -42,7 +43,7 @@ impl Archive {
         start: Offset,
     ) -> Result<Self, ReadFailed> {
         let dir = Self::dir(log_dir);
-        // An interrupted trim leaves files whose records the log still has.
+        // Ignore files whose records the log still has. An interrupted trim leaves such files behind.
         let files = list(&*disk, &dir)?
             .into_iter()
             .filter(|(first, _)| *first < start.0)
@@ -55,7 +56,7 @@ impl Archive {
         })
     }
 
-    /// Copies the log's records up to `end` here, durably. Only then may the log drop them.
+    /// Durably copies the log's records up to `end` into the archive. Only then may the log drop them.
     pub(crate) fn extend(&self, end: Offset) -> Result<(), ReadFailed> {
         durable::create_dirs(&*self.disk, &self.dir).map_err(|error| failed(&self.dir, error))?;
         let mut first = self.files().last_key_value().map_or(0, |(_, end)| *end);
@@ -180,7 +181,7 @@ pub(super) fn unpack(packed: &[u8]) -> io::Result<Vec<Bytes>> {
     Ok(items)
 }
 
-/// The first item, and as many more as fit into `bytes_max`.
+/// Returns the first item, and as many more as fit into `bytes_max`.
 pub(super) fn page(items: impl IntoIterator<Item = Bytes>, bytes_max: usize) -> Vec<Bytes> {
     let mut bytes = 0;
     let fits = |item: &Bytes| {
@@ -191,7 +192,7 @@ pub(super) fn page(items: impl IntoIterator<Item = Bytes>, bytes_max: usize) -> 
     items.into_iter().take_while(fits).collect()
 }
 
-/// The first offset and the end of each file.
+/// Lists the first offset and the end offset of each archive file.
 fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, u64)>, ReadFailed> {
     match disk.list(dir) {
         Ok(entries) => Ok(entries

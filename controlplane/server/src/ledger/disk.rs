@@ -26,7 +26,7 @@ use super::{
 /// The directory of the log.
 const LEDGER: &str = "ledger";
 
-/// The marker file that records data loss in the log; see `whole`.
+/// The marker file that records data loss in the log; see the `whole` module.
 pub(super) const LOST: &str = "ledger.lost";
 
 /// Why the ledger could not be opened. Nothing was changed.
@@ -63,7 +63,7 @@ pub struct DiskLedger {
 struct Writing {
     log: Log,
     generation: Generation,
-    /// The error that broke the log. After it, the log may end beyond the acknowledged revision.
+    /// The write error that made the log unusable. The log may then hold records beyond the acknowledged revision.
     failed: Option<String>,
 }
 
@@ -162,7 +162,8 @@ impl Ledger for DiskLedger {
         self.reader.records(after.0, bytes_max, self.revision().0)
     }
 
-    /// This process is the only writer, and it publishes each revision before acknowledging it.
+    /// Returns the local revision, which is always the newest. This process is the only writer, and it publishes each
+    /// revision before acknowledging it.
     fn confirm(&self) -> Result<Revision, ConfirmFailed> {
         Ok(self.revision())
     }
@@ -191,7 +192,7 @@ impl Ledger for DiskLedger {
     }
 
     fn standing(&self) -> LedgerStatus {
-        // A held lock only means that a flush is running, and a probe must not wait for it.
+        // Do not wait for the lock. A held lock only means that a flush is running, and a health probe must not block.
         let failed = self
             .writing
             .try_lock()

@@ -28,7 +28,8 @@ pub use memory::MemoryLedger;
 pub use postgres::{Address, AddressRefused, PostgresLedger, PostgresRefused};
 pub use whole::NotWhole;
 
-/// A number per broker that changes whenever any instance hears from it.
+/// A heartbeat counter per broker. It changes whenever any control plane instance receives a heartbeat from that
+/// broker.
 pub type HeartbeatCounts = BTreeMap<BrokerId, u64>;
 
 /// The disk space that each broker last reported.
@@ -45,12 +46,12 @@ pub struct PooledReport {
     pub json: String,
 }
 
-/// One instance's contribution to the shared pool of reports.
+/// The message with which one instance exchanges broker reports with the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportExchange {
-    /// The reports that it has received since its last exchange.
+    /// The reports that this instance has received since its last exchange.
     pub new: Vec<PooledReport>,
-    /// The broker and sequence number of each report that it has.
+    /// The broker and sequence number of each report that this instance already has.
     pub known: Vec<(BrokerId, u64)>,
 }
 
@@ -77,21 +78,21 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// [`ReadFailed`] when the records cannot be read.
     fn read_after(&self, after: Revision, bytes_max: usize) -> Result<Vec<Bytes>, ReadFailed>;
 
-    /// Returns a revision that covers every append acknowledged to any writer before this call. On return, that
+    /// Returns a revision that includes every append acknowledged to any writer before this call. On return, that
     /// revision is readable here and visible through [`Ledger::watch`].
     ///
     /// # Errors
     /// [`ConfirmFailed`] when the newest revision cannot be determined.
     fn confirm(&self) -> Result<Revision, ConfirmFailed>;
 
-    /// Saves the state at a revision, so that a start can skip the earlier records. It replaces an older snapshot, but
+    /// Saves the state at a revision, so that startup can skip the earlier records. It replaces an older snapshot, but
     /// not a newer one from another writer.
     ///
     /// # Errors
     /// [`ReadFailed`] when it cannot be saved. The previous snapshot then remains.
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed>;
 
-    /// Moves records into a compressed archive, which a start does not read or check. [`Ledger::read_after`] still
+    /// Moves records into a compressed archive, which is not read or checked at startup. [`Ledger::read_after`] still
     /// finds them there. It is called after a snapshot was saved, and never concurrently.
     ///
     /// # Errors
@@ -149,7 +150,7 @@ pub struct LedgerStatus {
     pub leader: Option<String>,
     /// Whether this process is the leader.
     pub leads: bool,
-    /// Whether an append would be tried now.
+    /// Whether the ledger accepts appends now.
     pub ready: bool,
     /// Why the ledger is not ready, as a message for operators without secrets.
     pub why_not: Option<String>,
@@ -204,8 +205,8 @@ pub enum AppendRefused {
     /// work again when the servers are back.
     #[error("the ledger cannot be reached: {0}")]
     Unreachable(String),
-    /// The records were sent, but the outcome is unknown. They may appear now, later or never. The next append finds
-    /// out.
+    /// The records were sent, but the outcome is unknown. They may appear now, later or never. The next append shows
+    /// whether they were stored.
     #[error("the ledger did not answer: {0}")]
     Unconfirmed(String),
     /// The disk failed. The records may or may not survive a restart, and appends fail until then.

@@ -1,4 +1,4 @@
-//! Decides which brokers are down from the heartbeats seen in each round. It has no IO and no clock.
+//! Decides which brokers are down from the heartbeats seen at each periodic check. It has no IO and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::limits::{
     LIVENESS_ROUND, SILENCE_AFTER_CLOSE, SILENCE_MAX, SILENCE_OF_ALL, SILENCE_OF_ALL_MAX,
 };
 
-/// The events since the last round.
+/// The heartbeats and closed connections since the last liveness check.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     /// Brokers that sent a heartbeat.
@@ -18,12 +18,12 @@ pub(super) struct Round {
     pub(super) closed: BTreeSet<BrokerId>,
 }
 
-/// Counts only silence that this process was awake to observe.
+/// Times how long each broker has sent no heartbeat. Time during which this process was stalled does not count.
 #[derive(Debug, Default)]
 pub(super) struct Detector {
-    /// How much more silence each live broker is allowed.
+    /// The time left until each live broker's heartbeat timeout.
     allowed: BTreeMap<BrokerId, Duration>,
-    /// Time since any broker was heard.
+    /// The time since the last heartbeat from any broker.
     all_silent: Duration,
 }
 
@@ -35,7 +35,8 @@ impl Detector {
         round: &Round,
         elapsed: Duration,
     ) -> Vec<BrokerId> {
-        // A long round means that this process stalled, and heartbeats may still wait in its sockets.
+        // Cap the elapsed time. A long gap means that this process stalled, and heartbeats may still wait in its
+        // sockets.
         let elapsed = elapsed.min(2 * LIVENESS_ROUND);
         if round.heard.is_empty() {
             self.all_silent += elapsed;
@@ -54,7 +55,8 @@ impl Detector {
                 *allowed = SILENCE_AFTER_CLOSE.min(*allowed);
             }
         }
-        // Another broker's heartbeat proves that this process can be reached.
+        // Mark a broker down only when another broker's heartbeat proves that this process is reachable, or after a
+        // long wait.
         if round.heard.is_empty() && self.all_silent < SILENCE_OF_ALL_MAX {
             return Vec::new();
         }

@@ -15,7 +15,7 @@ pub(crate) struct Disks(Mutex<Reports>);
 #[derive(Debug, Default)]
 struct Reports {
     known: DiskReports,
-    /// Reports received here since the last round. Sharing older reports would overwrite newer ones.
+    /// Reports received here since they were last shared. Sharing older reports again would overwrite newer ones.
     unshared: DiskReports,
 }
 
@@ -39,7 +39,7 @@ impl Disks {
         let reserve = (total / 50).clamp(64, 1024).min(total / 4);
         let room = free.saturating_sub(reserve);
         let step = 1 << room.max(8).ilog2().saturating_sub(3);
-        // A disk that was not measured yet has no size.
+        // A total of 0 means that the disk was not measured yet.
         (total > 0).then_some(room / step * step)
     }
 

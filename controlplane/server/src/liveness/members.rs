@@ -23,7 +23,7 @@ pub(crate) async fn reachable_members(core: &Arc<Core>) -> BTreeSet<u64> {
             }
             let peer = core.peer(member)?;
             let answer = timeout(PROBE_TIMEOUT, core.hello(&peer)).await.ok()?.ok()?;
-            // A process that lost its disk answers too, but cannot vote.
+            // Compare storage ids, because a member that lost its disk still answers but cannot vote.
             (listed.storage == Some(answer.storage)).then_some(member)
         });
     }

@@ -1,7 +1,7 @@
 //! Collects broker heartbeats and marks silent brokers down.
 //!
 //! A heartbeat may reach any instance. Instances share heartbeat counters outside the ledger, and each watches those
-//! counters on its own clock. Only verdicts are written to the ledger.
+//! counters on its own clock. Only the decision that a broker is down is written to the ledger.
 
 mod detector;
 mod disks;
@@ -26,7 +26,7 @@ use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
 /// The broker state that this instance has learned from heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
-    /// The heartbeats since the last round.
+    /// The heartbeats since the last liveness check.
     round: Mutex<Round>,
     pub(crate) disks: Disks,
     pub(crate) reports: Reports,
@@ -39,8 +39,8 @@ impl Heartbeats {
         round.closed.remove(&id);
     }
 
-    /// Records a heartbeat and waits. The server drops a request when its connection closes, so a killed broker is
-    /// noticed here at once.
+    /// Records a heartbeat and awaits `wait`. The server drops this future when the connection closes, and that is
+    /// recorded too, so a killed broker is noticed at once.
     pub(crate) async fn hold(&self, id: BrokerId, wait: impl Future) {
         struct OnClose<'a>(&'a Heartbeats, Option<BrokerId>);
         impl Drop for OnClose<'_> {
@@ -125,7 +125,7 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
 }
 
 async fn mark_down(authority: Authority, brokers: Vec<BrokerId>, observed: Observed) {
-    // A raft leader that has lost its majority hears only some of the brokers.
+    // Mark no broker down without a quorum, because an isolated Raft leader gets only some of the heartbeats.
     if !matches!(timeout(SILENCE_MAX, authority.confirmed()).await, Ok(Ok(_))) {
         return;
     }

@@ -20,9 +20,10 @@ struct State {
     health: ClusterHealth,
     /// The sequence number of each broker's latest report, and when this instance learned of it.
     latest: BTreeMap<BrokerId, (u64, Instant)>,
-    /// The reports that arrived here since the last round.
+    /// The reports that arrived here and were not yet shared with the other instances.
     unshared: BTreeMap<BrokerId, PooledReport>,
-    /// The highest progress counter by disk id. It outlasts the broker's reports.
+    /// The highest progress counter by disk id. A broker raises it as it writes. It is kept after the broker's reports
+    /// expire.
     progress: BTreeMap<String, u64>,
 }
 
@@ -48,7 +49,7 @@ impl Reports {
         known.unwrap_or_default()
     }
 
-    /// The newest catalogue with the reports that have not expired.
+    /// Returns the cluster's health, built from the newest catalogue and the reports that have not expired.
     pub(crate) fn health(&self, authority: &Authority) -> ClusterHealth {
         let State { health, latest, .. } = &mut *self.lock();
         health.follow(&authority.catalogue());
@@ -67,11 +68,12 @@ impl Reports {
         }
     }
 
-    /// Gives the pool the reports that arrived here, and takes those that arrived elsewhere.
+    /// Sends the reports that arrived here to the other instances, and fetches those that arrived there.
     pub(crate) async fn share(&self, authority: &Authority) {
         let exchange = {
             let mut state = self.lock();
-            // Follow the catalogue often, so that a new generation is only briefly seen as unreported.
+            // Apply catalogue changes on every call, so that a shard with a new leader shows as unreported only
+            // briefly.
             state.health.follow(&authority.catalogue());
             let known = state
                 .latest
@@ -88,12 +90,12 @@ impl Reports {
             let Ok(report) = serde_json::from_str::<BrokerReport>(&json) else {
                 continue;
             };
-            // After a restore, the pool may hold the report of another disk that had this id.
+            // After a restore, a shared report may come from another disk that once had this broker id.
             let record = catalogue.cluster().broker(broker);
             let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
             let mut state = self.lock();
-            // Skip old reports, because a re-elected Raft leader still has its old pool. If a broker's clock went back,
-            // its reports count again once the latest one has expired.
+            // Skip old reports, because a re-elected Raft leader still has those from its earlier term. If a broker's
+            // clock went back, its reports count again once the latest one has expired.
             let latest = state.latest.get(&broker);
             let is_old = latest.is_some_and(|(sequence, at)| {
                 report.sequence <= *sequence && at.elapsed() <= REPORT_AGE_MAX

@@ -11,8 +11,8 @@ use super::installation::{exchange, operator, with_installation};
 
 const TABLE: &str = include_str!("access.txt");
 
-/// Returns the credentials that an access class in the table admits. `visitor` is the cluster's administrator with a
-/// token for `acme`.
+/// Returns the credentials that may call a route whose access column in `access.txt` is `who`. `visitor` is the
+/// cluster's administrator with a token for `acme`.
 fn admitted(who: &str) -> Vec<&'static str> {
     let names = match who {
         "nobody" => "",

@@ -161,7 +161,7 @@ async fn a_refusal_is_noted_once_with_its_count_and_the_first_request() {
     let records = page.items.iter();
     let records = records.flat_map(|item| item.after["records"].as_array().unwrap());
     let of = |reason: &'static str| records.clone().filter(move |one| one["reason"] == reason);
-    // The first refusal is written at once, and the count of repeats at the end of the round.
+    // The first refusal is written at once, and the count of repeats at the end of the flush interval.
     let strangers: Vec<_> = of("unauthorized").collect();
     let count = strangers.iter().map(|one| one["count"].as_u64().unwrap());
     assert_eq!(count.sum::<u64>(), 5);

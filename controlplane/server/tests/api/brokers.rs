@@ -58,7 +58,7 @@ async fn a_broker_whose_tasks_are_late_stays_live_until_they_are_stuck() {
     let world = World::new().await;
     let follower = Follower::start(world.api()).await.unwrap();
     let api = world.api();
-    // Nothing drives this runtime after the registration.
+    // Register on a runtime that then stays idle, so that this broker's async tasks never run.
     let (runtime, late) = tokio::task::spawn_blocking(move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build().unwrap();

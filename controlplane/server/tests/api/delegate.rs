@@ -12,7 +12,7 @@ const GRANT: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 struct Stage {
     login: Login,
     gateway: String,
-    /// A person's token that names the gateway.
+    /// A user's token that names the gateway as its actor.
     subject: Value,
 }
 
@@ -191,7 +191,7 @@ async fn removing_the_actors_rule_or_role_revokes_its_delegated_tokens() {
         assert!(stage.covered_by(token).await.is_some(), "{path}");
         let again = stage.delegate(actor, &body(&subject["felix_token"])).await;
         assert_eq!((again.status, again.code()), (401, "revoked"), "{path}");
-        // Restore it for the next round.
+        // Restore what was removed, for the next iteration.
         assert_eq!(world.post(&path, taken).await.status, 204);
     }
 }

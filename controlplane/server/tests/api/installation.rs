@@ -1,4 +1,4 @@
-//! The installation's tenant: its operators, and the sessions of brokers.
+//! Tests the system tenant: its operators, and the sessions of brokers.
 
 use felix_auth::claimed_tenant;
 use felix_meta::http::InitializeSpec;
@@ -143,7 +143,7 @@ async fn an_applications_tenant_with_the_reserved_id_never_becomes_the_installat
     assert!(world.plane.authority().catalogue().installation().is_none());
 }
 
-/// The usual tenants, one more named `other`, and the installation's, which `p:root` administers.
+/// Starts a control plane with the usual tenants, one named `other`, and the system tenant, which `p:root` administers.
 pub(crate) async fn with_installation() -> World {
     let world = World::new().await;
     let spec = InitializeSpec {
@@ -165,7 +165,7 @@ pub(crate) async fn with_installation() -> World {
     world
 }
 
-/// Creates an account of the installation with a role, and returns its key.
+/// Creates an account with a role in the system tenant, and returns its key.
 pub(crate) async fn operator(world: &World, name: &str, role: &str) -> String {
     as_root(world, "POST", ACCOUNTS, Some(json!({"name": name}))).await;
     let grouping = json!({"user": format!("sa:{name}"), "role": role});

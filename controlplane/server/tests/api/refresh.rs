@@ -125,7 +125,7 @@ async fn a_refresh_rereads_roles_but_keeps_the_narrowing_and_audience() {
     let login = Login::new().await;
     let asked = json!({"requested": [], "permissions": ["stream.publish:stream:acme/ns/room.1"]});
     let token = login.sign_in(&asked).await;
-    // The role gains permissions, but the narrowed session does not.
+    // The role gains permissions, but the session stays limited to those that it requested.
     login
         .grant("role:writer", "stream.publish", "stream:acme/*/*")
         .await;

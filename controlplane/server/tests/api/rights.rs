@@ -166,7 +166,7 @@ async fn assigning_a_role_needs_scope_over_all_its_rules() {
         "an empty role may get any permission later"
     );
     assert_eq!(give(world.admin.clone(), "role:empty").await, 204);
-    // A role that holds a wider role is as wide as that one.
+    // A role that includes another role has all of that role's permissions.
     let nested = json!({"user": "role:inner", "role": "role:outer"});
     assert_eq!(world.post(path, &nested).await.status, 204);
     assert_eq!(

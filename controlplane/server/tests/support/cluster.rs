@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::Process;
 
-/// Settings of one member, by their variables.
+/// One member's settings, as environment variables.
 type Settings = Vec<(&'static str, String)>;
 
 /// Three members.

@@ -15,7 +15,7 @@ use crate::http::error::Refusal;
 pub(super) struct TokenScope {
     pub(super) audience: Audience,
     ask: Ask,
-    /// The token has no permissions. It can only open a connection on which other users' tokens act.
+    /// Whether the token has no permissions. Such a token can only open a connection that carries other users' tokens.
     connection_only: bool,
 }
 
@@ -39,13 +39,13 @@ impl TokenScope {
             connection_only: ask.permissions.as_deref().is_some_and(<[_]>::is_empty),
         };
         if wanted.connection_only && wanted.audience != Audience::Broker {
-            let message = "a token without permissions is only for felix-broker";
+            let message = "a token without permissions must have the audience felix-broker";
             return Err(Refusal::invalid(message));
         }
         Ok(wanted)
     }
 
-    /// Narrows the held permissions to the requested ones.
+    /// Returns the principal's permissions, reduced to those that the client requested.
     pub(super) fn narrow(&self, held: &Held) -> Result<Vec<Permission>, Refusal> {
         if self.connection_only {
             let acts_for_others = held

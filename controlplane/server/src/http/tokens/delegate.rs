@@ -77,7 +77,9 @@ fn must_be_for(app: &App, subject: &Principal, actor: &str) -> Result<(), Refusa
         Some(named) if named == actor => Ok(()),
         Some(_) => Err(Refusal::forbidden("the token was issued for another actor")),
         None if app.config.delegate_unbound_tokens => Ok(()),
-        None => Err(Refusal::forbidden("the token names no actor")),
+        None => Err(Refusal::forbidden(
+            "the token cannot be delegated, because it names no actor",
+        )),
     }
 }
 
@@ -108,11 +110,13 @@ fn answer(
 ) -> Result<DelegateAnswer, Refusal> {
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
-    // Check again on the state that dates the new token, because that date is later than all its revocations.
+    // Check for revocations again, on the state that the new token is minted from. The new token's issue time is later
+    // than those revocations, so they would not apply to it.
     if let Some(by) = concerning(entry, subject).covers(subject) {
         return Err(Refusal::revoked(format!("`subject_token`: {by}")));
     }
-    // Check the actor too. Later revocations of the actor cover the new token through its `act` claim.
+    // Check that the actor is not revoked either. Later revocations of the actor apply to the new token through its
+    // `act` claim.
     if let Some(by) = concerning(entry, actor).covers(actor) {
         return Err(Refusal::revoked(by.to_string()));
     }

@@ -1,7 +1,7 @@
 //! Exchanges a provider's token or a service account's key for a Felix token.
 //!
-//! Faults that show without looking at a tenant get a specific 401. Every other fault gets the same 403 after the same
-//! work, whether or not the tenant exists.
+//! Errors that do not depend on the tenant, such as a malformed token, get a specific 401. Every other error gets the
+//! same 403 after the same amount of work, so the response does not reveal whether the tenant exists.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -85,10 +85,10 @@ pub(super) struct Identity {
     pub(super) holder: Holder,
     pub(super) service_account: Option<String>,
     pub(super) key_expiry: Option<TimeMs>,
-    /// Stored for display.
+    /// The user's details from the identity provider, which are stored only for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
-    /// The installation's tenant, if the account is there and the token is for another tenant.
+    /// The system tenant, if the account belongs to it and the token is for another tenant.
     pub(super) installation: Option<Arc<TenantEntry>>,
 }
 
@@ -135,7 +135,7 @@ fn holder(vouched: Vouched) -> Holder {
     }
 }
 
-/// Returns the user's groups in the form that rules use.
+/// Returns the user's groups, named as access rules name them.
 fn groups_of(vouched: &Vouched) -> Vec<String> {
     let issuer = &vouched.issuer;
     let names = vouched.groups.iter();
@@ -228,8 +228,8 @@ async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
     }
 }
 
-/// Authenticates a service account by its key. An installation key works for every tenant, whichever tenant the key
-/// names, because hosts got their keys before the installation had a tenant.
+/// Authenticates a service account by its key. A key of a system account works for every tenant, whichever tenant the
+/// key names, because some hosts got their keys before the system tenant existed.
 async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");

@@ -18,13 +18,13 @@ use crate::revoked::concerning;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holder {
     pub(super) principal_id: String,
-    /// In the form that rules use.
+    /// The principal's groups, named as access rules name them.
     pub(super) groups: Vec<String>,
     /// The identity provider that authenticated the principal.
     pub(super) issuer: Option<String>,
 }
 
-/// A token's other claims.
+/// The claims of a token that do not describe its holder.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Terms<'a> {
     pub(super) session: Option<&'a str>,
@@ -34,7 +34,7 @@ pub(super) struct Terms<'a> {
     pub(super) loopback_only: bool,
 }
 
-/// Returns a new token's lifetime in seconds. A token does not outlive the key that it was issued for.
+/// Returns a new token's lifetime in seconds. A token never outlives the service account key that it was exchanged for.
 pub(super) fn token_life(app: &App, key_expiry: Option<TimeMs>) -> u64 {
     let left = key_expiry.map_or(u64::MAX, |expiry| expiry.0.saturating_sub(now().0));
     (left / 1000).clamp(1, app.config.exchange_token_ttl_seconds.max(1))
@@ -107,8 +107,8 @@ pub(super) fn mint_again(
     }
 }
 
-/// Sets a token's id and issue time, and signs it. The time is moved past existing revocations so that they do not
-/// cover it, but only within the clock skew that verifiers allow.
+/// Sets a token's id and issue time, and signs it. The issue time is moved past existing revocations so that they do
+/// not apply to the token, but only within the clock skew that verifiers allow.
 pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result<String, Refusal> {
     let key = app
         .authority
@@ -122,8 +122,9 @@ pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result
     let ahead_ms = good_from.0.saturating_sub(claims.issued_at_ms.0);
     if ahead_ms > 0 {
         if ahead_ms > LEEWAY_SECONDS * 1000 || good_from.0 / 1000 >= claims.expires_at {
-            // Another instance's clock is ahead. That is not the caller's fault, so it must not end the session.
-            let message = format!("revoked; tokens are issued again in {ahead_ms} ms");
+            // The revocation came from an instance whose clock is ahead. That is not the caller's fault, so return a
+            // retryable error, which keeps the session.
+            let message = format!("a revocation blocks new tokens; try again in {ahead_ms} ms");
             return Err(Refusal::unavailable(message));
         }
         claims.issued_at_ms = good_from;

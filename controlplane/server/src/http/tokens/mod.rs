@@ -30,7 +30,7 @@ pub(crate) use local::{dev_session, dev_token, initialize};
 pub(crate) use node::node_credential;
 pub(crate) use refresh::{__path_refresh, __path_revoke, refresh, revoke};
 
-/// The single refusal for all well-formed credentials, so that it does not reveal the reason.
+/// The refusal for every well-formed credential that is not accepted. It is always the same, to hide the reason.
 fn not_accepted() -> Refusal {
     Refusal::forbidden("the credential is not accepted for this tenant")
 }
@@ -40,8 +40,9 @@ fn caller_address() -> String {
     request::current().map_or_else(String::new, |current| current.from())
 }
 
-/// Returns the tenant, if it is initialised, from the newest state. So a credential just created at another instance
-/// works here. Every login makes this call, so that timing does not reveal whether a tenant, account or session exists.
+/// Reads the tenant from the newest state, so that a credential just created at another instance works here. Returns
+/// `None` unless the tenant is initialised. Every login makes this call, so that timing does not reveal whether a
+/// tenant, account or session exists.
 async fn newest(app: &App, tenant: &str) -> Result<Option<Arc<TenantEntry>>, Refusal> {
     let confirmed = app.authority.confirmed().await.map_err(|failed| {
         tracing::warn!(%failed, "cannot confirm the newest revision for a login");
@@ -104,8 +105,8 @@ async fn login(
     outcome
 }
 
-/// Whether a refused login failed to prove an identity. A valid user without permissions does not count against the
-/// address, because all users behind a gateway share it.
+/// Whether a login was refused for a bad credential. Only such failures count towards throttling an address. A valid
+/// user without permissions does not count, because all users behind a gateway share one address.
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,

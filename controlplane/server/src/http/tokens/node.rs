@@ -1,4 +1,4 @@
-//! Opens the sessions of brokers, and moves older ones into the installation's tenant.
+//! Opens the sessions of brokers, and moves older sessions into the system tenant.
 
 use felix_auth::{Action, Audience};
 use felix_meta::http::{DevTokenSpec, TokenAnswer};
@@ -12,7 +12,7 @@ use crate::clock::now;
 use crate::http::error::Refusal;
 use crate::installation;
 
-/// Gives a broker its rules and a session: in the installation's tenant, or in `tenant` if there is none.
+/// Gives a broker its access rules and a session. They go into the system tenant, or into `tenant` if there is none.
 pub(crate) async fn node_credential(
     app: &App,
     tenant: &TenantId,
@@ -39,8 +39,8 @@ pub(crate) async fn node_credential(
     open(app, &tenant, principal).await
 }
 
-/// Moves a broker's session from `tenant` to the installation's tenant, if its rules are already there and it has no
-/// session there yet. Its sessions in `tenant` end, so only one holder of an old credential gets a new one.
+/// Moves a broker's session from `tenant` to the system tenant, if the broker has access rules but no session there
+/// yet. Its sessions in `tenant` end, so only one holder of an old credential gets a new one.
 pub(super) async fn move_session(
     app: &App,
     tenant: &TenantId,
@@ -66,7 +66,8 @@ pub(super) async fn move_session(
         reason: "the broker moved to the installation's tenant".into(),
         now_ms,
     };
-    // The broker must still get its credential. The old sessions end anyway once their rules are gone.
+    // Only log a failure, because the broker must still get its credential. The old sessions end anyway once their
+    // rules are gone.
     if let Err(error) = app.authority.submit(revoke).await {
         tracing::warn!(%error, principal, "the broker's old sessions were not ended");
     }

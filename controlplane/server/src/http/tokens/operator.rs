@@ -1,7 +1,7 @@
 //! Gives an operator of the installation a token for an application's tenant.
 //!
 //! The token has the operator's permissions on the cluster. With `tenant.manage` on the cluster, it also administers
-//! that tenant. It has no session, so the tenant stores nothing that could lead to the installation.
+//! that tenant. It has no session, so the tenant stores no credential that gives access to the system tenant.
 
 use felix_auth::{Action, Claims, Held, Object, tenant_admin_policies};
 use felix_meta::TenantEntry;
@@ -27,7 +27,7 @@ pub(super) fn token(
         mut permissions,
         roles,
     } = held(installation, operator);
-    // A rule about the cluster must never be written into an application's tenant.
+    // Drop the permissions to manage cluster rules, so that no such rule is written into an application's tenant.
     let writes_rules = [Action::RbacPolicyManage, Action::RbacAssignmentManage];
     permissions.retain(|one| one.object.tenant().is_none() && !writes_rules.contains(&one.action));
     let mut on_cluster = permissions

@@ -26,8 +26,8 @@ fn ended() -> Refusal {
     Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
 
-/// Returns the time after which a provider's session cannot be refreshed, because its groups may be stale. A service
-/// account's session has no such limit, because every refresh checks the account again.
+/// Returns the time after which a session from an identity provider cannot be refreshed, because the user's groups may
+/// be stale. A service account's session has no such limit, because every refresh checks the account again.
 fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
     let longest = app.config.sign_in_max_age_seconds.saturating_mul(1000);
     let ends = session.created_at_ms.0.saturating_add(longest);
@@ -35,7 +35,8 @@ fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
 }
 
 /// Refreshes a session. The refresh token in the body is the credential. It works once, and the response holds the next
-/// one. Permissions are looked up again, but the session keeps its audience and narrowing.
+/// one. Permissions are looked up again, but the session keeps the audience and permissions that it requested at
+/// sign-in.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/refresh", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RefreshSpec,
     responses((status = 200, body = TokenAnswer)))]
@@ -51,7 +52,10 @@ pub(crate) async fn refresh(
         if let Some(asked) = audience
             && read_audience(Some(asked))?.name() != found.session.audience
         {
-            let message = format!("the session is for {}", found.session.audience);
+            let message = format!(
+                "`audience` must be the session's audience, {}",
+                found.session.audience
+            );
             return Err(Refusal::invalid(message));
         }
         rotate(&app, &found).await
@@ -90,7 +94,7 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refus
     let token = RefreshToken::from_text(text).ok();
     // Read the newest state, or a lagging instance would mistake a new token for a stolen one.
     let mut entry = newest(app, tenant).await?;
-    // A broker whose session was moved keeps asking under its old tenant.
+    // A broker whose session was moved to the system tenant still names its old tenant in requests.
     let (catalogue, mut tenant) = (app.authority.catalogue(), tenant);
     if let (Some(installation), Some(token)) = (catalogue.installation(), &token)
         && let Some(session) = installation.sessions.get(&token.session_id)
@@ -235,7 +239,7 @@ fn is_vouched_for(entry: &TenantEntry, session: &SessionRecord, now: TimeMs) -> 
     issuer && account
 }
 
-/// When the last key of the session's account expires, if all do.
+/// Returns when the last key of the session's service account expires, or `None` if a key never expires.
 fn last_key_expiry(entry: &TenantEntry, session: &SessionRecord) -> Option<TimeMs> {
     let account = entry
         .service_accounts

@@ -78,7 +78,8 @@ impl Address {
                 let mut options: PgConnectOptions = format!("postgres://{user}{host}{path}")
                     .parse()
                     .map_err(|_| AddressRefused::Malformed)?;
-                // As in libpq. The driver alone would accept any certificate.
+                // With a root certificate, verify the server as libpq does. By default the driver would accept any
+                // certificate.
                 if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
                     options = options.ssl_mode(PgSslMode::VerifyCa);
                 }
@@ -97,9 +98,9 @@ impl Address {
 fn with_defaults(options: PgConnectOptions) -> PgConnectOptions {
     let named = options.get_application_name().is_some();
     let options = options
-        // PgBouncer refuses startup parameters that it does not track.
+        // Do not send `extra_float_digits`, because PgBouncer refuses startup parameters that it does not track.
         .extra_float_digits(None)
-        // Statement parameters include records, which hold private keys.
+        // Never log statements, because their parameters include records that hold private keys.
         .disable_statement_logging();
     match named {
         true => options,

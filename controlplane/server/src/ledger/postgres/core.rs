@@ -1,4 +1,4 @@
-//! The state that a PostgreSQL ledger's writer, reader and follower share.
+//! The state that a PostgreSQL ledger's writer, reader and notification listener share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,7 +21,7 @@ use crate::limits::POSTGRES_CONNECT_TIME;
 /// A running digest of the ledger: the SHA-256 of the previous digest and the record.
 pub(super) type Chain = [u8; 32];
 
-/// The end of the ledger.
+/// The newest revision of the ledger, with its digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tip {
     pub(super) revision: Revision,
@@ -92,7 +92,8 @@ impl Core {
         tip.clone()
     }
 
-    /// Checks the database's state against `known`, the tip when the query was sent, and advances the tip.
+    /// Checks that the database still has `known`, the newest record known when the query was sent. Then it advances
+    /// the tip to the database's newest record.
     ///
     /// # Errors
     /// A message for operators if the database lacks the known record, belongs to another cluster or has a newer
@@ -141,7 +142,7 @@ impl Core {
         self.trouble().lost.clone()
     }
 
-    /// Records whether the follower can reach the database, and logs changes.
+    /// Records whether the notification listener can reach the database, and logs changes.
     pub(super) fn followed(&self, outcome: Result<(), String>) {
         let down = outcome.err();
         let before = std::mem::replace(&mut self.trouble().down, down.clone());

@@ -11,7 +11,7 @@ use super::core::Core;
 use super::{late, rows};
 use crate::limits::{POSTGRES_CONNECT_TIME, POSTGRES_PAUSE, POSTGRES_POLL, POSTGRES_READ_TIME};
 
-/// Follows the ledger for ever, and reconnects after outages.
+/// Listens for new records for ever, and reconnects after outages.
 pub(super) async fn follow(core: Arc<Core>) {
     let (first, longest) = POSTGRES_PAUSE;
     let mut pause = first;
@@ -26,13 +26,13 @@ pub(super) async fn follow(core: Arc<Core>) {
     }
 }
 
-/// Why following ended.
+/// Why listening for new records failed.
 struct Failed {
     why: String,
     was_followed: bool,
 }
 
-/// Follows over one connection, until it fails.
+/// Listens for new records on one connection, until it fails.
 async fn session(core: &Core) -> Result<Infallible, Failed> {
     let mut was_followed = false;
     let mut listener = listen(core)
@@ -45,8 +45,8 @@ async fn session(core: &Core) -> Result<Infallible, Failed> {
     }
 }
 
-/// Reads the tip, then waits for a notification or the poll interval. Polling is needed because a connection can look
-/// alive and still lose notifications.
+/// Reads the newest revision, then waits for a notification or the poll interval. Polling is needed because a
+/// connection can look alive and still lose notifications.
 async fn turn(core: &Core, listener: &mut PgListener) -> Result<(), String> {
     let known = core.tip();
     let newest = async {

@@ -1,4 +1,4 @@
-//! Pools broker heartbeats, disk space and reports in unlogged tables.
+//! Shares broker heartbeats, disk space and reports between instances, through unlogged tables.
 //!
 //! They hold nothing worth keeping, so they are created on first use and are not part of the schema's version.
 
@@ -31,7 +31,7 @@ async fn count(
     heard: &[BrokerId],
 ) -> Result<HeartbeatCounts, Error> {
     let heard: Vec<i64> = heard.iter().map(|id| id.0.into()).collect();
-    // Sorted, so that two instances lock rows in the same order.
+    // Sort the rows, so that two instances lock them in the same order and cannot deadlock.
     sqlx::query(
         "INSERT INTO felix_heartbeat SELECT broker, 1 FROM unnest($1::bigint[]) AS broker ORDER BY broker \
          ON CONFLICT (broker) DO UPDATE SET beats = felix_heartbeat.beats + 1",

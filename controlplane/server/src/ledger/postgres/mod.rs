@@ -85,13 +85,13 @@ pub struct PostgresLedger {
     /// Connections are opened on demand, and dropped after any error or timeout.
     writing: Mutex<Option<PgConnection>>,
     reading: Mutex<Option<PgConnection>>,
-    /// `Drop` takes it.
+    /// The runtime for queries. It is an `Option` so that `Drop` can take it.
     runtime: Option<Runtime>,
 }
 
 impl Drop for PostgresLedger {
     fn drop(&mut self) {
-        // An async task may drop the ledger, and must not block.
+        // Shut down in the background, because an async task may drop the ledger and must not block.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -163,7 +163,8 @@ impl PostgresLedger {
                 Err(AppendRefused::Raced { expected, found })
             }
             Inserted::BaseMissing => {
-                // The base record may be missing only because other writers moved ahead and archived it.
+                // The record that this append follows is gone. That is harmless if other writers moved ahead and
+                // archived it.
                 match self.newest().await {
                     Ok(tip) if tip.revision > expected => {
                         return Err(AppendRefused::Raced {
@@ -341,7 +342,7 @@ impl Ledger for PostgresLedger {
     }
 
     fn append(&self, expected: Revision, records: &[Bytes]) -> Result<(), AppendRefused> {
-        let closed = || Err(AppendRefused::Unreachable("it is closed".into()));
+        let closed = || Err(AppendRefused::Unreachable("the ledger is closed".into()));
         self.block_on(self.append_all(expected, records))
             .unwrap_or_else(closed)
     }
@@ -375,7 +376,7 @@ impl Ledger for PostgresLedger {
     }
 
     fn confirm(&self) -> Result<Revision, ConfirmFailed> {
-        let closed = || Err(ConfirmFailed("it is closed".into()));
+        let closed = || Err(ConfirmFailed("the ledger is closed".into()));
         let newest = self.block_on(self.newest()).unwrap_or_else(closed);
         newest.map(|tip| tip.revision)
     }
@@ -402,7 +403,9 @@ impl Ledger for PostgresLedger {
     fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         let pooled = self.read(async |connection| heartbeats::pool(connection, heard).await);
         self.block_on(pooled)?
-            .inspect_err(|error| tracing::debug!(%error, "heartbeats were not pooled"))
+            .inspect_err(
+                |error| tracing::debug!(%error, "cannot share heartbeats with other instances"),
+            )
             .ok()
     }
 
@@ -410,7 +413,9 @@ impl Ledger for PostgresLedger {
         let pooled =
             self.read(async |connection| heartbeats::pool_disks(connection, reports).await);
         self.block_on(pooled)?
-            .inspect_err(|error| tracing::debug!(%error, "disk space was not pooled"))
+            .inspect_err(
+                |error| tracing::debug!(%error, "cannot share disk space with other instances"),
+            )
             .ok()
     }
 
@@ -418,7 +423,9 @@ impl Ledger for PostgresLedger {
         let pooled =
             self.read(async |connection| heartbeats::pool_reports(connection, exchange).await);
         self.block_on(pooled)?
-            .inspect_err(|error| tracing::debug!(%error, "reports were not pooled"))
+            .inspect_err(
+                |error| tracing::debug!(%error, "cannot share reports with other instances"),
+            )
             .ok()
     }
 

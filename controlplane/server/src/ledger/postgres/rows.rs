@@ -15,7 +15,7 @@ pub(super) const CHANNEL: &str = "felix_ledger";
 /// The records of one append.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The tip that the records build on.
+    /// The revision and digest of the record that this batch follows.
     base: Tip,
     id: [u8; 16],
     revisions: Vec<i64>,
@@ -31,7 +31,7 @@ pub(super) enum Inserted {
     All,
     /// Another append has taken their revisions.
     Raced,
-    /// The base record is missing or has another digest.
+    /// The record that the batch follows is missing or has another digest.
     BaseMissing,
 }
 
@@ -111,8 +111,8 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String>
     .execute(&mut *connection)
     .await
     .map_err(|error| error.to_string())?;
-    // A setting below `on` acknowledges commits that a crash or failover can lose. `remote_apply` is stronger and
-    // stays.
+    // Raise `synchronous_commit` to `on`, because lower settings acknowledge commits that a crash or failover can lose.
+    // Keep `remote_apply`, which is stronger.
     sqlx::query(
         "SELECT set_config('synchronous_commit', 'on', false) \
          WHERE current_setting('synchronous_commit') <> 'remote_apply'",
@@ -155,8 +155,9 @@ pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Re
 
 /// Inserts a batch atomically and notifies the listeners.
 ///
-/// The primary key refuses a revision only while its row is in the table. So the statement locks the row that it
-/// builds on, or the first row, and a trim cannot archive the rows from there on until the statement ends.
+/// The primary key refuses a duplicate revision only while that row is in the table, not once it is archived. So the
+/// statement locks the row that the batch follows, or the first row. That stops a trim from archiving it and later rows
+/// until the statement ends.
 pub(super) async fn insert(
     connection: &mut PgConnection,
     batch: &Batch,

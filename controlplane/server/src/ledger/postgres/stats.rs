@@ -12,7 +12,7 @@ pub(super) struct Counts {
     pub(super) settled: AtomicU64,
     /// Retried appends whose outcome stayed unknown.
     pub(super) unconfirmed: AtomicU64,
-    /// Reconnections of the follower.
+    /// Reconnections of the task that listens for new records.
     pub(super) reconnects: AtomicU64,
 }
 

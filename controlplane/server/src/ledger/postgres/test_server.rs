@@ -179,7 +179,7 @@ impl TestServer {
         );
         std::fs::write(pooler.dir.path().join("pgbouncer.ini"), settings).unwrap();
         let mut keeper = Command::new("sh");
-        // Older versions ignore SIGQUIT when a shell starts them in the background.
+        // Stop PgBouncer with SIGKILL, because older versions ignore SIGQUIT when started in the background.
         let script = KEEPER.replace("-QUIT", "-KILL");
         keeper.args(["-c", &script, "keeper", PROGRAM, "pgbouncer.ini"]);
         keeper.stdin(Stdio::piped()).stderr(Stdio::null());

@@ -155,11 +155,11 @@ pub struct Core {
     /// The snapshot being received. The lock is held while a snapshot is installed.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
     pub(crate) counts: Counts,
-    /// Broker heartbeats, pooled here while this member leads.
+    /// The heartbeat counters of all brokers. Other members send theirs here while this member leads.
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
-    /// The brokers' disk space, pooled in the same way.
+    /// The brokers' disk space, collected while this member leads.
     pub(crate) disks: Mutex<crate::ledger::DiskReports>,
-    /// The brokers' shard reports, pooled in the same way.
+    /// The brokers' shard reports, collected while this member leads.
     pub(crate) reports: Mutex<Vec<crate::ledger::PooledReport>>,
     /// When openraft last responded. While it is blocked on the disk, it does not respond and its metrics are stale.
     responded_at: Mutex<Instant>,

@@ -1,4 +1,4 @@
-//! Pools broker heartbeats, disk space and reports in the memory of the raft leader.
+//! Shares broker heartbeats, disk space and reports between members. The Raft leader collects them in memory.
 
 use felix_meta::BrokerId;
 use felix_meta::limits::BROKERS_MAX;
@@ -76,7 +76,7 @@ impl Core {
         Ok(pooled.iter().filter(is_new).cloned().collect())
     }
 
-    /// Refuses unless this member leads.
+    /// Locks one of the leader's shared tables. Fails unless this member leads.
     fn lock_pool<'a, T>(&self, pool: &'a Mutex<T>) -> Result<MutexGuard<'a, T>, Refused> {
         let leader = self.leader();
         if leader != Some(self.options.member) {
@@ -85,7 +85,7 @@ impl Core {
         Ok(pool.lock())
     }
 
-    /// Asks the leader, if that is another member.
+    /// Sends the request to the leader, if that is another member.
     async fn ask_pool(&self, ask: Ask) -> Option<Reply> {
         let leader = self.leader().filter(|id| *id != self.options.member)?;
         let (peer, wait) = (self.peer(leader)?, self.options.timing.election_min);

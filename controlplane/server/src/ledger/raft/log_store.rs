@@ -1,8 +1,8 @@
 //! Stores the Raft log, the vote and the purge point on disk.
 //!
 //! Each entry is its own journal batch, so that the log can be truncated between any two. Entry `base + n` is at offset
-//! n in the directory that `log.json` names. A purge past the end starts a new directory, because the next entry no
-//! longer follows the old ones.
+//! n in the directory that `log.json` names. A purge beyond the last entry starts a new directory, because the next
+//! entry's index no longer follows the old ones.
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -31,14 +31,14 @@ const LOST: &str = "lost";
 /// Bytes of entries read at once for a lagging member. One RPC carries at most this much, or a single larger entry.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// `vote.json`.
+/// The contents of `vote.json`, which stores this member's Raft vote.
 #[derive(Debug, Serialize, Deserialize)]
 struct VoteFile {
     storage: StorageId,
     vote: Option<Vote>,
 }
 
-/// `log.json`.
+/// The contents of `log.json`, which locates the current Raft log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LogFile {
     storage: StorageId,
@@ -284,7 +284,7 @@ impl StoreState {
 
         let end = Offset(upto.index + 1 - self.file.base);
         if let Err(error) = self.log.forget_before(end) {
-            // The entries are already unreachable, and the next purge removes them.
+            // Only warn, because the entries are already unreachable and the next purge removes them.
             tracing::warn!(%error, "purged entries were not removed");
         }
         Ok(())

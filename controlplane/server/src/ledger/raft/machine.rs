@@ -139,7 +139,7 @@ fn install(
         let expected = description.revision;
         return Err(RecordsFailed::Missing { expected, found }.into());
     }
-    // A snapshot older than the applied state must not move it back.
+    // Keep the applied position and membership if the snapshot is older, so that they never move back.
     if meta.last_log_id >= held.applied {
         held.applied = meta.last_log_id;
         held.membership = meta.last_membership.clone();

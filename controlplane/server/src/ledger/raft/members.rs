@@ -25,7 +25,7 @@ type Changes = ChangeMembers<u64, Member>;
 /// How long to wait for a membership change to commit.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait for the reply to a hello.
+/// How long to wait for a member to identify itself in reply to `Ask::Hello`.
 const HELLO_MAX: Duration = Duration::from_secs(1);
 
 /// Bytes of new records that trigger a checkpoint.
@@ -196,7 +196,7 @@ impl Core {
         }
         let membership = stored.membership();
         if let [_, goal] = membership.get_joint_config().as_slice() {
-            // The leader that began this change did not finish it.
+            // Finish a membership change that a previous leader began.
             return self
                 .change(ChangeMembers::ReplaceAllVoters(goal.clone()))
                 .await;
@@ -308,7 +308,7 @@ impl Core {
             .await
     }
 
-    /// Removes a member from every `expects` list.
+    /// Removes a member from every list of members that wait to be added (`expects`).
     async fn forget_expected(
         &self,
         member: u64,
@@ -387,7 +387,7 @@ impl Core {
         nodes: &BTreeMap<u64, Member>,
     ) -> Result<(), Refused> {
         let Some(own) = nodes.get(&self.options.member) else {
-            return Err(Refused::not("busy", "this leader is leaving"));
+            return Err(Refused::not("busy", "the leader is leaving the cluster"));
         };
         if own.address.is_empty() {
             return Err(Refused::not(
@@ -449,7 +449,7 @@ impl Core {
                 format!("there is no member {member}"),
             ));
         }
-        // Hand its `expects` list to another voter, so that the list is not lost.
+        // Pass its list of members that wait to be added (`expects`) to another voter, so that the list is not lost.
         if let Some(expects) = nodes.get(&member).map(|node| node.expects.clone())
             && let Some((heir, node)) = nodes
                 .iter()

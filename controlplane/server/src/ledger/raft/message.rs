@@ -54,13 +54,13 @@ pub(crate) enum Ask {
     },
     /// Forwards the proposal in the body to the leader.
     Propose { wait_ms: u64 },
-    /// Asks the leader for the log index that covers every acknowledged write.
+    /// Asks the leader for a log index that includes every acknowledged write.
     ReadIndex,
     /// Asks a member to identify itself.
     Hello,
     /// Forwards a membership change to the leader.
     Change(Change),
-    /// Tells the leader which brokers the caller has heard from.
+    /// Tells the leader which brokers sent heartbeats to the calling member.
     Heartbeats(Vec<BrokerId>),
     /// Sends the leader the disk space that brokers reported to the caller.
     Disks(DiskReports),

@@ -28,8 +28,8 @@ const TRY: Duration = Duration::from_millis(1500);
 /// told to free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve. That is half of the ballast,
-/// so they still work when another program has filled the disk.
+/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve. That is half the size of the
+/// ballast file, which is deleted to free space. So they still work when another program has filled the disk.
 const SMALL_APPEND_BYTES: u64 = 64 * 1024;
 
 /// The outcome of one append attempt.
@@ -75,7 +75,7 @@ impl Core {
         })
     }
 
-    /// Waits until the decided outcome is readable on this member.
+    /// Waits until this member has applied the proposal's outcome, so that the caller can read it.
     async fn settle(
         &self,
         expected: Revision,
@@ -179,12 +179,12 @@ impl Core {
                 let reserve = RESERVE_BYTES.min(space.total / 16) / share;
                 space.available >= needed.saturating_add(reserve)
             }
-            // Let the write itself report the error.
+            // If the free space is unknown, allow the write, which reports any error itself.
             Err(_) => true,
         }
     }
 
-    /// Returns a revision that is readable here and covers every append acknowledged before this call.
+    /// Returns a revision that is readable here and includes every append acknowledged before this call.
     ///
     /// # Errors
     /// [`ConfirmFailed`] when no leader confirms it with a majority in time.
@@ -231,7 +231,7 @@ impl Core {
         }
     }
 
-    /// Confirms this member's leadership with a majority, and returns the index that covers every acknowledged write.
+    /// Confirms this member's leadership with a majority, and returns an index that includes every acknowledged write.
     pub(crate) async fn read_index_here(&self) -> Result<Option<LogId>, Refused> {
         match timeout(TRY, self.raft.get_read_log_id()).await {
             Ok(Ok((index, _))) => Ok(index),

@@ -131,7 +131,7 @@ impl RaftDir {
         };
         let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
         let json = lines.next().unwrap_or_default();
-        // Earlier builds wrote no checksum.
+        // The checksum line is optional, because earlier builds did not write it.
         if lines
             .next()
             .is_some_and(|sum| sum != sum_of(json).as_bytes())
@@ -170,7 +170,8 @@ impl RaftDir {
         member: u64,
     ) -> Result<Option<Identity>, RaftDirRefused> {
         let Some(format) = self.read::<Format>(MEMBER)? else {
-            // `applied.json` is written after `member.json`, so this member has voted before.
+            // `member.json` is missing. If `applied.json` exists, the directory was once complete, and this member may
+            // have voted.
             if self
                 .disk
                 .open_read_only(&self.file(super::records::APPLIED))

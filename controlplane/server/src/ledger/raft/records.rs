@@ -62,7 +62,7 @@ pub enum RecordsFailed {
         why: String,
     },
     /// Durable records are missing.
-    #[error("the record log has {found} records, but {expected} were durable")]
+    #[error("the record log lost records: it has {found}, but {expected} were durable")]
     Missing {
         /// The number of records that must exist.
         expected: u64,
@@ -76,7 +76,7 @@ pub enum RecordsFailed {
 pub(crate) struct Applied {
     pub(crate) log_id: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// The minimum number of records.
+    /// The number of records that were durable at the checkpoint.
     pub(crate) revision: u64,
 }
 
@@ -102,7 +102,7 @@ impl Reach {
 pub struct RecordLog {
     held: Mutex<RecordState>,
     reader: Arc<Archive>,
-    /// The published position. It may briefly lag behind `held`.
+    /// The applied position that readers see. It may briefly lag behind `held`.
     published: Mutex<Reach>,
     moved: Notify,
     revision: watch::Sender<Revision>,
@@ -115,7 +115,7 @@ pub(crate) struct RecordState {
     reader: Arc<Archive>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// Bytes added since the last checkpoint, which is about what a start may have to apply again.
+    /// Bytes added since the last checkpoint. After a crash, about this much must be applied again.
     pub(crate) unwritten: u64,
 }
 
@@ -182,12 +182,12 @@ impl RecordLog {
         self.revision.subscribe()
     }
 
-    /// Returns the published position.
+    /// Returns the applied position that readers see.
     pub(crate) fn reach(&self) -> Reach {
         *self.published.lock()
     }
 
-    /// Waits until the published position satisfies `enough`.
+    /// Waits until the applied position satisfies `enough`.
     pub(crate) async fn until(&self, enough: impl Fn(Reach) -> bool) -> Reach {
         loop {
             let moved = self.moved.notified();
@@ -201,7 +201,7 @@ impl RecordLog {
         }
     }
 
-    /// Publishes the current position and wakes all waiters.
+    /// Makes the current applied position visible to readers, and wakes all waiters.
     pub(crate) fn publish(&self) {
         let reach = self.held().reach();
         // Update both under the lock, so that `reach` and the watch channel always agree.
@@ -248,7 +248,8 @@ impl RecordLog {
         let batches = self.reader.batches(after, bytes_max.max(1), upto)?;
         match batches.is_empty() {
             false => Ok(batches),
-            // After a disk failure the log shows only durable records. Report that instead of faking the end.
+            // After a disk failure the log shows only durable records. Return an error, so that the caller does not
+            // mistake this for the end of the log.
             true => Err(RecordsFailed::Missing {
                 expected: upto,
                 found: after,
@@ -335,7 +336,7 @@ fn foreign(revision: u64, why: impl ToString) -> RecordsFailed {
     RecordsFailed::Foreign { revision, why }
 }
 
-/// The stamp of the batch that holds an offset.
+/// Reads the base offset and `raft` header of the batch that holds an offset.
 fn stamp_at(reader: &Archive, offset: u64) -> Result<Stamp, RecordsFailed> {
     let batches = reader.batches(offset, 1, u64::MAX)?;
     let batch = batches
@@ -344,7 +345,7 @@ fn stamp_at(reader: &Archive, offset: u64) -> Result<Stamp, RecordsFailed> {
     stamp_of(batch)
 }
 
-/// The stamp of a batch.
+/// Decodes a batch's base offset and `raft` header.
 pub(crate) fn stamp_of(batch: &Bytes) -> Result<Stamp, RecordsFailed> {
     let header = BatchHeader::parse(batch).map_err(|why| foreign(0, why))?;
     let base = header.base().0;

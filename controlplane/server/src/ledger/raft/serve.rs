@@ -81,7 +81,8 @@ impl Core {
         Ok(())
     }
 
-    /// A removed member keeps its certificate and the cluster's token, so the membership decides.
+    /// Whether the current membership allows the caller to make this call. Credentials are not enough, because a
+    /// removed member keeps its certificate and the cluster's token.
     fn may_ask(&self, call: &Call) -> bool {
         let metrics = self.metrics();
         let is_member = metrics

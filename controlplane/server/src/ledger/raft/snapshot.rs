@@ -1,4 +1,4 @@
-//! Receives records on a member that is behind the start of the leader's Raft log.
+//! Receives a snapshot on a member that needs entries which the leader has already purged from its Raft log.
 //!
 //! The member reports its revision, and the leader sends the later batches unchanged, in chunks. The member checks each
 //! chunk's checksum and position, and stages it in a file. After the last chunk, it verifies the whole file and appends
@@ -24,7 +24,7 @@ pub(crate) const INCOMING: &str = "incoming";
 /// Bytes of records in one chunk. A larger batch gets a chunk of its own.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Bytes read of the staged file at once while it is added to the records.
+/// Bytes of the staged file that are read at a time while it is copied into the record log.
 const TAKE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Describes the staged file, so that it can be verified after a restart.

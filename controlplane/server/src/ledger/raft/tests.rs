@@ -268,8 +268,8 @@ impl Stand for Three {
     }
 }
 
-/// A member, and the member that stores its snapshots. Snapshots are per member, but a test that reopens a ledger
-/// expects to find the same one.
+/// Pairs a member with the member that stores its snapshots. Each member has its own snapshots, but a test that reopens
+/// a ledger may get another member and expects the same snapshot.
 #[derive(Debug)]
 struct Shared(Arc<RaftLedger>, Arc<RaftLedger>);
 

@@ -113,8 +113,8 @@ impl HttpTransport {
         let status = response.status();
         if status != StatusCode::OK {
             let detail = format!("it answered {status}");
-            // Only the listener's own header proves that the message was not read. A proxy may have forwarded it, and a
-            // listener that timed out has read it.
+            // Count the message as not delivered only if the peer listener's header says so. Without the header, a
+            // proxy may have forwarded the message, or the listener may have read it and timed out.
             return Err(match response.headers().contains_key(UNREAD) {
                 true => unreachable(detail),
                 false => CallFailed::Lost { member, detail },
