@@ -26,7 +26,7 @@ pub(crate) fn expiry_now() -> TimeMs {
     CLOCK.read(unix_time(), STARTED.elapsed())
 }
 
-/// The largest lead of the wall clock over the slowed uptime so far, in microseconds.
+/// The largest difference so far between the wall clock and the uptime (slowed by 1 %), in microseconds.
 struct SteadyClock(AtomicU64);
 
 impl SteadyClock {

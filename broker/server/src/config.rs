@@ -45,7 +45,7 @@ pub struct Config {
     pub controlplane_ca: Option<PathBuf>,
     /// File that holds this broker's token for the control plane.
     pub node_token_file: Option<PathBuf>,
-    /// File that holds the refresh token for the token above. The broker renews its token after two thirds of its
+    /// File that holds the refresh token for `node_token_file`. The broker renews its token after two thirds of its
     /// lifetime, and writes each new refresh token to this file, readable only by its owner. Without it, another
     /// program must renew the token.
     pub node_refresh_token_file: Option<PathBuf>,
@@ -69,17 +69,17 @@ pub struct Config {
     pub ack_on_commit: bool,
     /// Publish rates of tenants on this broker.
     pub publish_quota: PublishQuota,
-    /// The budget for bytes that are accepted and not yet answered, across all tenants. Publishers wait when it is
-    /// spent.
+    /// The most bytes of publishes that may be accepted and not yet answered, across all tenants. At the limit,
+    /// publishers wait.
     #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: u64,
     /// The minimum `sync` of every log on this broker: `on_commit`, `periodic` or `none`. A stream or cache may ask for
     /// a stricter one.
     pub durable_fsync_mode: SyncMode,
-    /// Publishes of one tenant that may wait when `inflight_bytes` is spent. More are refused with
+    /// Publishes of one tenant that may wait once `inflight_bytes` is reached. More are refused with
     /// `publish_queue_full`.
     pub pub_queue_depth: usize,
-    /// Milliseconds that a publish waits in that queue before it is refused.
+    /// Milliseconds that a publish may wait for room under `inflight_bytes` before it is refused.
     #[serde(deserialize_with = "millis")]
     pub publish_queue_wait_timeout_ms: u64,
     /// Bytes that one subscriber of an in-memory stream may fall behind, up to 64 MiB. Under `drop_new`, up to 32 MiB.
@@ -90,15 +90,15 @@ pub struct Config {
     pub subscriber_egress_max_bytes: u64,
     /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub subscriber_queue_capacity: Option<u64>,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub subscriber_writer_lanes: Option<u64>,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub subscriber_lane_shard: Option<String>,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub pub_workers_per_conn: Option<u64>,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub pub_ingress_wait: Option<bool>,
-    /// [Not needed](#settings-of-other-felix-brokers).
+    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
     pub quorum_reads: Option<String>,
     /// Client connections in total; more are refused in the handshake.
     pub connections: usize,
@@ -214,7 +214,7 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
 ];
 
-/// Its value has its own syntax, so it is not in [`ENVIRONMENT`].
+/// Sets the publish rates of tenants. Its value has its own syntax, so it is not in [`ENVIRONMENT`].
 const QUOTAS_VARIABLE: &str = "FELIX_TENANT_PUBLISH_QUOTAS";
 
 /// Holds this node's token. It has no configuration key, so that the printed configuration holds no secret.
@@ -227,7 +227,7 @@ pub enum ConfigRefused {
     #[error(transparent)]
     Load(#[from] LoadRefused),
     /// A quota line is not `tenant:bytes:messages`.
-    #[error("FELIX_TENANT_PUBLISH_QUOTAS: {0:?} is not tenant:bytes:messages")]
+    #[error("FELIX_TENANT_PUBLISH_QUOTAS: {0:?} is not in the form tenant:bytes:messages")]
     Quota(String),
     /// Two settings do not go together.
     #[error("{0}")]
@@ -353,7 +353,7 @@ impl Config {
         }
     }
 
-    /// The `sync` of a log whose stream or cache asks for `asked`.
+    /// The sync mode of a log: the stricter of `asked` and this broker's minimum.
     pub(crate) fn sync_of(&self, asked: SyncMode) -> SyncMode {
         match (asked, self.durable_fsync_mode) {
             (SyncMode::OnCommit, _) | (_, SyncMode::None) => asked,

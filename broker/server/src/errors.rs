@@ -1,4 +1,4 @@
-//! Gives the engine's refusals their error codes.
+//! Maps the engine's errors to the error codes that clients receive.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,8 @@ use felix_wire::message::RefusedReason;
 pub(crate) enum NotPublished {
     /// A failure with an error code.
     Failed(Failure),
-    /// The log's state forbids the publish. The published protocol has a separate refusal reason for this.
+    /// The log's state forbids the publish. The published Felix protocol reports this with a reason instead of an error
+    /// code.
     Refused(RefusedReason, String),
 }
 

@@ -16,8 +16,8 @@ pub(crate) const UNAUTHENTICATED_STREAMS_MAX: usize = 16;
 /// A connection on which no stream authenticated is closed after this long.
 pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bidirectional and unidirectional streams a client may have open. The published client opens 41 at start and
-/// one per outstanding request after that.
+/// The most streams of each kind (bidirectional, unidirectional) that a client may have open. The published Felix
+/// client opens 41 at start and one per outstanding request after that.
 pub(crate) const CLIENT_STREAMS_MAX: u32 = 1024;
 
 /// Bidirectional streams that a new connection may open. The transport reserves memory for every allowed stream, so the
@@ -25,10 +25,10 @@ pub(crate) const CLIENT_STREAMS_MAX: u32 = 1024;
 /// both directions together fill the transport's smallest table.
 pub(crate) const CLIENT_STREAMS_FIRST: u32 = 12;
 
-/// The same for unidirectional streams, of which a client needs one at most.
+/// Unidirectional streams that a new connection may open. A client needs one at most.
 pub(crate) const CLIENT_UNI_STREAMS_FIRST: u32 = 2;
 
-/// Receive windows: at least one frame of the largest size.
+/// The size of the receive windows. It fits at least one frame of the largest size.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// A connection is closed when nothing arrives for this long.
@@ -37,7 +37,8 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_millis(6_000);
 /// A ping goes out after this much silence.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 
-/// Unanswered acknowledged publishes on one stream. Enough to keep replicas busy while each waits for a majority.
+/// The most publishes on one stream that may await their acknowledgement. It is enough to keep the replicas busy while
+/// each publish waits for a majority.
 pub(crate) const PUBLISH_WINDOW: u32 = 1024;
 
 /// Calls on one stream whose replies are not sent yet. It is enough for a client with many threads. At the limit the
@@ -48,21 +49,22 @@ pub(crate) const CALLS_UNANSWERED_MAX: usize = 4096;
 /// stream.
 pub(crate) const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Memory counted for each held request, in addition to its payload.
+/// The memory overhead counted for each request that waits for its shard, in addition to its payload.
 pub(crate) const HELD_REQUEST_BYTES: usize = 1024;
 
 /// Subscriptions on one connection.
 pub(crate) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 4096;
 
-/// Bytes a subscription takes from its shard in one pull: large enough to fill several datagram trains, small
-/// enough that ten thousand subscriptions stay bounded.
+/// Bytes that a subscription reads from its shard at a time. This fills several bursts of datagrams, yet keeps the
+/// memory of ten thousand subscriptions bounded.
 pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 
 /// Frames below this size are copied together before they are handed to the transport, which walks its list of
 /// chunks for every datagram.
 pub(crate) const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
-/// Bytes of payloads and keys in a batch of joined publishes. It is small because readers get whole batches.
+/// The most bytes of payloads and keys when small publishes are joined into one batch. It is small because readers get
+/// whole batches.
 pub(crate) const JOINED_BYTES_MAX: usize = 32 * 1024;
 
 /// Shards for which one stream gathers publishes at a time. It is small because each publish scans the list.
@@ -77,19 +79,19 @@ pub(crate) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The pause before a failed compaction is retried. A full disk or damage is unlikely to be fixed sooner.
 pub(crate) const COMPACTION_RETRY: Duration = Duration::from_secs(60);
 
-/// On a full disk, group logs and compacted streams are compacted once they pass this lower threshold.
+/// On a full disk, group logs and compacted streams are compacted as soon as they exceed this size.
 pub(crate) const COMPACT_WHEN_FULL_BYTES: u64 = 64 * 1024;
 
-/// Publishes of one tenant that may wait for their turn, by default.
+/// The default for how many publishes of one tenant may wait in the publish queue.
 pub(crate) const PUBLISH_QUEUE_DEPTH: usize = 512;
 
-/// A deficit round hands out this many bytes to each waiting tenant.
+/// Bytes that each waiting tenant gets per round of the publish queue's deficit round robin.
 pub(crate) const FAIR_QUANTUM_BYTES: u64 = 64 * 1024;
 
-/// Open client connections. This many fit a default budget of files and memory.
+/// The default limit on open client connections. This many fit within typical limits on files and memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 
-/// Connections of one remote address.
+/// The default limit on connections from one remote address.
 pub(crate) const CONNECTIONS_PER_IP_MAX: usize = 512;
 
 /// How long a draining broker waits for accepted writes to be answered.
@@ -120,7 +122,7 @@ pub(crate) const FETCHED_UNREAD_BYTES: usize = 32 * 1024 * 1024;
 /// The longest that a fetch may wait.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The earliest that a client is warned before its token expires. It leaves time for a slow renewal.
+/// A client is warned at most this long before its token expires. This leaves time for a slow renewal.
 pub(crate) const EXPIRY_WARNING_MS_MAX: u64 = 60_000;
 
 /// The shortest time between a client presenting a token and being warned of its expiry.

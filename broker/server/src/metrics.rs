@@ -11,7 +11,7 @@ use felix_controlplane_client::CredentialEvent;
 const TOP_LAG: (&str, &str, &str) = (
     "gauge",
     "felix_group_top_lag_records",
-    "Records not finished, by stream and group, for the 100 groups that lag most.",
+    "Records that workers have not finished, by stream and group, for the 100 groups that lag most.",
 );
 const TOP_LAG_GROUPS: usize = 100;
 
@@ -41,9 +41,9 @@ felix_process::metrics! {
     standings_revoked = "counter" "felix_broker_tokens_revoked_total"
         "Tokens whose streams were ended by a revocation.";
     published_messages = "counter" "felix_broker_published_messages_total"
-        "Messages accepted into a log or a ring.";
+        "Messages accepted into durable or in-memory streams.";
     published_bytes = "counter" "felix_broker_published_bytes_total"
-        "Payload bytes accepted into a log or a ring.";
+        "Payload bytes accepted into durable or in-memory streams.";
     publish_refused = "counter" "felix_broker_publish_refused_total"
         "Publishes that were refused, for any reason.";
     throttled = "counter" "felix_tenant_publish_throttled_total"
@@ -57,13 +57,13 @@ felix_process::metrics! {
     _queue_full = "counter" "felix_tenant_publish_queue_full_total"
         "Publishes that found their tenant's queue full, by tenant and action: refused, or dropped if no answer was asked for.";
     acked_dropped = "counter" "felix_broker_acked_publishes_dropped_total"
-        "Publishes acknowledged on acceptance whose write failed later.";
+        "Records that were acknowledged as soon as they were queued, and whose write then failed.";
     publish_seconds = "histogram" "felix_broker_publish_seconds"
-        "From reading an acknowledged publish to handing its answer to the transport.";
+        "Time from reading a publish to handing its acknowledgement to the transport.";
     inflight_bytes = "gauge" "felix_broker_publish_inflight_bytes"
-        "Bytes accepted and not yet answered.";
+        "Bytes of publishes that are accepted and not yet answered.";
     queued = "gauge" "felix_broker_publish_queued"
-        "Publishes waiting for their tenant's turn.";
+        "Publishes waiting in their tenant's queue.";
     subscriptions = "gauge" "felix_broker_subscriptions"
         "Subscriptions open now.";
     delivered_messages = "counter" "felix_broker_delivered_messages_total"
@@ -125,19 +125,19 @@ felix_process::metrics! {
     followed = "gauge" "felix_broker_shards_followed"
         "Shards of which this broker holds a copy for another leader.";
     under_replicated = "gauge" "felix_broker_shards_under_replicated"
-        "Shards led here with a replica that cannot be reached or is catching up.";
+        "Shards that this broker leads and that have a replica that cannot be reached or is catching up.";
     unavailable = "gauge" "felix_broker_shards_unavailable"
-        "Shards that this broker should lead and cannot serve yet, or holds while their leader is down.";
+        "Shards that this broker should lead but cannot serve yet, plus those that it has a copy of while their leader is down.";
     lag = "gauge" "felix_broker_replication_lag_records"
-        "Committed records that the slowest follower of any shard led here does not hold.";
+        "Committed records that the slowest follower lacks, across the shards that this broker leads.";
     diverged = "gauge" "felix_broker_logs_diverged"
-        "Logs led here whose replicas hold different or damaged records.";
+        "Logs that this broker leads and whose replicas hold different or damaged records.";
     compared = "counter" "felix_broker_replication_compared_batches_total"
-        "Batches of logs led here that were found equal on all replicas.";
+        "Batches that were compared and found equal on all replicas, in the logs that this broker leads.";
     peers = "gauge" "felix_broker_peers"
         "Other registered brokers.";
     peers_connected = "gauge" "felix_broker_peers_connected"
-        "Other brokers that were heard in the last 1.5 seconds.";
+        "Other brokers that this broker heard from in the last 1.5 seconds.";
     takeovers = "counter" "felix_broker_takeovers_total"
         "Times that this broker began to lead a replicated shard in a new generation.";
     handovers = "counter" "felix_broker_handovers_total"
@@ -151,15 +151,15 @@ felix_process::metrics! {
     groups = "gauge" "felix_groups"
         "Consumer groups of the open shards; a group counts once for each shard.";
     group_lag = "gauge" "felix_group_lag_records"
-        "Records not finished, summed over all consumer groups.";
+        "Records that workers have not finished, summed over all consumer groups.";
     group_in_flight = "gauge" "felix_group_in_flight_records"
         "Records claimed by workers, summed over all consumer groups.";
     group_owed = "gauge" "felix_group_owed_records"
         "Records awaiting redelivery, summed over all consumer groups.";
     group_dead_letters = "gauge" "felix_group_dead_letters"
-        "Records set aside, summed over all consumer groups.";
+        "Dead letters, summed over all consumer groups.";
     group_trimmed = "gauge" "felix_group_trimmed_records"
-        "Records that were owed to a consumer group when retention removed them, since their shard was opened.";
+        "Records that retention removed before a consumer group finished them, since their shard was opened.";
     scheduled = "gauge" "felix_scheduled_records"
         "Scheduled records that are waiting for their time.";
     ready = "gauge" "felix_ready_state"

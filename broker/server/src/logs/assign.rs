@@ -91,7 +91,8 @@ impl<S: Spec> Registry<S> {
             {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
-            // `tenure` also records when the shard arrived, which starts the wait for its previous leader.
+            // Besides checking the lease, `tenure` records when this broker first saw that it leads the shard. That
+            // starts the wait for the previous leader's lease to expire.
             if cluster.tenure(&key).is_err() && assignment.leader != cluster.me {
                 cluster.lease.release(&key);
             }
@@ -128,7 +129,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Checks a closed single copy for losses one last time. Its replicas will treat whatever remains as the whole log.
+    /// Checks a closed, unreplicated shard for lost records one last time. Its new replicas will treat whatever remains
+    /// as the whole log.
     async fn end_single_copy(&self, key: &ShardKey) {
         let Some(store) = self.store.clone() else {
             return;
@@ -145,7 +147,7 @@ impl<S: Spec> Registry<S> {
         let _ = check.await;
     }
 
-    /// Removes the files of a shard if this broker was in its sets and no longer is.
+    /// Removes the files of a shard if this broker was in one of its replica sets and no longer is.
     async fn drop_copy(
         &self,
         cluster: &Cluster,
@@ -161,7 +163,7 @@ impl<S: Spec> Registry<S> {
             return;
         };
         directory.pop();
-        // A newcomer that never received the shard has nothing to keep.
+        // A broker that joined the replica set but never received the shard has no files to keep.
         let is_missing = self.store.as_ref().is_some_and(|store| {
             let listed = store.disk.list(&directory);
             listed.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
@@ -187,7 +189,8 @@ impl<S: Spec> Registry<S> {
             })
     }
 
-    /// Checks an in-memory shard against the catalogue. It starts empty if another broker has led it in between.
+    /// Checks that the catalogue still assigns an in-memory shard to this broker. The shard restarts empty if another
+    /// broker has led it in between.
     pub(super) async fn renew_tenure(
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
@@ -221,7 +224,8 @@ impl<S: Spec> Registry<S> {
         self.runtime.block_on(cluster.replicas.reader(&log))
     }
 
-    /// Has every idle leader ask its replicas whether it still leads. Without an answer it steps down.
+    /// Makes each idle leader on this broker ask its replicas whether it still leads. A leader that gets no answer
+    /// steps down.
     pub(crate) fn confirm_all(&self) {
         for (_, _, actor) in self.open_shards() {
             if let Some(log) = actor.log() {
@@ -231,8 +235,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Ends the readers of in-memory shards that must have moved to another broker, even if this broker cannot learn
-    /// which.
+    /// Ends the subscriptions to in-memory shards that must have moved to another broker, even if their new leader is
+    /// unknown.
     pub(crate) fn close_left_behind(self: &Arc<Self>) {
         if self
             .cluster()
@@ -267,7 +271,7 @@ async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
         None => is_replicated(assignment),
     };
     if is_new {
-        // With a failing disk the replica must still start, so that it can give up leading.
+        // Wait only briefly. Even on a failing disk the replica must start, so that it can resign as leader.
         let _ = tokio::time::timeout(REMEMBER_WAIT, cluster.replicas.remember(&log, sets)).await;
     }
 }

@@ -22,7 +22,7 @@ use super::lease::Lease;
 use super::report::Followers;
 use crate::clock::steady;
 
-/// How often a held request polls the links to other brokers, which do not signal changes.
+/// How often a request that waits for a leader checks the links to other brokers. The links do not signal changes.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
 
 /// The logs that a shard can have.
@@ -80,9 +80,9 @@ pub(crate) type Stalled = (ShardKey, Generation);
 /// How this broker serves a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// It holds the only copy.
+    /// This broker holds the shard's only copy.
     Alone,
-    /// It leads the shard's replicas.
+    /// This broker leads the shard's replicas.
     Leader(Generation),
 }
 
@@ -135,13 +135,13 @@ pub(crate) struct Cluster {
     pub(super) hold: Duration,
     pub(super) lease: Lease,
     pub(super) started: TimeMs,
-    /// Requests that are held, or were forwarded and are not answered yet.
+    /// Tracks the requests that wait for a leader, or were forwarded and are not answered yet.
     pub(crate) forwarded: TaskTracker,
     pub(super) takeovers: AtomicU64,
     pub(super) handovers: AtomicU64,
-    /// Each replica asks at most a few times per assignment, which bounds this queue.
+    /// Requests for the control plane. Each replica sends at most a few per assignment, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
-    /// Take-overs to give up. Each replica adds at most a few per generation.
+    /// Stalled take-overs, which this broker will resign from. Each replica adds at most a few per generation.
     stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
     pub(super) followers: Mutex<Followers>,
@@ -176,7 +176,8 @@ impl Replicated {
     }
 }
 
-/// The latest generations in which a log reported `Leading` and `Seated`.
+/// The latest generations in which a log reported that it leads (`Leading`) and that its joining replicas hold the log
+/// (`Seated`).
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     leading: Option<Generation>,
@@ -313,7 +314,7 @@ impl Cluster {
         matches!(refreshed.await, Ok(Ok(_)))
     }
 
-    /// Returns the result of `role`, but first holds the request while the shard has no reachable leader.
+    /// Returns the result of `role`. While the shard has no reachable leader, it waits for one first.
     pub(super) async fn wait_for_leader(
         &self,
         key: &ShardKey,
@@ -456,7 +457,7 @@ impl Cluster {
             .map(|shard| shard.generation)
     }
 
-    /// Closes the replicas of a shard's logs, but keeps their stored promises.
+    /// Closes the replicas of a shard's logs, but keeps their stored promises to reject older generations.
     pub(super) async fn stop_replicating(&self, key: &ShardKey) {
         let logs = self
             .state
@@ -476,7 +477,7 @@ impl Cluster {
         self.started_leading.notify_waiters();
     }
 
-    /// Drops the promises of a shard that was deleted.
+    /// Deletes the stored replication state (the promised generations) of a deleted shard.
     pub(super) async fn forget(&self, key: &ShardKey) {
         for kind in LOG_KINDS {
             self.replicas.delete(&key.log(kind)).await;
@@ -515,7 +516,7 @@ impl Cluster {
                     tracing::warn!(%log, ?cause, "this broker stepped down as leader");
                     ask(ShardChange::Resign);
                 }
-                // Ignored if another broker took over.
+                // The control plane ignores this request if another broker has taken over.
                 ask(ShardChange::NewGeneration { above });
             }
             Event::Stalled { generation } => drop(self.stalled.send((key.clone(), generation))),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use felix_model::Offset;
 use parking_lot::{Condvar, Mutex};
 
-/// Follows the written and the committed end of one leader's log.
+/// Tracks how far a leader's log is written and how far it is committed.
 #[derive(Debug, Default)]
 pub(super) struct CommitWait {
     written: AtomicU64,
@@ -33,7 +33,7 @@ impl CommitWait {
         }
     }
 
-    /// This broker no longer leads the log.
+    /// Records that this broker no longer leads the log.
     pub(super) fn end(&self) {
         self.state.lock().ended = true;
         self.changed.notify_all();

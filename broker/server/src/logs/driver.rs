@@ -24,15 +24,15 @@ pub(crate) trait StateMachine: Send + Sized + 'static {
     type Answer: Send;
     /// Whether the core can go on after the disk was full. Any other failure needs recovery.
     const SURVIVES_FULL_DISK: bool = true;
-    /// Whether an input that arrives during a turn is left for the running thread. Long turns then block no other
-    /// thread.
+    /// Whether a thread that finds the machine busy leaves its input for the running thread, instead of waiting for the
+    /// lock.
     const LEAVES_INPUTS: bool = false;
 
     fn handle(&mut self, input: Input<Self::Request>, io: &mut Io<Self>);
-    /// Ends a turn. A machine that batches its inputs decides them here.
+    /// Called after each batch of inputs. A machine that collects its inputs processes them here.
     fn finish(&mut self, _io: &mut Io<Self>) {}
     fn next_timeout(&self) -> Due;
-    /// Delivers the answers of a turn. The lock is not held.
+    /// Delivers the answers that the machine has queued. The lock is not held.
     fn answer(driver: &Arc<Driver<Self>>, answers: Vec<Self::Answer>);
 }
 
@@ -48,11 +48,11 @@ pub(crate) type Link<T> = Box<dyn FnMut(T) -> Option<Arc<dyn Run>> + Send>;
 
 /// A driver of any kind.
 pub(crate) trait Run: Send + Sync {
-    /// Runs one turn. Each driver that was sent a message is added to `woken`.
+    /// Handles the pending inputs. Each driver that was sent a message meanwhile is added to `woken`.
     fn run(self: Arc<Self>, woken: &mut Vec<Arc<dyn Run>>);
 }
 
-/// Carries out or queues the effects of a turn.
+/// Lets a state machine carry out or queue its effects while it holds the driver's lock.
 pub(crate) struct Io<M: StateMachine> {
     pub(super) log: Option<Log>,
     driver: Weak<Driver<M>>,
@@ -62,12 +62,13 @@ pub(crate) struct Io<M: StateMachine> {
 }
 
 impl<M: StateMachine> Io<M> {
-    /// Queues an answer for the end of the turn.
+    /// Queues an answer, which is delivered after the lock is released.
     pub(super) fn answer(&mut self, answer: M::Answer) {
         self.answers.push(answer);
     }
 
-    /// Sends a value to another driver, which runs after this turn. Values arrive in the order in which they are sent.
+    /// Sends a value to another driver, which runs after this one releases its lock. Values arrive in the order in
+    /// which they are sent.
     pub(super) fn send<T>(&mut self, link: &mut Link<T>, value: T) {
         if let Some(driver) = link(value) {
             self.wake(driver);
@@ -111,7 +112,7 @@ impl<M: StateMachine> Io<M> {
         }
     }
 
-    /// Calls `then` once a majority has confirmed that this broker still leads, which makes this turn's reads
+    /// Calls `then` once a majority has confirmed that this broker still leads. This makes the preceding reads
     /// linearizable.
     pub(super) fn confirm(
         &self,
@@ -125,14 +126,15 @@ impl<M: StateMachine> Io<M> {
     }
 }
 
-/// A state machine in service.
+/// Owns a running state machine, and passes inputs to it.
 pub(crate) struct Driver<M: StateMachine> {
     inbox: Mutex<Vec<Input<M::Request>>>,
-    /// Whether a running turn will check the inbox again. It is read and cleared under the inbox's lock.
+    /// Whether the thread that is running the machine will check the inbox again. The flag is read and cleared under
+    /// the inbox's lock.
     is_inbox_watched: AtomicBool,
     state: Mutex<State<M>>,
     log: Option<Log>,
-    /// Replaces the incarnation in the positions of a shard that has no log.
+    /// A random incarnation for a shard that has no log. Readers' positions carry it instead of the catalogue's.
     pub(super) memory_incarnation: Option<Incarnation>,
     pub(super) runtime: Handle,
     timers: Arc<Timers>,
@@ -146,7 +148,7 @@ struct State<M: StateMachine> {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Puts a machine in service and runs its first turn.
+    /// Starts a driver for the machine, and runs the machine once.
     pub(super) fn start(machine: M, log: Option<Log>, timers: &Arc<Timers>) -> Arc<Self> {
         let runtime = Handle::current();
         let driver = Arc::new_cyclic(|driver| Self {
@@ -207,7 +209,7 @@ impl<M: StateMachine> Driver<M> {
         self.with(|_, _| {});
     }
 
-    /// Runs a turn that ends with `act`, and then the turns of the drivers that it woke.
+    /// Handles the pending inputs and calls `act`. Then it runs the drivers that were sent messages.
     pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut M, &mut Io<M>) -> T) -> T {
         let mut woken = Vec::new();
         let result = self.turn(act, &mut woken);
@@ -217,7 +219,7 @@ impl<M: StateMachine> Driver<M> {
         result
     }
 
-    /// Locks the machine between turns, for work that has no effects.
+    /// Locks the machine without handling inputs, for work that has no effects.
     pub(super) fn lock(&self) -> MappedMutexGuard<'_, M> {
         MutexGuard::map(self.state.lock(), |state| &mut state.machine)
     }

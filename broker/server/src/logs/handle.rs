@@ -75,8 +75,8 @@ struct Slot<S: Spec> {
     state: S::PerShard,
 }
 
-/// One request's access to an open shard. A planned change of leader waits for the token. Keep it until the request is
-/// in the shard, and do not open a shard while holding it.
+/// One request's access to an open shard. A planned change of leader waits until this is dropped. Keep it until the
+/// request has reached the shard, and do not open a shard while holding it.
 #[derive(Debug)]
 pub(crate) struct Admission<T> {
     pub(crate) actor: Arc<T>,
@@ -97,7 +97,7 @@ impl<S: Spec> Handle<S> {
         Arc::clone(&self.spec.read())
     }
 
-    /// Whether it was deleted or recreated, so that a request must look the name up again.
+    /// Whether the stream or cache was deleted or recreated, so that a request must look its name up again.
     pub(crate) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }

@@ -82,7 +82,7 @@ impl Cluster {
             .successor
     }
 
-    /// Sets the flag and returns its previous value, or `None` if this broker has no replica.
+    /// Sets `is_handing_over` and returns its previous value, or `None` if this broker has no replica of the shard.
     fn set_handing_over(&self, key: &ShardKey, value: bool) -> Option<bool> {
         let mut state = self.state.lock();
         Some(std::mem::replace(

@@ -53,7 +53,7 @@ impl<S: Spec> Registry<S> {
             return Some((Fault::Failed, error));
         }
         let catalogue = cluster.catalogue.current();
-        // A full disk still takes the positions of Kafka groups.
+        // The positions of Kafka groups are written even on a full disk, so their stream never counts as full.
         let is_full = store.refuses_records(key.assignment(&catalogue)?)
             && key.resource != ResourceId::Stream(StreamId::kafka_groups());
         is_full.then(|| (Fault::Full, String::new()))

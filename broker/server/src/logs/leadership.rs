@@ -10,7 +10,7 @@ use super::cluster::NotServed;
 use super::open_failed::OpenFailed;
 use crate::errors::{NotPublished, leadership_lost, not_appended, quorum_timeout};
 
-/// The leadership under which a request runs. A log with one copy has none.
+/// The replication leader under which a request runs. `None` for an unreplicated log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leadership(pub(super) Option<Arc<Leader>>);
 
@@ -33,8 +33,8 @@ impl Leadership {
         })
     }
 
-    /// Gives a write with an unknown outcome its real cause. The cores know nothing of replicas, so they report lost
-    /// leadership as a storage failure.
+    /// Replaces a storage failure with the real cause if leadership was lost. The engine's state machines know nothing
+    /// of replicas, so they report both as storage failures.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         let is_in_doubt =
             failure.code() == Some(Code::Storage) && failure.retry() == Retry::OutcomeUnknown;

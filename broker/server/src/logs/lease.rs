@@ -26,7 +26,7 @@ pub(super) struct Lease {
     arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,
 }
 
-/// This broker leads a shard in this generation, as of this revision of the catalogue.
+/// Says that this broker leads a shard in a given generation, as of a given catalogue revision.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tenure {
     pub(super) generation: Generation,
@@ -93,7 +93,7 @@ impl Cluster {
         revision
     }
 
-    /// Keeps renewing the lease. It asks the control plane only when a peer does not vouch for this broker.
+    /// Keeps renewing the lease. It asks the control plane only when some peer has not confirmed the lease.
     pub(crate) async fn keep_lease(&self) {
         loop {
             let (now, revision) = (steady(), self.announce());
@@ -127,7 +127,7 @@ impl Cluster {
             && peers.any(|peer| peer.revision > catalogue.revision().0)
     }
 
-    /// The latest announcement of each other broker.
+    /// The catalogue revision that each other broker last announced.
     fn announcements(&self, catalogue: &Catalogue) -> Vec<Option<Announcement>> {
         let peers = catalogue
             .cluster()

@@ -130,7 +130,8 @@ impl<S: Spec> Registry<S> {
             let spec =
                 find(catalogue, &found.id).filter(|spec| spec.incarnation() == found.incarnation);
             if let Some(spec) = spec {
-                // Replicas open their own logs. `open` itself logs and lists any damage.
+                // Open only unreplicated shards, because replicas open their own logs. `open` logs and lists any
+                // damage, so its result is not needed.
                 if self.role(&spec, found.shard).ok() == Some(Role::Alone) {
                     let _ = self.open(&self.handle(spec), found.shard).await;
                 }

@@ -33,7 +33,7 @@ use crate::metrics::Metrics;
 /// Bytes read at a time while a log is replayed.
 const REPLAY_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// How long closing a log waits for the confirmations of its last reads.
+/// The number of open shards in which a read found damage.
 const CONFIRMATIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// The broker's data directory.
@@ -96,8 +96,8 @@ impl Opened {
         self.end_without(|header, _| header.is_control())
     }
 
-    /// Returns the log's end without its trailing start records. It stops at one that skips offsets after a loss.
-    /// Blocking.
+    /// Returns the log's end without the start records that new leaders wrote there. A start record that skips lost
+    /// offsets still counts. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         self.end_without(|header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
@@ -118,7 +118,7 @@ impl Opened {
         end
     }
 
-    /// The options of a core that continues this log.
+    /// The options for an engine shard that continues this log.
     pub(crate) fn shard_options(&self) -> ShardOptions {
         let mut options = ShardOptions::durable(self.commit);
         options.start = self.start;
@@ -226,7 +226,8 @@ impl Store {
         })
     }
 
-    /// Stops tracking a shard's logs as single copies, and returns those that held records in this run.
+    /// Stops tracking a shard's logs as unreplicated, and returns those that have held records since this broker
+    /// started.
     pub(super) fn forget_single_copy(&self, key: &ShardKey) -> Vec<LogReader> {
         let logs = LOG_KINDS.map(|kind| self.single_copies.forget(&key.log(kind)));
         logs.into_iter().flatten().collect()
@@ -349,7 +350,7 @@ impl Log {
         if let (Some(leader), Some(quorum)) = (&self.leader, &self.progress.quorum) {
             let confirmed = self.progress.confirmations.wait();
             let _ = tokio::time::timeout(CONFIRMATIONS_WAIT, confirmed).await;
-            // The replica keeps the files open.
+            // Do not close the files, because the replica still uses them.
             leader.release();
             quorum.end();
             return true;

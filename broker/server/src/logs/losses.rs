@@ -21,7 +21,7 @@ pub(crate) struct Losses {
     path: PathBuf,
     /// Lines that are not saved to the file yet.
     unsaved: Mutex<Vec<String>>,
-    /// The shards whose restore was already recorded in this run.
+    /// The shards whose restore was already recorded since this broker started.
     restored: Mutex<BTreeSet<String>>,
 }
 
@@ -35,7 +35,7 @@ impl Losses {
         }
     }
 
-    /// Notes that a log no longer has some offsets.
+    /// Records that a log has lost a range of offsets.
     pub(super) fn note_offsets(&self, log: &str, lost: Range<Offset>) {
         let (first, last) = (lost.start, lost.end.0.saturating_sub(1));
         self.note(&match ShardKey::of_log(log) {
@@ -45,7 +45,7 @@ impl Losses {
         });
     }
 
-    /// Notes a loss whose offsets are not known.
+    /// Records that a segment file was removed or truncated. The lost offsets are not known.
     pub(super) fn note_segment(&self, key: &ShardKey, file: &Path) {
         let file = file.display();
         self.note(&format!("{key} lost data: {file} was removed or cut"));

@@ -28,7 +28,7 @@ pub(crate) struct Delivery {
     /// The first record to deliver; the first batch may begin below it.
     pub(crate) from: Offset,
     pub(crate) batches: Run,
-    /// Offsets directly below `from` that hold nothing for readers.
+    /// The number of offsets directly below `from` that hold no record for readers.
     pub(crate) skipped_before: u64,
     /// Records this reader lost since the last delivery.
     pub(crate) lost: u64,

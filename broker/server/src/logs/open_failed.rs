@@ -28,7 +28,7 @@ pub(crate) enum OpenFailed {
         shard: u32,
         source: RecoveryError,
     },
-    #[error("opening was interrupted")]
+    #[error("opening the shard was interrupted")]
     Interrupted,
     #[error(transparent)]
     NotServed(#[from] NotServed),
@@ -57,7 +57,7 @@ impl OpenFailed {
         Some(source.to_string())
     }
 
-    /// Whether another attempt may succeed.
+    /// Whether the failure may be temporary, so that another attempt may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
             Self::Gone(_) | Self::Stopping | Self::NoStore(_) | Self::NotServed(_) => false,

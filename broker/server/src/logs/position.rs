@@ -21,7 +21,7 @@ pub(super) fn memory_incarnation() -> Incarnation {
     Incarnation(RandomState::new().hash_one(0) >> 11)
 }
 
-/// Checks an offset that was read from the log `known` against a shard whose log is `current`.
+/// Checks whether an offset that was read from the log `known` is still valid in the shard's `current` log.
 pub(crate) async fn check(
     (log, marks): (Option<Log>, Marks),
     current: LogId,
@@ -34,7 +34,8 @@ pub(crate) async fn check(
     if known.incarnation != current.incarnation {
         return Ok(Some(reset(ResetCause::Recreated, Offset::ZERO)));
     }
-    // The log's files were replaced by older ones, so it is unknown how much of this log the reader has seen.
+    // A reader from a later generation means that the log was restored from older files. It is unknown which of its
+    // records the reader has seen.
     if known.generation > current.generation {
         return Ok(Some(reset(ResetCause::Truncated, Offset::ZERO)));
     }
@@ -92,7 +93,7 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
         (header.base().0 == offset).then(|| header.base()..header.next_offset())
     };
     let leading = (log.start().0..log.end().0).map_while(start_record_at);
-    // Each skip is one batch of this many offsets, so exactly one probe lands in it.
+    // Each gap is one batch that spans this many offsets, so exactly one probe lands in it.
     let step = OFFSETS_SKIPPED as usize;
     let probes = (log.start().0..log.end().0).skip(step - 1).step_by(step);
     let skip_at = |probe| {
@@ -144,7 +145,7 @@ pub(super) mod tests {
             (&[1], 3, 9, None),
             (&[1, 2], 2, 4, None),
             (&[1, 2], 2, 9, Some(6)),
-            // A single copy that gained replicas, and a start record from an earlier release.
+            // An unreplicated log that gained replicas, and a start record from an earlier release.
             (&[0], 2, 4, None),
             (&[], 2, 4, None),
         ] {
@@ -158,7 +159,8 @@ pub(super) mod tests {
         }
     }
 
-    /// A generation, the list in its start record if it has one, and its count of records.
+    /// Describes one generation of a test log: its number, the generations that its start record lists (if any), and
+    /// its record count.
     pub(crate) type Written<'a> = (u32, Option<&'a [u32]>, usize);
 
     pub(crate) fn log_of(generations: &[Written<'_>]) -> Log {

@@ -52,7 +52,8 @@ impl Readers {
         self.readers.try_remove(reader.0 as usize);
     }
 
-    /// Carries out an effect of the shard, except the outcome of an append, which it returns.
+    /// Carries out an effect of the shard. If the effect is the outcome of an append, it is returned to the caller
+    /// instead.
     pub(super) fn perform<M: Readable>(
         &mut self,
         effect: Effect,

@@ -66,7 +66,7 @@ impl<S: Spec> Registry<S> {
         let mut handles = self.handles.lock();
         if let Some(handle) = handles.get(spec.id()) {
             let known = handle.spec();
-            // A request may have read the catalogue just before it changed.
+            // The request may have read the catalogue just before it changed, so `spec` may be outdated.
             if *known == spec
                 || (known.incarnation(), known.shards()) > (spec.incarnation(), spec.shards())
             {
@@ -81,7 +81,8 @@ impl<S: Spec> Registry<S> {
                     .for_each(|shard| self.reconcile(handle, shard));
                 if reopen {
                     for (shard, actor) in handle.open_actors() {
-                        // `reconcile` closes a replicated shard, because it must do so before it tells the replicas.
+                        // Leave replicated shards to `reconcile`, which must close them before it updates their
+                        // replicas.
                         if !actor.leadership().is_replicated() {
                             self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &actor));
                         }
@@ -179,7 +180,7 @@ impl<S: Spec> Registry<S> {
                 .runtime
                 .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
             match opening.await.map_err(|_| OpenFailed::Interrupted)? {
-                // The assignment changed meanwhile.
+                // The assignment changed while the shard was opening, so try again.
                 Err(OpenFailed::NotServed(_))
                     if cluster.is_some_and(|cluster| began.elapsed() < cluster.hold) =>
                 {
@@ -196,7 +197,8 @@ impl<S: Spec> Registry<S> {
         shard: ShardIndex,
     ) -> Result<Arc<Actor<S>>, OpenFailed> {
         let opening = handle.opening(shard).await;
-        // Checked under the lock, because shutdown and deletion wait for an opening that began earlier.
+        // Check this under the lock. Shutdown and deletion take the same lock, so they wait for an opening that began
+        // earlier.
         if self.is_stopping() {
             return Err(OpenFailed::Stopping);
         }
@@ -312,7 +314,7 @@ impl<S: Spec> Registry<S> {
             return true;
         };
         S::open_gauge(&self.metrics).decrement(1.0);
-        // A planned change must not fail any request.
+        // A planned change of leader or sync mode must not fail any request.
         if reason == CloseReason::Moved || handle.spec().outdates(&actor) {
             let _ = tokio::time::timeout(ADMITTED_WAIT, handle.admitted(shard)).await;
             // Stopping the groups refuses requests that wait for the group log. Settle the data log first, because new
@@ -326,14 +328,15 @@ impl<S: Spec> Registry<S> {
             Some(log) => log.close().await,
             None => true,
         };
-        // A dropped sender also means that nothing is in flight.
+        // Ignore the error, because a dropped sender also means that no write is in flight.
         let _ = actor.close(reason).await;
-        // Wait for the turn that closed the shard to end. It may still ask the log to confirm its last answers.
+        // Take the lock to wait for the thread that closed the shard. That thread may still ask the log to confirm its
+        // last answers.
         drop(actor.lock());
         let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {
             let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
-            // Without a snapshot the next start reads the log.
+            // Ignore a failure. Without a snapshot, the next start replays the log.
             let _ =
                 tokio::task::spawn_blocking(move || S::snapshot(&registry, &handle, shard, &actor))
                     .await;

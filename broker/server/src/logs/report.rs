@@ -13,13 +13,14 @@ use super::cluster::{Cluster, ShardKey};
 /// A follower is current while it gets each committed record within this time.
 const CURRENT_WITHIN: Duration = Duration::from_secs(1);
 
-/// On a slow link, answers are often late. A connected follower is silent only after this long without progress.
+/// A connected follower counts as silent only after this long without progress, because answers on a slow link are
+/// often late.
 const SILENT_AFTER: Duration = Duration::from_secs(15);
 
 /// Why a shard is not fully served, and the error behind that.
 pub(crate) type Outage = (Fault, String);
 
-/// The shards that this broker leads, at one position of the catalogue.
+/// The state of the shards that this broker leads, as of one catalogue revision.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) seen: Position,
@@ -32,10 +33,10 @@ pub(crate) struct Survey {
     pub(crate) leaderless: u64,
 }
 
-/// Follower state that is kept from one survey to the next.
+/// Follower state that is kept between two checks of the shards.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// One for each follower that lacked committed records.
+    /// The offset to reach, for each follower that lacked committed records.
     targets: Targets,
     /// The followers whose records differ from this broker's. Empty if its own log is damaged.
     pub(super) diverged: HashMap<LogId, Vec<MemberId>>,
@@ -50,14 +51,14 @@ struct Target {
     set_at: Instant,
     is_missed: bool,
     previous_was_missed: bool,
-    /// The end of the follower's log at the last survey.
+    /// The end of the follower's log at the last check.
     held: u64,
     /// When the follower last answered in time or made progress.
     heard_at: Option<Instant>,
 }
 
 impl Target {
-    /// Updates a follower's target for a new survey. `None` when the follower has every committed record.
+    /// Updates the offset that a follower must reach next. `None` when the follower has every committed record.
     fn next(old: Option<Self>, follower: &Follower, committed: u64, now: Instant) -> Option<Self> {
         let held = committed.saturating_sub(follower.lag);
         let is_heard =

@@ -1,6 +1,6 @@
-//! Notices that a log without replicas has lost records, by remembering its end outside its own directory.
+//! Detects that an unreplicated log has lost records, by saving its end offset outside its own directory.
 //!
-//! The file `single-copies` is only a hint. It is a few seconds late, and an outdated entry is still a lower bound.
+//! The file `single-copies` lags a few seconds behind the logs, so each saved end is only a lower bound.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ struct Known {
     /// The log's flushed end before this broker started.
     end: Offset,
     generation: Generation,
-    /// The log's reader and sync mode, if it was opened in this run.
+    /// The log's reader and sync mode, if the log was opened since this broker started.
     opened: Option<(LogReader, SyncMode)>,
 }
 
@@ -66,7 +66,7 @@ impl SingleCopies {
         // A damaged file gets a value that equals no real content, so that the next save replaces it.
         let saved = logs.as_ref().map_or_else(|| "damaged".to_owned(), lines);
         if logs.is_none() {
-            tracing::warn!(file = %path.display(), "the file is unreadable and will be recreated; single copies are not checked for losses at this start");
+            tracing::warn!(file = %path.display(), "the file is unreadable and will be recreated; unreplicated logs are not checked for lost records at this start");
         }
         Self {
             disk,
@@ -106,7 +106,8 @@ impl SingleCopies {
         self.logs.lock().keys().cloned().collect()
     }
 
-    /// Stops tracking a log that is deleted or becomes replicated. Returns its reader if it held records in this run.
+    /// Stops tracking a log that is deleted or becomes replicated. Returns its reader if it has held records since this
+    /// broker started.
     pub(super) fn forget(&self, id: &LogId) -> Option<LogReader> {
         let (log, _) = self.logs.lock().remove(id)?.opened?;
         (log.written_end() > log.start()).then_some(log)
@@ -121,7 +122,7 @@ impl SingleCopies {
         }
         let file = format!("{:08x}\n{lines}", checksum(lines.as_bytes()));
         if let Err(error) = durable::replace(self.disk.as_ref(), &self.path, file.as_bytes()) {
-            tracing::warn!(%error, "failed to save the end offsets of the single copies");
+            tracing::warn!(%error, "failed to save the end offsets of the unreplicated logs");
             return false;
         }
         *saved = lines;

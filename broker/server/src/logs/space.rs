@@ -15,8 +15,8 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Role, ShardKey};
 use super::log::{LogSpec, Store};
 
-/// Disks of equal size fill together. Before it hands over, a leader waits this long for the others to report full
-/// disks.
+/// How long a leader with a full disk waits before it hands over. Disks of equal size fill together, so the other
+/// replicas may be about to report full disks too.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// How often a broker with a full disk looks for shards to hand over.
@@ -26,9 +26,9 @@ const HAND_OVER_EVERY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct SpaceGate {
     room: Arc<Room>,
-    /// `None` for a single copy.
+    /// The cluster and the shard. `None` for an unreplicated shard.
     shard: Option<(Weak<Cluster>, ShardKey)>,
-    /// The log holds the positions of Kafka groups, which a full disk does not refuse.
+    /// Whether the log holds the positions of Kafka groups, which are written even on a full disk.
     is_internal: bool,
     refusals: Counter,
 }
@@ -106,7 +106,8 @@ impl Store {
     }
 }
 
-/// If a majority has room, a leader with a full disk keeps writing into its margin, which lasts through the handover.
+/// Whether a write of `bytes` may proceed. If a majority has room, a leader with a full disk keeps writing into its
+/// reserved space, which lasts until it has handed over.
 fn has_room(room: &Room, majority: Option<bool>, bytes: u64) -> bool {
     majority.unwrap_or_else(|| !room.is_full()) && room.has_margin(bytes)
 }

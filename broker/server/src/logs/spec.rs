@@ -52,7 +52,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     fn shards(&self) -> u32;
     /// `None` when the data is in memory only.
     fn sync(&self) -> Option<SyncMode>;
-    /// Whether a shard was opened with another sync mode.
+    /// Whether the open shard uses a different sync mode than these settings ask for.
     fn outdates(&self, actor: &Actor<Self>) -> bool {
         actor.log().map(|log| log.sync_mode()) != self.sync()
     }

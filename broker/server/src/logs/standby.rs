@@ -48,12 +48,12 @@ impl<T> Standby<T> {
                 generation: Generation::default(),
             })
         });
-        // If a compaction ran during the replay, the replay could see a value and miss its deletion.
+        // If a compaction runs during the replay, the replay could see a value and miss its deletion.
         let (from, floor) = (built.end, log.tombstone_floor());
         if floor > from.max(log.cleaned_to()) {
             return Ok(());
         }
-        // Retention could have the same effect.
+        // Retention during the replay could also remove a deletion before it is seen.
         let start = log.start();
         replay_all(&log, from..committed, |batch| {
             let header = BatchHeader::parse(batch)?;
@@ -81,7 +81,7 @@ impl<T> Standby<T> {
 }
 
 impl<T> Built<T> {
-    /// Whether the log still holds what was applied, and every deletion after it.
+    /// Whether this state is still usable: the log holds the batches that were applied, and every deletion after them.
     fn fits(&self, log: &LogReader) -> bool {
         self.end >= log.start().max(log.tombstone_floor())
             && matches!(cut_below(log, self.generation, self.end), Ok(None))
@@ -108,7 +108,7 @@ mod tests {
         }
     }
 
-    /// A log of five records, and a standby that has noted the offsets of the first three.
+    /// A log of five records, and a standby that has applied the first three.
     fn followed() -> (Log, Standby<Vec<i64>>) {
         let (mut log, _) = Log::open(
             Arc::new(SimDisk::new(1)),

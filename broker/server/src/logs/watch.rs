@@ -1,4 +1,4 @@
-//! Looks for data losses that no request would reveal: in idle single copies, and in take-overs.
+//! Looks for data losses that no request would reveal: in idle unreplicated shards, and after changes of leader.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use super::registry::Registry;
 use super::spec::Spec;
 
 impl<S: Spec> Registry<S> {
-    /// Reopens the single copies whose files were removed or cut, so that recovery finds what they have lost. Blocking.
+    /// Reopens the unreplicated shards whose files were removed or truncated, so that recovery finds what they have
+    /// lost. Blocking.
     pub(crate) fn watch_single_copies(self: &Arc<Self>) {
         for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
             if actor.log().is_none_or(|log| log.is_replicated()) {
@@ -29,8 +30,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Opens a single copy that this broker held in an earlier run, even if its directory is gone. `spec` is the
-    /// catalogue's current entry for its name.
+    /// Opens an unreplicated shard that this broker held before it restarted, even if its directory is gone. `spec` is
+    /// the catalogue's current entry for its name.
     pub(crate) async fn open_single_copy(
         self: &Arc<Self>,
         (log, key): (&LogId, &ShardKey),
@@ -44,7 +45,7 @@ impl<S: Spec> Registry<S> {
         });
         match spec.filter(|spec| spec.key(key.shard) == *key && !has_left) {
             Some(spec) if self.role(&spec, key.shard).ok() == Some(Role::Alone) => {
-                // `open` itself logs and lists a failure.
+                // Ignore the result, because `open` logs a failure and adds it to the shard listing.
                 let _ = self.open(&self.handle(spec), key.shard).await;
             }
             Some(_) => {}
@@ -61,7 +62,7 @@ impl Store {
             .collect()
     }
 
-    /// Saves the end offsets of the single copies. Blocking.
+    /// Saves the end offsets of the unreplicated logs. Blocking.
     pub(crate) fn save_single_copies(&self) {
         if self.single_copies.save()
             && let Some(cluster) = self.cluster.get()
@@ -78,7 +79,7 @@ impl Store {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);
                 } else if let Some((key, _)) = ShardKey::of_log(&log)
-                    // Otherwise the copies were only moved to other disks, or lost power.
+                    // Count only restored disks. Other copies were only moved to another disk, or lost power.
                     && cluster.is_restored(&key)
                 {
                     restored.push(key);

@@ -19,7 +19,7 @@ use crate::logs::cache::shard::{CacheActor, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
 
-/// The ops of one turn on one shard.
+/// A request made of the operations that arrived together for one shard.
 impl submit::Request for Vec<Request> {
     type Spec = CacheSpec;
 
@@ -156,7 +156,7 @@ impl Parts {
         })
     }
 
-    /// Every shard sent a full page or all that it has, so the first `limit` rows have no gap.
+    /// Every shard sent a full page or all of its rows, so no row is missing among the first `limit`.
     fn merge_counters(&mut self) -> Outcome {
         let (mut all, mut more) = (Vec::new(), false);
         for part in self.pages.drain(..) {
@@ -180,7 +180,8 @@ pub(crate) async fn one(client: &Arc<Client>, handle: &Arc<CacheHandle>, op: Cac
     let done: Done = Box::new(|outcome| drop(sender.send(outcome)));
     ask(client, handle, vec![(shard, Request { op, done })]).await;
     receiver.await.unwrap_or_else(|_| {
-        Err(Failure::new(Code::Internal, "the outcome was lost").with_retry(Retry::OutcomeUnknown))
+        Err(Failure::new(Code::Internal, "the shard did not answer")
+            .with_retry(Retry::OutcomeUnknown))
     })
 }
 

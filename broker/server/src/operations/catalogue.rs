@@ -140,7 +140,7 @@ pub(crate) struct Holder {
     pub(crate) token: Token,
 }
 
-/// A token's text. Only members of a cluster keep it, to forward requests with.
+/// A token's text. Only a broker in a cluster keeps it, because it forwards requests under the client's token.
 #[derive(Clone, Default)]
 pub(crate) struct Token(pub(crate) Option<Arc<str>>);
 
@@ -162,7 +162,7 @@ pub(crate) enum Revoked {
 }
 
 impl Revoked {
-    /// A word for answers and metrics.
+    /// The reason as one word, for error replies and metrics.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Tenant => "tenant_gone",

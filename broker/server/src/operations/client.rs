@@ -34,7 +34,7 @@ pub(crate) struct Client {
 /// Caches the streams, caches and groups that the principal was already allowed to use.
 #[derive(Default)]
 pub(crate) struct Allowed {
-    /// Keyed by the raw names from binary frames.
+    /// The streams that the principal may publish to, keyed by the raw names from binary frames.
     published: HashMap<Bytes, Arc<StreamHandle>>,
     fetched: HashMap<Bytes, Arc<StreamHandle>>,
     /// The cache that was used last. Permissions are still checked for each key.
@@ -126,7 +126,7 @@ impl Client {
         if published.len() >= ROUTES_REMEMBERED_MAX {
             published.clear();
         }
-        // A copy, so that the frame is not kept.
+        // Copy the key, so that the map does not keep the whole frame in memory.
         published.insert(Bytes::copy_from_slice(names.raw()), Arc::clone(&handle));
         Ok(handle)
     }

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::limits::FAIR_QUANTUM_BYTES;
 
-/// Why a publish did not get a share. Nothing was written.
+/// Why a publish got no share of the in-flight byte budget. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the publish queue of this tenant is full; try again in {retry_after_ms} ms")]
 pub(crate) struct QueueFull {
@@ -68,7 +68,7 @@ impl Scheduler {
             return true;
         }
         let after = self.in_use.saturating_add(bytes);
-        // Count one extra tenant, so that a newcomer finds its share free.
+        // Count one extra tenant, so that a share stays free for a tenant that starts publishing.
         let tenants = u64::try_from(self.tenants.len())
             .unwrap_or(u64::MAX)
             .saturating_add(1);
@@ -121,8 +121,8 @@ impl Scheduler {
     }
 
     fn hand_out(&mut self, granted: &mut Vec<u64>) {
-        // Stop after a full round in which no queue's head fits the budget. A head that fits and only lacks deficit
-        // keeps the loop going.
+        // Stop after a full round in which no tenant's first publish fits the budget. Keep going if one fits and its
+        // tenant only needs more credit (deficit).
         let mut fruitless = 0;
         while fruitless <= self.round.len() {
             let Some(tenant) = self.round.pop_front() else {
@@ -147,7 +147,8 @@ impl Scheduler {
         }
     }
 
-    /// Serves one tenant's turn. `true` when its head would fit the budget and only its deficit is too small.
+    /// Grants one tenant's waiting publishes. Returns `true` if the next one fits the budget but the tenant's credit
+    /// (deficit) is too small.
     fn serve(&mut self, tenant: &TenantId, granted: &mut Vec<u64>) -> bool {
         loop {
             let Some(share) = self.tenants.get(tenant) else {
@@ -227,7 +228,8 @@ impl Drop for Grant {
 }
 
 impl FairQueue {
-    /// A queue over a budget of `capacity` bytes, in which `depth` publishes of each tenant may `wait`.
+    /// Creates a queue with a budget of `capacity` bytes. Up to `depth` publishes of each tenant may wait, each for at
+    /// most `wait`.
     pub(crate) fn new(capacity: u64, depth: usize, wait: Duration) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::new(Inner {
@@ -361,8 +363,8 @@ impl Drop for WaitGuard<'_> {
     }
 }
 
-/// A token bucket for messages and bytes (0 = no limit). It may be overdrawn once, so that a batch larger than
-/// a burst is possible; the debt is paid before the next publish.
+/// A token bucket for messages and bytes (0 = no limit). One publish may overdraw it, so that a batch larger than the
+/// bucket can pass. The next publish then waits until the debt is paid.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     bytes: Bucket,
@@ -372,7 +374,7 @@ pub(crate) struct RateLimit {
 #[derive(Debug)]
 struct Bucket {
     per_second: u64,
-    /// Thousandths of a unit, so that slow rates are exact.
+    /// The bucket's content in thousandths of a unit, so that slow rates are exact.
     level: i128,
     updated: Duration,
 }

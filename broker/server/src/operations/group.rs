@@ -23,7 +23,7 @@ use crate::logs::open_failed::OpenFailed;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
 
-/// Gets the answer, and the leadership that explains a failed write. It must not block.
+/// A callback that gets the answer, and the shard's leadership for explaining a failed write. It must not block.
 pub(crate) trait Done:
     FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static
 {
@@ -31,11 +31,11 @@ pub(crate) trait Done:
 
 impl<F: FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static> Done for F {}
 
-/// A request that the client may make.
+/// A request that has passed the permission check.
 pub(crate) struct Admitted {
     shard: ShardIndex,
     ask: GroupRequest,
-    /// Only a cancellation can be forwarded.
+    /// Whether the request may be forwarded to another broker. Only the cancellation of a schedule may.
     pub(crate) may_forward: bool,
 }
 
@@ -120,7 +120,7 @@ impl<D: Done> Request for Call<D> {
                 return Ok(Admission { actor, token });
             }
             drop(token);
-            // If the shard was closed meanwhile, the next round finds out where it is.
+            // If the shard was closed meanwhile, ignore the error. The next pass of the loop finds the shard's leader.
             if let Err(error) = streams.open_groups(to.handle, to.shard).await
                 && (to.handle.open_actor(to.shard)).is_some_and(|open| Arc::ptr_eq(&open, &actor))
             {
@@ -254,7 +254,7 @@ pub(crate) fn holder(
     let member = consumer
         .map(|consumer| {
             GroupName::new(consumer).map_err(|error| {
-                let message = format!("the consumer's name: {error}");
+                let message = format!("invalid consumer name: {error}");
                 Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
             })?;
             let subject: &str = &principal.subject;

@@ -75,8 +75,9 @@ impl Members {
         name("member", member)?;
         let shards = self.shards();
         if held.len() > shards as usize || held.iter().any(|shard| *shard >= shards) {
-            let message =
-                format!("the list of held shards is invalid: the stream has {shards} shards");
+            let message = format!(
+                "the member's list of its shards is invalid: the stream has {shards} shards"
+            );
             return Err(Failure::new(Code::InvalidRequest, message));
         }
         let call = NativeCall {
@@ -117,7 +118,7 @@ impl Members {
 
 fn name(what: &str, name: &str) -> Result<GroupName, Failure> {
     GroupName::new(name)
-        .map_err(|bad| Failure::new(Code::InvalidRequest, format!("the {what}'s name: {bad}")))
+        .map_err(|bad| Failure::new(Code::InvalidRequest, format!("invalid {what} name: {bad}")))
 }
 
 fn refusal(refused: &MembershipRefused) -> Failure {

@@ -183,6 +183,6 @@ fn may_all(principal: &Principal, action: Action, id: &CacheId) -> bool {
 pub(crate) fn cache_forbidden(action: &str, id: &CacheId) -> Failure {
     Failure::new(
         Code::Forbidden,
-        format!("{action} on cache {id} is not granted"),
+        format!("the token does not allow {action} on cache {id}"),
     )
 }

@@ -44,7 +44,7 @@ impl Polls {
         state.polls.push((groups, ticket, is_answered));
     }
 
-    /// Withdraws all polls that wait, now and from now on.
+    /// Withdraws all waiting polls. Polls that arrive later are withdrawn at once.
     pub(crate) fn end(&self) {
         let mut state = self.0.lock();
         state.has_ended = true;

@@ -38,7 +38,7 @@ pub(crate) enum Outcome {
     Refused(AppendRefused, Leadership),
     /// Another broker answered.
     Forwarded(Result<Option<Offset>, NotPublished>, Owner),
-    /// It reached no shard.
+    /// The publish failed before it reached a shard.
     Failed(Failure),
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ack {
     Never,
-    /// Once the batch is queued. For a native publish, that holds only on a single durable copy.
+    /// Once the batch is queued. For a native publish, this applies only to a durable, unreplicated shard.
     Queued,
     Committed,
 }
@@ -149,7 +149,7 @@ fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "the key was routed over {} shards and the stream has {} ({})",
+        "the client's routing is out of date: it assumed {} shards, but the stream has {} ({})",
         width.shards, spec.shards, spec.routing
     );
     Err(Failure::new(Code::StaleWidth, message))
@@ -159,7 +159,7 @@ fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
 struct Prepared {
     draft: Draft,
     expected: Option<Offset>,
-    /// A Kafka producer is named in the batch itself.
+    /// The idempotent producer of a native publish. A Kafka batch names its producer itself.
     producer: Option<Produced>,
     /// The batch's share of the in-flight budget. Only durable streams need one.
     grant: Option<Grant>,
@@ -209,7 +209,7 @@ impl Body {
                 if batch.generation.is_some() {
                     let current = actor.generation();
                     check_generation(batch.generation, current).map_err(|error| {
-                        let message = format!("the shard's generation is {}", current.0);
+                        let message = format!("the batch was sent for a different leader generation; the shard is now at generation {}", current.0);
                         Failure::new(Code::NotLeader, message).with_reason(error.word())
                     })?;
                 }
@@ -331,7 +331,7 @@ async fn send_to(
     leader.send(Box::new(encode), on_answer).await;
 }
 
-/// Counts the outcome of an append. `waiting_since` is set if the client waits for it.
+/// Counts the outcome of an append in the metrics. `waiting_since` is set if the client waits for the outcome.
 fn count(
     metrics: &Metrics,
     (size, requests): (Size, usize),

@@ -57,7 +57,7 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
                     "the batch holds no payload",
                 ));
             }
-            // Most lists are within the limit as a whole, so their payloads need no check.
+            // If all payloads together are within the limit, there is no need to check each one.
             if payloads.bytes.len() > limit
                 && let Some(large) = payloads.iter().map(<[u8]>::len).find(|size| *size > limit)
             {
@@ -187,7 +187,7 @@ fn invalid(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::InvalidRequest, error.to_string())
 }
 
-/// A producer id: random, so that brokers need not agree on a counter, and 63 bits wide.
+/// Generates a producer id of 63 bits. It is random, so that brokers need not agree on a counter.
 pub(crate) fn producer_id() -> Result<u64, Failure> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| Failure::new(Code::Internal, error.to_string()))?;

@@ -187,13 +187,13 @@ impl Shared {
         })
     }
 
-    /// Checks whether another process removed or cut the files of single copies. Blocking.
+    /// Checks whether another process removed or truncated the files of unreplicated shards. Blocking.
     pub(crate) fn watch_single_copies(&self) {
         self.shards.watch_single_copies();
         self.caches.watch_single_copies();
     }
 
-    /// Saves the end offsets of the single copies. Blocking.
+    /// Saves the end offsets of the unreplicated logs. Blocking.
     pub(crate) fn save_single_copies(&self) {
         if let Some(store) = &self.shards.store {
             store.save_single_copies();

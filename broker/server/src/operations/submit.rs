@@ -1,6 +1,8 @@
-//! Takes a request to its shard: serves it here, forwards it to the leader, holds it or refuses it.
+//! Takes a request to its shard: serves it here, forwards it to the leader, holds it until the shard is ready, or
+//! refuses it.
 //!
-//! [`felix_engine::routing`] decides. A held request waits on a task of its shard, so one shard never holds up another.
+//! [`felix_engine::routing`] decides which. Held requests wait on a separate task for each shard, so one shard never
+//! delays another.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -29,13 +31,13 @@ pub(crate) trait Request: Send + Sized + 'static {
     type Spec: Spec;
 
     fn registry(shared: &Shared) -> &Arc<Registry<Self::Spec>>;
-    /// The memory that it takes while it is held.
+    /// The memory that the request takes while it waits for its shard.
     fn bytes(&self) -> usize;
     /// Whether the request may be forwarded. If not, it fails with `not_leader` when another broker leads the shard.
     fn may_forward(&self) -> bool {
         false
     }
-    /// Whether an open shard can take it at once. If not, [`Request::admit`] must get the shard ready.
+    /// Whether an open shard can take the request at once. If not, [`Request::admit`] must prepare the shard.
     fn is_ready(_actor: &Actor<Self::Spec>) -> bool {
         true
     }
@@ -45,13 +47,13 @@ pub(crate) trait Request: Send + Sized + 'static {
     ) -> impl Future<Output = Result<Admission<Actor<Self::Spec>>, OpenFailed>> + Send {
         Self::registry(&to.client.shared).admit(to.handle, to.shard)
     }
-    /// Returns when the request is in the shard, not when it is answered.
+    /// Passes the request to the local shard. Returns without waiting for the answer.
     fn serve(
         self,
         to: Target<'_, Self::Spec>,
         actor: &Arc<Actor<Self::Spec>>,
     ) -> impl Future<Output = ()> + Send;
-    /// Returns when the request is on its way.
+    /// Sends the request to the shard's leader. Returns without waiting for the answer.
     fn forward(
         self,
         to: Target<'_, Self::Spec>,
@@ -88,14 +90,14 @@ type Key = (usize, ShardIndex);
 
 type Held = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The held and forwarded requests of one client stream.
+/// Tracks one client stream's requests that wait for a shard or were forwarded.
 pub(crate) struct Router {
     routes: Mutex<BTreeMap<Key, Route<Held>>>,
-    /// The bytes that may still be held.
+    /// Limits the bytes of requests that wait for their shards.
     room: Arc<Semaphore>,
     /// Notified when a route's last unanswered request is answered.
     answered: Notify,
-    /// Once set, held requests are refused with this failure.
+    /// Once this is set, requests that wait for their shards are refused with this failure.
     revoked: OnceLock<Failure>,
     /// `None` on a standalone broker.
     tunnels: Option<Box<dyn Tunnels>>,
@@ -135,7 +137,7 @@ pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     }
 }
 
-/// Returns the request if it has to be held.
+/// Serves, forwards or refuses the request. Returns it if it has to wait for its shard.
 async fn carry_out<R: Request>(
     to: Target<'_, R::Spec>,
     request: R,
@@ -169,7 +171,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
         .acquire_many_owned(bytes as u32)
         .await;
     let (client, handle, shard) = (Arc::clone(to.client), Arc::clone(to.handle), to.shard);
-    // Shutdown waits for held requests as it does for forwarded ones.
+    // Track the waiting request like a forwarded one, so that shutdown waits for it.
     let unanswered = client
         .shared
         .shards
@@ -205,7 +207,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
     }
 }
 
-/// The way to a shard, if it is ready.
+/// How to reach a shard, if that is possible without waiting.
 fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Spec> {
     let registry = R::registry(&to.client.shared);
     if let Some(admission) = registry.try_admit(to.handle, to.shard) {
@@ -238,7 +240,8 @@ async fn wait_for_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) ->
             }
             (Err(error), _) => return Way::Unavailable(error.failure()),
         };
-        // Two brokers with different catalogues would otherwise pass the request back and forth.
+        // Refresh the catalogue first. Two brokers with different catalogues would otherwise pass the request back and
+        // forth.
         if !is_refreshed && tunnels.get(leader).is_none() {
             is_refreshed = cluster.refresh().await;
             if is_refreshed {
@@ -275,12 +278,12 @@ impl Router {
         }
     }
 
-    /// Refuses the held requests instead of carrying them out.
+    /// Refuses the requests that wait for their shards, instead of carrying them out.
     pub(crate) fn revoke(&self, failure: Failure) {
         self.revoked.get_or_init(|| failure);
     }
 
-    /// Waits until no request is held.
+    /// Waits until no request is waiting for its shard.
     pub(crate) async fn settle(&self) {
         let _ = self.room.acquire_many(HELD_BYTES_MAX as u32).await;
     }

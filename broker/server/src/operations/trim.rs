@@ -50,12 +50,12 @@ impl Trim {
         if *cleanup == Cleanup::Compact {
             return Err(invalid(
                 "compacted",
-                "the stream is compacted; delete its keys with tombstones",
+                "cannot trim: the stream is compacted; delete its keys with tombstones",
             ));
         }
         let actor = shared.shards.open(&handle, shard).await?;
         if actor.has_commits() && !shared.shards.records_retention() {
-            let message = "the stream holds commits; upgrade every broker, then run `felixctl cluster finalize`";
+            let message = "cannot trim a stream with commits yet; upgrade every broker, then run `felixctl cluster finalize`";
             return Err(Failure::new(Code::StreamHasCommits, message));
         }
         Ok(Self {
@@ -76,7 +76,7 @@ impl Trim {
             .actor
             .log()
             .is_some_and(|log| log.role() != Role::Alone);
-        // Older releases learn of a deletion only from this record.
+        // Brokers of older releases learn of a deletion only from a trim record, so append one.
         if is_replicated && before > self.marks().start && !self.streams.records_retention() {
             self.append_record(before, None, &[])
                 .await
@@ -108,10 +108,9 @@ impl Trim {
         expected: Offset,
         headers: Option<Bytes>,
     ) -> Result<(Option<Offset>, Offset), NotPublished> {
-        // The published protocol promises this refusal.
+        // The published Felix protocol requires that a shard with entity state refuses the trim.
         if self.actor.has_state() {
-            let message =
-                "the stream holds commits with state; use retention or `felixctl stream purge`";
+            let message = "cannot trim a stream whose commits hold entity state; use retention or `felixctl stream purge`";
             return Err(Failure::new(Code::StreamHasCommits, message).into());
         }
         if before > expected {
@@ -122,7 +121,7 @@ impl Trim {
         let payload = headers.as_deref().unwrap_or_default();
         if payload.len() > HEADERS_BYTES_MAX {
             let message = format!(
-                "the headers have {} bytes, the limit is {HEADERS_BYTES_MAX}",
+                "the trim's headers have {} bytes, which is over the limit of {HEADERS_BYTES_MAX}",
                 payload.len()
             );
             return Err(Failure::new(Code::LimitExceeded, message)

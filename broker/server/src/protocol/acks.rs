@@ -51,13 +51,13 @@ fn explain(
     let told = match outcome {
         Outcome::Forwarded(Ok(offset), owner) => return (Ok(offset), Some(owner)),
         Outcome::Forwarded(refused, _) => refused,
-        // The published protocol shows no offsets for in-memory streams.
+        // The published Felix protocol returns no offsets for in-memory streams.
         Outcome::Appended {
             appended,
             is_durable,
             ..
         } => Ok(appended.base().filter(|_| is_durable)),
-        // A client that cannot read this refusal is told that its batch is stored.
+        // A client that does not support the "sequence reused" refusal is told that its batch is stored.
         Outcome::Refused(AppendRefused::SequenceReused { base, .. }, _)
             if !peer.has(Features::SEQUENCE_REUSED) =>
         {

@@ -27,8 +27,8 @@ struct State {
     ready: Vec<Bytes>,
     /// Encoded replies to calls, concatenated.
     replies: BytesMut,
-    /// Calls whose replies are not yet taken. If a client stops reading, this reaches its limit and the broker stops
-    /// reading the client's requests.
+    /// The number of calls whose replies are not yet sent. If a client stops reading, this reaches its limit and the
+    /// broker stops reading the client's requests.
     calls: usize,
     /// How many replies there are in `replies` and `ready`.
     replied: usize,
@@ -40,7 +40,7 @@ struct State {
 }
 
 /// A reserved position in the order of answers. Dropping it unfilled marks the stream as broken, because later answers
-/// would wait for it for ever.
+/// would wait for it forever.
 #[derive(Debug)]
 pub(crate) struct AnswerSlot {
     answers: Arc<Answers>,
@@ -142,7 +142,7 @@ impl Answers {
         state.window.is_full() || state.calls >= CALLS_UNANSWERED_MAX
     }
 
-    /// Whether every publish and every call is answered and every answer taken.
+    /// Whether every publish and call is answered, and every answer was taken for sending.
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.lock();
         state.window.is_empty() && state.calls == 0 && state.ready.is_empty()
@@ -201,7 +201,7 @@ impl AnswerSlot {
         self.fill_publish(answer, false);
     }
 
-    /// As [`Self::fill`]. The answer to a stored publish may overtake earlier ones.
+    /// Like [`Self::fill`], for a publish. If the publish was stored, its answer may be sent before earlier ones.
     pub(crate) fn fill_publish(mut self, answer: Bytes, is_stored: bool) {
         if let Some(slot) = self.slot.take() {
             self.answers.fill(slot, answer, is_stored);

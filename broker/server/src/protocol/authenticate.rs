@@ -44,7 +44,7 @@ pub(crate) async fn authenticate(
         .service
         .logins
         .begin(Arc::downgrade(conn), holder, now());
-    // Catalogue changes end the login only now that it is registered, so check for an earlier revocation.
+    // A catalogue change can end a login only once it is registered, so check for a revocation that came earlier.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
         conn.service.revoke(&login, revoked);
         return Err(LoginEnded::Revoked(revoked).failure());

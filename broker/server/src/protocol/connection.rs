@@ -43,7 +43,7 @@ pub(crate) struct Conn {
     pub(crate) certificate: Option<CertificateNames>,
     pub(crate) tasks: TaskTracker,
     authenticated: AtomicBool,
-    /// Whether a task waits to send the notice of the `goaway` extension.
+    /// Whether a task is waiting to send this client the shutdown warning (the `goaway` extension).
     will_warn: AtomicBool,
     /// Limits how many unauthenticated streams are read at once.
     pub(crate) unknown: Arc<Semaphore>,
@@ -137,7 +137,7 @@ impl Conn {
                 () = leaving.cancelled() => {}
             }
             let notice = Failure::new(Code::Draining, "the broker is shutting down");
-            // A client that misses the notice still sees the connection close.
+            // A client that misses the warning still sees the connection close.
             if let Some(mut stream) = link.open_uni().await {
                 let _ = stream
                     .write_all(&mut [Message::Error(notice).encode()])

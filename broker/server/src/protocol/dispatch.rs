@@ -47,7 +47,7 @@ pub(crate) async fn handle_frame(
                 return ControlFlow::Break(());
             }
         }
-        // The session lets `auth` through only once.
+        // This cannot happen, because the session accepts `auth` only once.
         Heard::Auth(..) => return ControlFlow::Break(()),
     }
     ControlFlow::Continue(())
@@ -68,7 +68,7 @@ async fn submit_publishes(state: &mut StreamState) {
     }
 }
 
-/// Submits the calls of one turn, without waiting for their answers.
+/// Submits the calls that were read together, without waiting for their answers.
 pub(crate) async fn submit_calls(state: &StreamState, calls: Gathered) {
     for (family, turn) in calls.0 {
         match family {

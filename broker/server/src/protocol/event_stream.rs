@@ -49,7 +49,7 @@ type Needs = Box<dyn Fn(&Principal) -> Result<(), Failure> + Send + Sync>;
 /// Tracks whether a reader's login still allows it to read.
 pub(crate) struct ReadAccess {
     login: Arc<Login>,
-    /// The login's serial at the last check.
+    /// The login's change counter (`serial`) at the last check.
     seen: u64,
     needs: Needs,
 }
@@ -132,7 +132,7 @@ pub(crate) async fn write_until_revoked(
 
 /// Writes the last frame and finishes the event stream. Resets the stream if the client does not read in time.
 pub(crate) async fn write_ending(send: &mut (dyn SendStream + 'static), mut last: Option<Bytes>) {
-    // A client that is gone needs no ending.
+    // Ignore write errors, because a client that has disconnected needs no final frame.
     match tokio::time::timeout(ENDING_WAIT, send.write_all(last.as_mut_slice())).await {
         Ok(_) => send.finish(),
         Err(_) => send.cut(),

@@ -240,8 +240,8 @@ fn fits(payloads: &Payloads, stamps: bool) -> bool {
     payloads.bytes.len() + stamps + FIELDS_MAX <= PAYLOAD_BYTES_MAX
 }
 
-/// Splits a run into pieces that fit a frame in every form. JSON adds a third to the size, and a timestamp adds 8 bytes
-/// to each payload. Most runs stay in one piece.
+/// Splits a run of records into pieces that fit a frame in every encoding. JSON adds a third to the size, and a
+/// timestamp adds 8 bytes to each payload. Most runs stay in one piece.
 fn split_run(run: Run) -> Result<Vec<Run>, NotDeliverable> {
     let mut whole = vec![];
     let mut open = vec![run];

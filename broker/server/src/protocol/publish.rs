@@ -86,7 +86,8 @@ pub(super) async fn publish(
             Some(_) if needs_commit => publish::Ack::Committed,
             Some(_) => publish::Ack::Queued,
         },
-        // The published protocol redirects idempotent and conditional publishes.
+        // The published Felix protocol redirects idempotent and conditional publishes to the leader, so they are not
+        // forwarded.
         may_forward: request.expected.is_none()
             && (!is_idempotent || peer.extensions.contains(Extension::Requests)),
     };

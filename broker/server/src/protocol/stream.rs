@@ -24,20 +24,20 @@ pub(crate) struct StreamState {
     pub(crate) conn: Arc<Conn>,
     pub(crate) client: Arc<Client>,
     pub(crate) login: Arc<Login>,
-    /// The login's serial at the last check.
+    /// The login's change counter (`serial`) at the last check.
     seen: u64,
     over: Option<LoginEnded>,
-    /// A request was refused because the login has ended.
+    /// Whether a request was refused because the login has ended.
     refused: bool,
     pub(crate) peer: Peer,
     pub(crate) answers: Arc<Answers>,
-    /// The width that the client computes its shards with.
+    /// The shard count and routing that the client uses to map keys to shards.
     pub(super) width: Option<PublishWidth>,
     /// Cancelled when the stream ends, which stops its waiting fetches.
     pub(crate) gone: CancellationToken,
-    /// Calls that were read in this turn and are not submitted yet.
+    /// Calls that were read and are not submitted yet.
     pub(crate) calls: Gathered,
-    /// Publishes that were read in this turn and are not submitted yet.
+    /// Publishes that were read and are not submitted yet.
     pub(super) publishes: publish::Gathered<Responder>,
 }
 

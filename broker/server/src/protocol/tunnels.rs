@@ -1,4 +1,4 @@
-//! Opens the tunnels of one client stream to other brokers, under the client's token.
+//! Opens tunnels that forward one client stream's requests to other brokers, using the client's token.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -31,7 +31,7 @@ pub(super) struct ClientTunnels {
 struct Open {
     tunnel: Tunnel,
     closed: CancellationToken,
-    /// The login's serial when the tunnel was opened.
+    /// The login's change counter (`serial`) when the tunnel was opened.
     serial: u64,
 }
 

@@ -108,7 +108,7 @@ async fn copy_all<S: Spec>(
         let (resource, shard) = (spec.resource(), log.shard);
         match copy_shard(shared, &resource, shard, to.to_owned()).await {
             Ok(copied) => copies.extend(copied),
-            // It was deleted during the copy, so the backup's catalogue will not have it either.
+            // The stream or cache was deleted during the copy, so the backup's catalogue will not have it either.
             Err(_) if current().is_none() => {
                 let partial = spec.directory(to, shard);
                 on_disk(shared, move |store| {

@@ -21,7 +21,7 @@ pub(super) fn raise() -> usize {
     if limit < RECOMMENDED {
         tracing::info!(
             limit,
-            "the limit on open files is low; raise `ulimit -Hn` to six for each busy shard"
+            "the limit on open files is low; raise `ulimit -Hn` to allow six files for each busy shard"
         );
     }
     usize::try_from(limit).unwrap_or(usize::MAX)

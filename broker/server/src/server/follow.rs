@@ -120,7 +120,7 @@ async fn follow_urgent_changes(service: &Service) {
 }
 
 impl Shared {
-    /// Opens every single copy that has a directory, or had one.
+    /// Opens every unreplicated shard that has a directory, or had one.
     pub(crate) async fn verify_shards(&self) {
         let catalogue = self.names.catalogue();
         let orphans = self

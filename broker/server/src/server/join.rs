@@ -21,10 +21,11 @@ use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
 use crate::operations::shared::Shared;
 
-/// Holds the broker's peer key and its promises, inside the data directory.
+/// The directory, inside the data directory, that holds the broker's peer key and the generations that it has promised.
 const DIRECTORY: &str = "replication";
 
-/// Holds the key's fingerprint and the broker's id, for a control plane that is restored from an older backup.
+/// The file with the peer key's fingerprint and the broker's id. It is needed if the control plane is restored from an
+/// older backup.
 const ID_FILE: &str = "broker-id";
 
 /// A registered broker. Its heartbeats stop when this is dropped.
@@ -64,7 +65,7 @@ pub(super) async fn join(
             .unwrap_or_else(|| replicas.address().to_string()),
         kafka_addr: config.kafka_advertise.clone(),
         zone: config.zone.clone(),
-        // The key is created together with the stored promises, so it identifies the disk.
+        // The peer key is created together with the stored replication state, so its fingerprint identifies the disk.
         disk_id: replicas.fingerprint().to_owned(),
         fingerprint: replicas.fingerprint().to_owned(),
         standalone_data: !data_dir::logs(disk, root)?.is_empty()
@@ -72,7 +73,7 @@ pub(super) async fn join(
     };
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
-    // Weak, so that the heartbeats do not keep the journal of a stopped broker open.
+    // Use a weak reference, so that the heartbeats do not keep the journal of a stopped broker open.
     let weak_store = Arc::downgrade(store);
     let disk_state = move || disk_state(&weak_store).unwrap_or_default();
     let membership = Membership::rejoin_with(api, spec, id, follower.clone(), disk_state)
@@ -83,7 +84,7 @@ pub(super) async fn join(
     if id == Some(membership.id()) {
         spare::refresh(disk, &id_file, line.as_bytes());
     } else if let Err(error) = spare::replace(disk, &id_file, line.as_bytes()) {
-        tracing::warn!(%error, "this broker's id was not saved");
+        tracing::warn!(%error, "failed to save this broker's id");
     }
     follower.wait_for(membership.revision()).await;
     let (request_sender, requests) = mpsc::unbounded_channel();
@@ -121,7 +122,8 @@ fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     })
 }
 
-/// The id that this broker had with this key. With another key it is a new member, and must not claim that id.
+/// The id that this broker had under this peer key. A broker with a different key is a new member, and must not claim
+/// the old id.
 fn remembered_id(disk: &dyn Disk, file: &Path, fingerprint: &str) -> Option<BrokerId> {
     let is_damaged = |file: &[u8], spare: &[u8]| {
         spare::is_near(file, spare) || !file.starts_with(fingerprint.as_bytes())

@@ -1,7 +1,7 @@
-//! Keeps a broker that is about to exit serving until its clients have gone to other brokers.
+//! Keeps a broker serving during shutdown until its clients have moved to other brokers.
 //!
-//! Our clients leave when they are told to. The published clients stay until their connection closes, so the broker
-//! closes it between two requests.
+//! This project's clients leave when the broker asks them to. The published Felix clients stay until their connection
+//! closes, so the broker closes it between two requests.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

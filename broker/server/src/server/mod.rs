@@ -47,7 +47,7 @@ use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tcp, tunnel};
 
-/// How often shards are measured, and the ends of single copies are saved.
+/// How often shards are measured, and the end offsets of unreplicated logs are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often standby state is updated. A take-over replays only the records written since.
@@ -62,7 +62,7 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// How often cache upkeep and compaction run.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often dropped records are counted and histograms are folded.
+/// How often dropped records are counted and histogram samples are aggregated.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Extra options for a process that embeds a broker.
@@ -110,7 +110,7 @@ pub async fn start(config: Config, embedding: Embedding) -> Result<Running, Star
     start_boxed(config, embedding).await
 }
 
-/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+/// The future is boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
 #[inline(never)]
 fn start_boxed(
     config: Config,
@@ -262,7 +262,7 @@ fn keep_identity(shared: &Shared, identity: &felix_journal::Identity) {
     if let Some(store) = &shared.shards.store
         && let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity)
     {
-        tracing::error!(%error, "the data directory has no identity, so this broker will not start from it again");
+        tracing::error!(%error, "failed to write the data directory's identity, so this broker will not start from it again");
     }
 }
 
@@ -342,7 +342,7 @@ impl Running {
         self.endpoint.close(VarInt::from_u32(0), b"shutting down");
         self.shared.connections.close_all(b"shutting down");
         self.connections.close();
-        // Connections see the close at once; a stuck one must not keep the process.
+        // Wait only briefly, so that a stuck connection cannot keep the process from exiting.
         let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
         self.endpoint.wait_idle().await;
         self.stop.cancel();
@@ -365,7 +365,7 @@ impl Running {
         ));
         match tcp.map_or_else(|| tcp::open(self.address), Ok) {
             Ok(listener) => {
-                // The logs may use most of the other file descriptors.
+                // Use at most a quarter of the file descriptors for sockets, because the logs may need the rest.
                 let sockets = self.shared.config.connections.min(files / 4);
                 let accepting = tcp::accept(listener, admission, sockets);
                 self.tasks.spawn(

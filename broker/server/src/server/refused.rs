@@ -26,7 +26,7 @@ pub enum StartRefused {
     /// The catalogue cannot be fetched from the control plane.
     #[error("cannot fetch the catalogue from the control plane: {0}")]
     ControlPlane(#[from] CallFailed),
-    /// The peer listener, the peer key or the stored promises cannot be opened.
+    /// The peer listener, the peer key or the stored replication state cannot be opened.
     #[error(transparent)]
     Replication(#[from] felix_replication::StartFailed),
     /// The broker cannot register as a member of the cluster.

@@ -38,7 +38,7 @@ pub(super) async fn send_reports(
         if let Err(error) = outcome.as_ref()
             && !is_failing
         {
-            tracing::warn!(%error, "the state of this broker's shards was not reported");
+            tracing::warn!(%error, "failed to report the state of this broker's shards to the control plane");
         }
         is_failing = outcome.is_err();
         let pause = cost.clamp(PAUSE_RANGE.0, PAUSE_RANGE.1);
@@ -53,7 +53,8 @@ pub(super) async fn send_reports(
 /// Builds one report. Blocking.
 fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     let survey = shared.survey(cluster);
-    // `unreachable` already implies these entries. They add only the lag, so send them only if they have a lag and fit.
+    // The list of unreachable brokers already implies these shard reports, except for their lag. Send one only if it
+    // has a lag and fits in the report.
     let is_implied = |shard: &ShardReport| {
         let mut copies = shard.copies.iter();
         shard.fault.is_none()

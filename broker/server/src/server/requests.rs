@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::logs::cluster::{Cluster, ShardKey, sets_of};
 
-/// The pause after a failed request, and after a resignation. Without the latter, brokers whose disks are all full
-/// would pass a shard around as fast as they can.
+/// The pause after a failed request, and after resigning as a shard's leader. Without it, brokers whose disks are all
+/// full would pass a shard around as fast as they can.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a request may show no effect before it is repeated. A restore of the control plane can undo a request
@@ -73,7 +73,7 @@ fn key_of(request: &ShardRequest) -> ShardKey {
 /// Returns the shard's current replica sets if the request is a `NewGeneration`, `Seated` or `Recall` that is still
 /// needed.
 ///
-/// Resignations are not repeated, because that would undo their pacing.
+/// Resignations are never repeated, because they are deliberately rate-limited.
 fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
     let catalogue = cluster.catalogue.current();
     let key = key_of(request);
@@ -97,7 +97,7 @@ async fn send(membership: &Membership, batch: &[ShardRequest]) {
             let _ = membership.report_restore().await;
         }
         if !std::mem::replace(&mut warned, true) {
-            tracing::warn!(%error, shards = batch.len(), "shards are waiting for the control plane");
+            tracing::warn!(%error, shards = batch.len(), "a request to the control plane about some shards failed");
         }
         sleep(PAUSE).await;
     }

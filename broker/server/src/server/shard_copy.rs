@@ -113,7 +113,7 @@ pub(super) async fn copy_shard(
             let (spec, Some(log)) = (handle.spec(), actor.log()) else {
                 return Ok(None);
             };
-            // The cache's index is rebuilt at the first start.
+            // Copy only the log. The cache's index is rebuilt when a broker first starts from the copy.
             tokio::task::spawn_blocking(move || copy_data(&store, &*spec, shard, &log, &to))
         }
     };
@@ -134,14 +134,15 @@ fn copy_stream(
         spec.directory(&store.root, shard),
         spec.directory(to, shard),
     );
-    // Positions are copied before the records, so that none lies beyond them.
+    // Copy the groups' positions before the records, so that no position points past the copied records.
     durable::create_dirs(disk, &target).map_err(failed)?;
     copy_start(disk, &origin, &target).map_err(failed)?;
     if let Some(groups) = groups {
         copy_log(store, groups, &group_log_beside(&target))?;
     }
     let copied = copy_data(store, spec, shard, log, to)?;
-    // A marker is written before the records that it announces, so it is copied after them.
+    // Copy the marker files last. Each is written before the records that need it, so none can be missing from the
+    // copy.
     for marker in Marker::ALL {
         if marker.is_at(store, &origin) {
             durable::create(disk, &marker.path(&target)).map_err(failed)?;

@@ -87,7 +87,8 @@ impl Frames {
                 }
                 Ok(true)
             }
-            // Ending before or inside a header counts as a clean end. Published clients treat it the same way.
+            // A stream that ends before or inside a frame header counts as cleanly ended. The published Felix clients
+            // treat it the same way.
             None if self.buffer.len() <= felix_wire::frame::HEADER_BYTES => {
                 self.ended = true;
                 Ok(false)

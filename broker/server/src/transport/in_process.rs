@@ -53,7 +53,7 @@ impl InProcess {
         self.open_boxed(tenant, token).await
     }
 
-    /// Boxed so that it is compiled once, here, and not in every crate that awaits it.
+    /// The future is boxed so that it is compiled once, here, and not in every crate that awaits it.
     #[inline(never)]
     fn open_boxed<'a>(&'a self, tenant: &'a str, token: &'a str) -> Opening<'a> {
         Box::pin(async move {

@@ -1,4 +1,4 @@
-//! Lets the task that wakes a connection's driver run that driver itself.
+//! Lets the task that wakes a QUIC connection's driver (its I/O future) run that driver itself.
 //!
 //! A publish wakes two tasks: a subscriber, and the driver that sends the acknowledgement. With two tasks ready, tokio
 //! wakes a second thread, which takes longer than either task. So the publisher's task runs the driver in place.
@@ -17,13 +17,13 @@ use quinn::TokioRuntime;
 
 /// A driver that has a tokio task, and may also be run by [`run_woken`].
 struct Task {
-    /// `None` once it has ended.
+    /// The driver, or `None` once it has ended.
     driver: Mutex<Option<Driver>>,
     /// Wakes the tokio task.
     owner: Waker,
 }
 
-/// Whether this thread catches a driver that it wakes, in order to run it in place.
+/// Whether this thread intercepts the wake-up of a driver, in order to run the driver itself.
 #[derive(Default)]
 enum Catch {
     #[default]

@@ -117,7 +117,8 @@ pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
     while let Some(incoming) = endpoint.accept().await {
         let permit = Arc::clone(&unvalidated).try_acquire_owned().ok();
         if permit.is_none() && !incoming.remote_address_validated() {
-            // Fails only for a peer that has answered a Retry, and that peer is validated.
+            // `retry` fails only if the peer has already answered a Retry, and such a peer is validated and never gets
+            // here.
             let _ = incoming.retry();
             continue;
         }

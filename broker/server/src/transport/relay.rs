@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::protocol::connection::Conn;
 
-/// Serves only a client that has logged in, and connects only to the client address of a live broker.
+/// Relays one connection. The client must have logged in, and the target must be the client address of a live broker.
 pub(super) async fn serve(
     conn: Arc<Conn>,
     address: String,
@@ -44,7 +44,7 @@ pub(super) async fn serve(
     };
     tokio::select! {
         outcome = relayed => tracing::debug!(address, ?outcome, "a relay ended"),
-        // A frozen broker never closes its end.
+        // Also stop when the client's connection closes, because a frozen broker never closes its end.
         () = conn.closed() => {}
     }
 }

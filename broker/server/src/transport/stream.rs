@@ -33,7 +33,7 @@ pub(crate) async fn serve(conn: Arc<Conn>, send: Option<Box<dyn SendStream>>, re
     );
     let opened = opened.await;
     drop(permit);
-    // Otherwise the client was refused, has disconnected or has timed out.
+    // There is nothing to serve if the client was refused, has disconnected or has timed out.
     if let Ok(Some(mut state)) = opened {
         wire.frames.accept(session.accepts());
         let exit = run(&mut state, &session, &mut wire).await;
@@ -108,7 +108,7 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
     let login_changed = login.changed();
     tokio::pin!(login_changed);
     loop {
-        // Check the login once per turn, not once per request.
+        // Check the login once for each batch of frames, not for each request.
         if login.serial() != state.seen() {
             login_changed.set(login.changed());
             if let Some(LoginEnded::Revoked(_)) = state.check_login() {
@@ -119,7 +119,8 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
             match wire.frames.buffered() {
                 Ok(Some(frame)) => ending = handle_frame(state, session, frame).await.is_break(),
                 Ok(None) => {
-                    // End only now, so that the requests buffered with a refused one get a refusal too.
+                    // End the stream only once the buffer is empty, so that the requests behind a refused one get a
+                    // refusal too.
                     ending = state.has_refused();
                     break;
                 }

@@ -28,14 +28,15 @@ use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::link::{BoxFuture, ClientGone, Link, SendStream};
 
 const BACKLOG: i32 = 1024;
-/// Accepting fails while the process has no file descriptor left.
+/// The pause after a failed accept, which happens while the process has no file descriptor left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The most bytes to read and discard after a failed handshake, while the client has yet to see the alert.
 const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 const LIMITS: ServerLimits = ServerLimits {
     streams: CLIENT_STREAMS_MAX,
-    // Smaller than over QUIC, so that a window full of the smallest publishes fits the budget for small frames.
+    // This window is smaller than over QUIC, so that even when it is full of tiny publishes they fit the budget for
+    // small frames.
     stream_window: RECEIVE_WINDOW_BYTES / 4,
     connection_window: RECEIVE_WINDOW_BYTES * 2,
 };

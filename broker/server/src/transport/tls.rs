@@ -133,8 +133,8 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
     if loopback {
         config.initial_mtu(LOOPBACK_MTU);
     }
-    // Ordinary packet loss can look like a black hole, which drops a bulk transfer to 1200-byte datagrams. Probe for
-    // the MTU again after a short pause.
+    // QUIC can mistake ordinary packet loss for a path that drops large datagrams, and then falls back to 1200 bytes.
+    // Probe for the MTU again after a short pause.
     let mut discovery = MtuDiscoveryConfig::default();
     discovery
         .upper_bound(LOOPBACK_MTU)

@@ -183,7 +183,7 @@ async fn send_all(
                 break;
             }
             if count % QUEUED_MAX == 0 {
-                // The queue was full, so more is coming.
+                // The queue was full, so yield to let the sender add more requests to this write.
                 tokio::task::yield_now().await;
             }
             next = queued.try_recv().ok();

@@ -17,8 +17,8 @@ use crate::logs::log::Log;
 /// A smaller log is not compacted, because that would save too little.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
 
-/// A log is compacted when it is this many times its live bytes. That is half of its allowed size, because writes
-/// continue during compaction.
+/// A log is compacted when it is this many times the size of its live data. That is half of the size that a log may
+/// reach, because writes continue during compaction.
 const WORTH_RATIO: u64 = 2;
 
 /// A generous estimate of one counter's checkpoint.
@@ -79,7 +79,7 @@ impl Caches {
         let below = end.min(actor.marks().committed);
         // Write the index first. An index older than a removed deletion would bring the key back.
         if !self.write_index(handle, shard, actor, log) {
-            return Err("its index could not be saved".into());
+            return Err("the cache's index could not be saved".into());
         }
         let mut keeper = Keeper {
             actor,
@@ -108,7 +108,7 @@ impl Caches {
     }
 }
 
-/// Asks the shard which records to keep.
+/// Decides for compaction which records to keep, by asking the cache shard.
 struct Keeper<'a> {
     actor: &'a CacheActor,
     pass: Compaction,

@@ -1,4 +1,4 @@
-//! The state machine of a cache shard. The operations of one turn become one batch.
+//! The state machine of a cache shard. Operations that arrive together are written as one batch.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub(crate) struct Request {
     pub(crate) done: Done,
 }
 
-/// An op that the core answered.
+/// An operation that the engine has answered.
 pub(crate) struct Answered {
     pub(crate) done: Done,
     /// The key of a get or a delete.
@@ -58,14 +58,15 @@ pub(crate) struct Answered {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
-    /// A put's answer shows whether it wrote. A delete's answer does not always show that.
+    /// A put. Its answer shows whether it wrote, whereas a delete's answer does not always show that.
     Puts,
     Deletes,
     Adds,
 }
 
 impl Answered {
-    /// Committing a write proves leadership. Any other answer could come from a leader that was replaced.
+    /// Whether a majority must confirm this broker's leadership before the answer is sent. A committed write proves
+    /// leadership, but any other answer could come from a leader that was replaced.
     fn needs_confirmation(&self) -> bool {
         match &self.outcome {
             Ok(CacheAnswer::Put { .. } | CacheAnswer::Deleted(Some(_))) | Err(_) => false,
@@ -87,7 +88,7 @@ pub(crate) struct Cache {
     core: CacheShard,
     effects: Vec<CacheEffect>,
     readers: Readers,
-    /// The ops of this turn.
+    /// The operations collected for the next batch.
     ops: Vec<(CacheTicket, CacheOp)>,
     /// Operations that await an answer. A get or delete keeps its key, because its value may have to be read from the
     /// log.
@@ -208,7 +209,8 @@ impl Cache {
             let (ticket, outcome) = match effect {
                 CacheEffect::Answer { ticket, outcome } => (ticket, outcome),
                 CacheEffect::Log(effect) => {
-                    // The core answers ops itself, and passes on no outcome of an append.
+                    // The cache's core answers operations itself, so `perform` returns no append outcome to handle
+                    // here.
                     self.readers.perform(effect, io);
                     continue;
                 }
@@ -259,7 +261,7 @@ impl CacheActor {
         self.lock().core.stats()
     }
 
-    /// Changes how much of the values may be in memory.
+    /// Sets the memory budget for cached values.
     pub(crate) fn set_value_bytes(&self, bytes: u64) {
         self.lock().core.set_value_bytes(bytes);
     }

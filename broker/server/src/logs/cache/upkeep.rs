@@ -22,8 +22,8 @@ const VALUE_BYTES_MIN: u64 = 1024 * 1024;
 /// [`INDEX_BYTES_PER_KEY`]. This bounds the replay after a crash.
 const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Log growth per key that triggers saving the index. A key takes about 64 bytes in the index. The index is saved after
-/// a quarter of that, because replaying records is slower than loading an index.
+/// The index is saved once the log has grown by this many bytes per key. That is a quarter of a key's size in the index
+/// (about 64 bytes), because replaying records is slower than loading an index.
 const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 
 impl Caches {
@@ -38,8 +38,8 @@ impl Caches {
         self.refresh_gauges();
     }
 
-    /// Compacts every log that is worth it. Runs every other second. It may block for long, so nothing else may wait
-    /// for it.
+    /// Compacts every cache log with enough obsolete data. Runs every other second. It may block for a long time, so no
+    /// other work may wait for it.
     pub(crate) fn compact_all(&self) {
         for (handle, shard, actor) in &self.open_shards() {
             if self.is_stopping() {

@@ -18,7 +18,8 @@ pub(crate) type Outcome = Result<CacheAnswer, Failure>;
 /// Gets the outcome of an op, on any thread. It must not block.
 pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
 
-/// Delivers the answers of a turn. An answer whose values are not in memory waits until they are read from the log.
+/// Delivers answers to their callbacks. An answer whose values are not in memory waits until they are read from the
+/// log.
 pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let mut to_read = Vec::new();
     for Answered {
@@ -105,7 +106,7 @@ fn fill_values(
     }
 }
 
-/// Attempts to read an entry that keeps being overwritten and compacted between the lookup and the read.
+/// How often to try reading an entry that keeps being overwritten and compacted between the lookup and the read.
 const ATTEMPTS: usize = 16;
 
 /// Returns the entry with its value. If compaction removed that version, returns the key's current entry. Blocking.
@@ -166,7 +167,10 @@ pub(crate) fn value_of(record: Record, key: &[u8]) -> Result<Option<Bytes>, Fail
     if record.key.as_deref() == Some(key) {
         return Ok(record.value);
     }
-    Err(unreadable(record.offset, &"the record has a different key"))
+    Err(unreadable(
+        record.offset,
+        &"the record's key does not match the cache's index",
+    ))
 }
 
 /// The error for a cache log that cannot be read.

@@ -27,7 +27,7 @@ pub(crate) type CoordinatorShard = Driver<Coordinating>;
 pub(crate) struct Coordinating {
     core: Coordinator,
     stream: Arc<StreamActor>,
-    /// Calls whose answers come from a later step.
+    /// The callbacks of calls that wait for a later event, such as the end of a rebalance.
     parked: HashMap<Ticket, Callback<GroupAnswer>>,
     last_ticket: u64,
     writes: Slab<Write>,
@@ -75,7 +75,7 @@ impl StateMachine for Coordinating {
                 self.core.tick(steady(), &mut effects);
                 self.perform(effects, None, io);
             }
-            // It has no log of its own.
+            // The coordinator has no log of its own, so there are no write reports to handle.
             Input::Write(_) => {}
         }
     }
@@ -199,7 +199,8 @@ impl CoordinatorShard {
         look(&self.lock().core)
     }
 
-    /// Runs a step of the core and writes its changes. Then `done` gets its result, and whether they were committed.
+    /// Runs `Coordinator` logic and writes the resulting changes. Then `done` gets the result, and whether the changes
+    /// were committed.
     pub(crate) fn decide<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
@@ -213,7 +214,7 @@ impl CoordinatorShard {
         });
     }
 
-    /// Runs a step with a new ticket. This step or a later one answers that ticket.
+    /// Runs a call whose answer may come later. A new ticket identifies the call until it is answered.
     pub(crate) fn park(
         self: &Arc<Self>,
         step: impl FnOnce(TimeMs, &mut Coordinator, Ticket, &mut Vec<GroupEffect>),
@@ -249,8 +250,8 @@ impl CoordinatorShard {
     }
 
     pub(super) fn sweep(self: &Arc<Self>, exists: &dyn Fn(&str, u64) -> bool) {
-        // Members age by the steady clock and positions by the wall clock. Use the earlier, so nothing is deleted too
-        // soon.
+        // Members expire by the steady clock and positions by the wall clock. Use the earlier time, so that nothing is
+        // deleted too soon.
         self.write(
             |(), _| {},
             |core| (core.sweep(now().min(steady()), exists), ()),

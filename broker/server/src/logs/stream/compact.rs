@@ -60,7 +60,7 @@ impl Streams {
                 ),
                 Err(NotCompacted::Read(ReadRefused::BelowStart { .. })) => {}
                 Err(error) => {
-                    tracing::warn!(stream = %spec.id, shard, %error, "a log was not compacted");
+                    tracing::warn!(stream = %spec.id, shard, %error, "failed to compact a log");
                     self.metrics.compaction_failures.increment(1);
                     self.common
                         .not_compacted

@@ -76,7 +76,8 @@ pub(crate) fn recover_start(
     }
     let start = read(disk, &path)?.map_or(Offset::ZERO, |(start, _)| start);
     if start > end {
-        // The log lost its tail. New records will get these offsets, and the next recovery must not hide them.
+        // The log lost its tail, so lower the stored start. Otherwise the next recovery would hide the new records that
+        // reuse these offsets.
         write(disk, &path, end, &[])?;
     }
     Ok(start.min(end))
@@ -128,7 +129,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Offset, Bytes)>, DiskErr
     };
     let decoded = decode(&bytes);
     if decoded.is_none() {
-        tracing::error!(path = %path.display(), "a file and its spare are damaged and are ignored; deleted records may be back");
+        tracing::error!(path = %path.display(), "a file and its spare copy are both damaged and are ignored; deleted records may reappear");
     }
     Ok(decoded)
 }

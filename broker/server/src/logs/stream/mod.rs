@@ -32,7 +32,7 @@ pub(crate) struct StreamSpec {
     pub(crate) max_record_bytes: u32,
     /// Whether records from Kafka clients get the producer's time or the broker's.
     pub(crate) timestamps: felix_meta::Timestamps,
-    /// An operator has confirmed that retention may remove commits from an older release.
+    /// Whether an operator has confirmed that retention may remove commits written by an older release.
     pub(crate) retention_covers_commits: bool,
     pub(crate) kind: Kind,
 }

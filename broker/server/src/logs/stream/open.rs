@@ -34,7 +34,7 @@ impl Streams {
         let opened = self.open_log(handle, shard)?;
         let (log, end) = (&opened.log, opened.end);
         let mut options = opened.shard_options();
-        // Followers write their markers late, so in a cluster a missing marker proves nothing.
+        // Followers write their marker files late, so in a cluster a log may have producers even without the marker.
         let producers = if self.cluster().is_some() || Marker::Producers.is_at(store, &directory) {
             handle.recover_producers(store, shard, &log.reader(), &options)?
         } else {
@@ -53,7 +53,7 @@ impl Streams {
                 state_snapshot::options(&spec),
             )?;
             if state.is_none() {
-                // Every commit was refused or lost in a power cut.
+                // The log holds no commits, because all were refused or lost in a power cut. Remove the marker file.
                 handle.unmark(store, shard, Marker::Commits);
             }
         }
@@ -63,7 +63,7 @@ impl Streams {
         let actor = StreamActor::start(Stream::new(core, state), Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {
-            tracing::warn!(stream = %spec.id, shard = shard.0, %error, "append times are not recorded; the next sweep tries again");
+            tracing::warn!(stream = %spec.id, shard = shard.0, %error, "failed to record append times; the next retention pass tries again");
         }
         Ok(actor)
     }

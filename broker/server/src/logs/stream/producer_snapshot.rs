@@ -87,7 +87,7 @@ impl Streams {
     }
 }
 
-/// Advances the snapshot of a log that this broker follows, if one is due.
+/// Updates the producer snapshot of a log that this broker follows, if a snapshot is due.
 pub(super) fn save_follower(
     store: &Store,
     directory: &Path,
@@ -108,7 +108,7 @@ pub(super) fn save_follower(
     let mut options = ShardOptions::durable(CommitWhen::Flushed);
     (options.end, options.generation) = (end, generation);
     let producers = recover(store, directory, &log, &options, saved)?;
-    // The log may have been replaced by a compacted copy while it was read.
+    // Check the log again, because a compacted copy may have replaced it during the read.
     if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
         let snapshot = ProducerSnapshot::of(&Shard::new(options, producers));
         durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;

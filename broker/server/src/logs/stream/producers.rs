@@ -67,7 +67,8 @@ fn observe_kafka(
 /// The producer, sequence and digest of a batch, if it is from an idempotent producer.
 fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRefused> {
     let header = BatchHeader::parse(log)?;
-    // Compaction thins only batches that need not be recognised again, and a thin batch's digest would not match.
+    // Skip a batch that lost records to compaction, because its digest would not match. Compaction leaves a batch whole
+    // while its retries must still be detected.
     if header.records() < header.offsets() {
         return Ok(None);
     }

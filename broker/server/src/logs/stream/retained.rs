@@ -1,4 +1,5 @@
-//! Records a shard's retention in its group log, so that it holds on whichever broker opens the shard next.
+//! Records a shard's start offset and append times in its group log, so that retention continues on whichever broker
+//! opens the shard next.
 
 use std::sync::Arc;
 
@@ -18,14 +19,14 @@ use crate::logs::registry::Served;
 use crate::logs::spec::Spec;
 use crate::logs::work_queue::shard::QueueActor;
 
-/// The longest time between two recordings of append times. A replica that was catching up may date records this much
-/// too late.
+/// The longest interval between two recordings of append times. A replica that was catching up may take records to be
+/// this much newer than they are.
 const DATING_MS_MAX: u64 = 10 * 60 * 1000;
 
 /// With an age limit, append times are recorded this many times within that age.
 const DATINGS_PER_AGE: u64 = 8;
 
-/// A change on its way to the group log.
+/// A pending write of retention state to the group log.
 pub(super) struct Recording(Log, oneshot::Receiver<Answer>);
 
 impl Recording {
@@ -89,8 +90,8 @@ impl Streams {
         Ok(moves_start.then_some(recording))
     }
 
-    /// Records all append times of a shard that opens while brokers join its replica set. Those brokers would otherwise
-    /// know only when they copied each record. Blocking.
+    /// Records all append times of a shard that opens while brokers are joining its replica set. Otherwise those
+    /// brokers would take the time at which they copied a record for its append time. Blocking.
     pub(super) fn record_for_newcomers(
         &self,
         spec: &StreamSpec,
@@ -104,7 +105,8 @@ impl Streams {
         });
         if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
             let marks = actor.marks();
-            // This call dates the newest records. Its result is ignored, because the next sweep applies retention.
+            // Call this only because it assigns append times to the newest records. The periodic retention task removes
+            // the old ones.
             log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
             if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
                 Recording::begin(&groups, change).wait()?;
@@ -146,7 +148,7 @@ impl Streams {
             let failure = Failure::new(Code::Storage, error.to_string());
             return Err(leadership.explain(failure.with_retry(Retry::OutcomeUnknown)));
         }
-        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "a shard's first commit may exempt it from retention; see `felixctl doctor`");
+        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "failed to record that retention covers a shard's commits, so retention may be suspended; see `felixctl doctor`");
         Ok(())
     }
 

@@ -24,7 +24,7 @@ pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because th
     from an older release; after `felixctl cluster finalize`, confirm with `felixctl stream set \
     STREAM --retention-covers-commits`";
 
-/// The pending record of a new start, if one is needed.
+/// The pending write of a new start offset to the group log, if one is needed.
 type Begun = Result<Option<Recording>, RecoveryError>;
 
 impl Streams {
@@ -100,7 +100,7 @@ impl Streams {
         &self,
         (handle, shard, actor): &Served<StreamSpec>,
     ) -> Result<Offset, RecoveryError> {
-        // Read the marks first, so that a commit that arrives meanwhile lies above them.
+        // Read the shard's offsets first, so that a commit that arrives meanwhile lies above them.
         let (marks, spec, now) = (actor.marks(), handle.spec(), now());
         let mut policy = spec.retention().unwrap_or_default();
         if spec.has_bounds() && self.is_exempt(&spec, actor) {
@@ -110,7 +110,7 @@ impl Streams {
             policy = RetentionPolicy::default();
         }
         let by_log = log_of(actor)?.first_retained(policy, now, marks.committed)?;
-        // An earlier leader may have dated records that this broker copied much later.
+        // An earlier leader may have recorded the append times of records that this broker copied much later.
         let by_record = policy.max_age_ms.map_or(Offset::ZERO, |age| {
             let oldest = TimeMs(now.0.saturating_sub(age));
             actor.retained(|retained| retained.appended_before(oldest))
@@ -133,9 +133,9 @@ impl Streams {
         };
         actor.trimmed(start);
         if let Err(error) = free(actor) {
-            tracing::warn!(%error, "removed records stay on disk until the next sweep");
+            tracing::warn!(%error, "failed to free the disk space of removed records; the next retention pass tries again");
         }
-        // A full disk may have room now.
+        // Try a failed save again, because a full disk may have room now.
         Ok(saved.or_else(|_| save())?)
     }
 }
@@ -175,19 +175,20 @@ pub(super) fn has_uncovered_commits(spec: &StreamSpec, actor: &StreamActor) -> b
         && !actor.retained(|retained| retained.covers_commits)
 }
 
-/// Waits until a new start is in the group log. A single copy ignores a failure, because its own file has the start
-/// too.
+/// Waits until a new start offset is in the group log. An unreplicated shard ignores a failure, because it also stores
+/// the start in a file.
 fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> {
     match begun.and_then(|recording| recording.map_or(Ok(()), Recording::wait)) {
         Err(error) if log_of(actor)?.role() == Role::Alone => {
-            tracing::warn!(%error, "a shard's start is not in its group log; the next sweep tries again");
+            tracing::warn!(%error, "failed to record a shard's start offset in its group log; the next retention pass tries again");
             Ok(())
         }
         recorded => recorded,
     }
 }
 
-/// Frees the disk below a shard's start. If state may need commits there, `sift` does it instead.
+/// Frees the disk space below a shard's start. If the entity state may need commits from there, `sift` compacts that
+/// range instead.
 fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
     let (start, log) = (actor.marks().start, log_of(actor)?);
     if log.reader().start() >= start || actor.has_state() {

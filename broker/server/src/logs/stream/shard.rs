@@ -51,7 +51,7 @@ pub(crate) enum Request {
         producer: Option<Produced>,
         reply: Reply,
     },
-    /// Attaches a group's cursor. Its owner detaches it when it ends.
+    /// Attaches a consumer group's cursor to the stream. The groups detach the cursor when it ends.
     Feed(FeedId, Offset, Link<ReaderEvent>),
     /// Asks a cursor for one delivery. The link is notified if the cursor has to wait for the next commit.
     Pull(FeedId, Link<()>),
@@ -69,7 +69,7 @@ pub(crate) struct Stream {
     core: Shard,
     effects: Vec<Effect>,
     readers: Readers,
-    /// The time of the last turn.
+    /// The time that was last given to the core.
     clock: TimeMs,
     /// How many of the records that readers lost have been counted.
     drops_counted: u64,
@@ -78,15 +78,15 @@ pub(crate) struct Stream {
     view: Option<Box<StateView>>,
     saved: Saved,
     state_answers: Vec<StateAnswer>,
-    /// Woken by the first commit after `watched`.
+    /// The tasks to wake at the first commit after `watched`.
     watchers: Slab<Arc<Notify>>,
     watched: Offset,
     feeds: HashMap<FeedId, ReaderId>,
-    /// Changed only under the lock that opens and closes the shard.
+    /// The shard's consumer groups. This field changes only under the lock that opens and closes the shard.
     pub(in crate::logs) groups: Option<Arc<QueueActor>>,
-    /// The shard has groups that could not be opened.
+    /// Whether the shard has consumer groups that failed to open and must be retried.
     pub(in crate::logs) owes_groups: bool,
-    /// Whether it was logged that its commits suspend retention.
+    /// Whether the broker has logged that this shard's commits suspend retention.
     pub(super) has_warned_of_commits: bool,
 }
 
@@ -275,7 +275,7 @@ impl Stream {
         }
     }
 
-    /// Tells the client that its batch is queued, unless the core has already decided it.
+    /// Tells the client that its batch is queued, unless the core has already committed or refused the batch.
     fn acknowledge_early(&mut self, key: usize, io: &mut Io<Self>) {
         let Some(waiting) = self.waiting.get_mut(key) else {
             return;
@@ -329,7 +329,7 @@ impl StreamActor {
         self.report(Input::Trimmed { start });
     }
 
-    /// The current marks, and the batches from `from` on if they are in memory.
+    /// The shard's current offsets, and the batches starting at `from` if they are in memory.
     pub(crate) fn recent(&self, from: Offset, max_bytes: u64) -> (Marks, Option<Vec<Arc<Batch>>>) {
         let stream = self.lock();
         (Marks::of(&stream.core), stream.core.recent(from, max_bytes))

@@ -26,7 +26,7 @@ impl Streams {
                 && !self.is_stopping()
                 && let Err(error) = self.sift_shard(&served)
             {
-                tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "removed records stay on disk until the next sweep");
+                tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "failed to free the disk space of removed records; the next retention pass tries again");
                 self.metrics.compaction_failures.increment(1);
             }
         }

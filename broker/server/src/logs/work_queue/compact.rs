@@ -53,7 +53,7 @@ impl Streams {
                     tracing::debug!(stream = %spec.id, shard, before, after, "a group log was compacted");
                 }
                 Err(error) => {
-                    tracing::warn!(stream = %spec.id, shard, %error, "a group log was not compacted");
+                    tracing::warn!(stream = %spec.id, shard, %error, "failed to compact a group log");
                 }
             }
         }

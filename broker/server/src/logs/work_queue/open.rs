@@ -98,7 +98,8 @@ impl Streams {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
             actor.lock().owes_groups = error.may_pass();
             if self.role(spec, shard).ok() != Some(Role::Alone) {
-                // The log's start record marks the end, so any broker that opens the groups later will find it.
+                // A replicated log marks its recovered end with a start record, so any broker that opens the groups
+                // later will find it.
                 return Ok(());
             }
             let path = cut_path(&group_log);
@@ -193,7 +194,8 @@ impl Streams {
         })?;
         let group_log = opened.log;
         let mut options = GroupOptions::new(opened.commit);
-        // The logs of a single copy count generations separately, and `replay_groups` compares them.
+        // An unreplicated shard's two logs count generations separately. Use the higher one, because `replay_groups`
+        // compares them.
         options.generation = opened.generation.max(actor.generation());
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
@@ -216,14 +218,15 @@ impl Streams {
         let mut core = replay.finish(moment, opened.end, &appended);
         core.set_skipped(skipped_offsets(&data.reader()));
         actor.adopt(core.retained(), state_options);
-        // A second power cut must not keep the records that follow a cut and lose the cut itself.
+        // Flush if the groups were rewound to the log's recovered end. Otherwise a second power cut could lose the
+        // rewind and keep the stream's newer records.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
         let machine = WorkQueue::new(core, group_log.clone(), actor);
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
-        // Recovery just moved back the positions that were above a lost tail. That cut must be committed before
+        // Recovery has just rewound the positions that pointed into a lost tail. That rewind must be committed before
         // retention removes the start record that reveals the loss.
         group_log.wait_for_majority();
         if needs_flush {
@@ -271,7 +274,8 @@ fn replay_groups(
     if let Some((data, (generation, next))) = replicated.zip(last) {
         let end = data.generation_end(generation, data.start()..data.end())?;
         if ends_single_copy(group_log, next)? {
-            // A single copy's group log counts its own generations, which do not match those of the stream's log.
+            // An unreplicated shard's group log counts its own generations, which do not match those of the stream's
+            // log.
             replay.cut(end);
         } else if let Some(kept) = kept_by_takeover(data, generation, end)? {
             replay.cut(kept);
@@ -280,7 +284,7 @@ fn replay_groups(
     Ok(replay)
 }
 
-/// Whether a log was a single copy up to `offset`, and is replicated from there.
+/// Whether a log was unreplicated up to `offset`, and is replicated from there.
 fn ends_single_copy(log: &LogReader, offset: Offset) -> Result<bool, ReadRefused> {
     let page = log.read(offset, 1, log.end())?;
     let start = page.batches.first().and_then(StartRecord::parse);
@@ -308,8 +312,8 @@ fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
     Ok(number.map(u64::from_be_bytes).map(Offset))
 }
 
-/// Removes the cut file once the group log has the cut on disk. If that fails, some records are redelivered after the
-/// next start.
+/// Removes the file with the stream's recovered end once the group log has that end on disk. If this fails, some
+/// records are redelivered after the next start.
 fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
     if let Err(error) = group_log.flush() {
         tracing::warn!(%error, "a group log cannot be flushed");

@@ -1,5 +1,5 @@
-//! The state machine of a shard's consumer groups and schedules. The inputs of one turn become one batch of the group
-//! log.
+//! The state machine of a shard's consumer groups and schedules. Inputs that arrive together become one batch of the
+//! group log.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ pub(crate) struct WorkQueue {
     group_log: Log,
     /// The stream shard, which owns this machine.
     stream: Weak<StreamActor>,
-    /// The inputs of this turn.
+    /// The inputs collected for the next batch.
     inputs: Vec<Input>,
     effects: Vec<Effect>,
     waiting: HashMap<Ticket, Reply>,

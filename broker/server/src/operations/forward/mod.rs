@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 /// The tunnels of one client stream.
 pub(crate) trait Tunnels: Send + Sync {
-    /// The tunnel to a broker, if it is open under the client's current token.
+    /// The tunnel to a broker, if one is open with the client's current token.
     fn get(&self, broker: BrokerId) -> Option<Tunnel>;
     /// Like `get`, but opens it if need be.
     fn open(&self, broker: BrokerId) -> Opening<'_, Tunnel>;

@@ -14,7 +14,8 @@ use super::{extension_answer, unreachable, unreadable};
 use crate::errors::NotPublished;
 use crate::operations::records::{Content, Publish};
 
-/// Always asks for an acknowledgement, so that the leader's window also bounds publishes that want none.
+/// Encodes a publish. It always asks for an acknowledgement, so that the leader's limit on unanswered publishes also
+/// applies to those whose client wants none.
 pub(crate) fn encode(
     publish: Publish,
     to: &StreamId,
@@ -64,7 +65,7 @@ pub(crate) fn encode(
             into.extend_from_slice(&head.head(&payloads)?);
             into.extend_from_slice(&payloads.bytes);
         }
-        // Only JSON can name a shard for payloads.
+        // Use JSON, because the binary form of a payload publish cannot name a shard.
         Content::Payloads(payloads) => {
             let [tenant_id, namespace, stream] = [tenant, namespace, stream].map(str::to_owned);
             let message: Message = match producer {

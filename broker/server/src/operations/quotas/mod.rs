@@ -42,7 +42,7 @@ pub(crate) enum Exceeded {
         wait_ms: u64,
     },
     /// A quota from the catalogue is used up.
-    #[error("the quota of the {scope} allows {bound} of {limit}")]
+    #[error("the quota of the {scope} is used up: {bound} is limited to {limit}")]
     Quota {
         scope: QuotaScope,
         /// The name of the quota's setting.

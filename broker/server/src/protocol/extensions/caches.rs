@@ -1,4 +1,5 @@
-//! Serves the `requests` extension's calls for caches and counters. A turn has many calls, answered in any order.
+//! Serves the `requests` extension's calls for caches and counters. Calls are submitted in batches and answered in any
+//! order.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ const AHEAD_BYTES: u64 = 16 * 1024 * 1024;
 #[derive(Debug)]
 enum Kind {
     Get,
-    /// Keeps the key for the version mismatch error.
+    /// A put. The key is kept for the version mismatch error.
     Put(Text),
     Delete(Text),
     Add,
@@ -50,7 +51,7 @@ enum Call {
     GetMany(CacheGetMany),
 }
 
-/// Carries out a turn's calls on one cache.
+/// Carries out the calls on one cache that were read together.
 pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
     let id = client.cache_id(names.tenant(), names.namespace(), names.stream());
     // Look the cache up only for an authorised call, so that an unauthorised client cannot learn whether it exists.
@@ -311,7 +312,7 @@ async fn get_some(
     cache::ask(client, handle, asked).await;
     let mut found = Vec::with_capacity(waiting.len());
     for outcome in waiting {
-        let lost = |_| Failure::new(Code::Internal, "the outcome was lost");
+        let lost = |_| Failure::new(Code::Internal, "the shard did not answer");
         match outcome.await.map_err(lost)?? {
             CacheAnswer::Value(value) => found.push(value),
             CacheAnswer::Page { .. }

@@ -1,4 +1,4 @@
-//! Gathers one turn's calls of the `requests` extension by stream or cache. Calls are answered in any order.
+//! Groups the `requests` extension's calls that were read together by stream or cache. Calls are answered in any order.
 //!
 //! A call needs no task of its own. Its [`Caller`] travels with it, and the thread that completes the call answers it.
 
@@ -208,7 +208,7 @@ impl Family {
     }
 }
 
-/// The calls that a stream has read in one turn.
+/// The calls that were read from a client stream and are not submitted yet.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered(pub(crate) Vec<(Family, Turn)>);
 
@@ -217,7 +217,8 @@ impl Gathered {
     pub(crate) fn push(&mut self, call: Call, caller: Caller) {
         let Call { names, ask } = call;
         let family = Family::of(&ask);
-        // Search from the end: a client uses few objects at a time, most often that of its previous call.
+        // Search from the end. A client uses few streams and caches at a time, most often the one from its previous
+        // call.
         let same = self
             .0
             .iter_mut()

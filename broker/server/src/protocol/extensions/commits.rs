@@ -15,7 +15,7 @@ use super::calls::{Caller, Turn};
 use crate::operations::client::Client;
 use crate::operations::commit::{self, Answer, Op, Refused, Value, call};
 
-/// Runs one turn's calls on one stream. When it returns, the commits have been submitted in order.
+/// Runs the calls on one stream that were read together. When it returns, the commits have been submitted in order.
 pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
     let Turn { names, requests } = turn;
     let id = client.stream_id(names.tenant(), names.namespace(), names.stream());

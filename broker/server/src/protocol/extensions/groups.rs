@@ -99,7 +99,8 @@ async fn cancel_anywhere(
     let id = schedule_id(id)?;
     let ask = || GroupRequest::Cancel { id: id.clone() };
     check_group(&client.principal, &handle.spec().id, &ask())?;
-    // A held request may be about to create a group log. A cancellation alone creates none.
+    // First wait for earlier requests, because one may be about to create a group log. A cancellation never creates
+    // one.
     client.router.settle().await;
     let (streams, of) = (Arc::clone(&client.shared.shards), Arc::clone(handle));
     let shards = tokio::task::spawn_blocking(move || streams.with_group_log(&of)).await;
@@ -125,7 +126,7 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
         match answer.await {
             Ok(Ok(reply)) => existed |= matches!(reply, Reply::ScheduleCancel(it) if it.existed),
             Ok(Err(failure)) => return caller.fail(failure),
-            // Dropping the caller says that the outcome is unknown.
+            // Returning drops `caller`, which tells the client that the outcome is unknown.
             Err(_) => return,
         }
     }

@@ -1,4 +1,4 @@
-//! Serves Felix's own extensions of the published protocol.
+//! Serves this implementation's extensions to the published Felix protocol.
 
 pub(super) mod caches;
 pub(crate) mod calls;

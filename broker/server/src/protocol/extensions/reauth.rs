@@ -28,7 +28,7 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
     let gone = || {
         Failure::new(
             Code::NotFound,
-            "this connection has no login with this identity",
+            "cannot renew the token: this connection has no login with this identity",
         )
         .with_reason("identity")
     };

@@ -22,7 +22,7 @@ use crate::protocol::connection::{Conn, OpenSubscription};
 use crate::protocol::event_stream::{Barred, ReadAccess, moved, write_ending, write_until_revoked};
 use crate::protocol::link::{ClientGone, SendStream};
 
-/// How long to wait for the client to allow another stream. Published clients allow a thousand in advance.
+/// How long to wait for the client to allow another stream. The published Felix clients allow a thousand in advance.
 const EVENT_STREAM_WAIT: Duration = Duration::from_secs(5);
 
 /// Why a subscription or a watch did not start.
@@ -97,7 +97,7 @@ impl<M: Readable> Reader<M> {
         (reader.position, reader.live) = match reader.mailbox.take().await {
             ReaderEvent::Subscribed { start, live } => (start, live),
             ReaderEvent::Refused(why) => return Err(why),
-            // A shard sends neither of these before it answers the subscribe.
+            // A shard sends neither of these events before it has answered the subscribe request.
             ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => {
                 let reason = CloseReason::Reopening;
                 return Err(SubscribeRefused::Closed { reason });
@@ -113,7 +113,8 @@ impl<M: Readable> Drop for Reader<M> {
     }
 }
 
-/// Opens the event stream. Call this after the last step that can fail, or the client may see a stream with no hello.
+/// Opens the event stream. Call this after the last step that can fail, or the client may see a stream without its
+/// first frame.
 pub(super) async fn open_event_stream(conn: &Conn) -> Result<Box<dyn SendStream>, Failure> {
     let stream = tokio::time::timeout(EVENT_STREAM_WAIT, conn.open_uni()).await;
     stream.ok().flatten().ok_or_else(|| {

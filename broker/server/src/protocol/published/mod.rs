@@ -47,7 +47,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
         return;
     }
     if !publishes {
-        // These requests see the publishes that were sent before them.
+        // Wait for earlier publishes to reach their shards, so that these requests see them.
         state.client.router.settle().await;
     }
     let answered = match message {
@@ -72,7 +72,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
         Message::StreamShards(ask) => {
             match named(state, &ask.tenant_id, &ask.namespace, &ask.stream).await {
                 Ok(spec) => Ok(Some(stream_shards(&spec, ask.request_id))),
-                // A width of 0 says that there is no such stream, which the published client expects.
+                // The published Felix client expects a shard count of 0 for a stream that does not exist.
                 Err(failure) if failure.code() == Some(Code::NotFound) => Ok(Some(
                     StreamShardsView {
                         shards: 0,
@@ -255,7 +255,8 @@ fn topology(state: &StreamState) -> Message {
     TopologyView { brokers }.into()
 }
 
-/// Looks up a stream of the caller's tenant. This needs no permission, because widths are not secret inside a tenant.
+/// Looks up a stream of the caller's tenant. This needs no permission, because shard counts are not secret inside a
+/// tenant.
 async fn named(
     state: &StreamState,
     tenant: &str,
@@ -298,7 +299,7 @@ async fn cache_shards(
         .shared
         .names
         .cache(tenant.as_str(), namespace.as_str(), stream.as_str());
-    // A width of 0 says that there is no such cache, which the published client expects as an answer.
+    // The published Felix client expects a shard count of 0 for a cache that does not exist.
     Ok(found.await.map_or(0, |cache| cache.shards))
 }
 
@@ -330,7 +331,8 @@ async fn shard_owners(state: &StreamState, ask: ShardOwners) -> Result<Message, 
             },
         ))
     };
-    // The published client never forgets a cache's leader, and would keep dialling a dead one.
+    // The published Felix client never forgets the address of a cache's leader, and would keep dialling it after that
+    // broker dies.
     let gives_address =
         ask.kind == ObjectKind::Stream || state.peer.extensions.contains(Extension::Requests);
     let owners = (0..shards)

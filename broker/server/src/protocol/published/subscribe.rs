@@ -82,7 +82,8 @@ async fn begin(
     if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
         reset = position::check((actor.log(), actor.marks()), log, (known, offset)).await?;
         start = match reset {
-            // Retention may move the start before the reader attaches, so do not name an offset.
+            // Ask for the earliest record instead of an offset, because retention may move the start before the reader
+            // attaches.
             Some(LogReset {
                 cause: ResetCause::Recreated,
                 ..

@@ -186,7 +186,7 @@ async fn attach(
     if !is_collapsed() {
         match Reader::attach(actor, start).await {
             Ok(reader) if !is_collapsed() => return Ok((reader, false)),
-            // Compaction ran meanwhile.
+            // Compaction removed the history meanwhile.
             Ok(_) | Err(SubscribeRefused::TooOld { .. }) => {}
             Err(why) => return Err(refused(why)),
         }
@@ -265,7 +265,7 @@ impl Watch {
             Stop::Lagged(position) => {
                 let resume_from = position.0;
                 let lagged = Message::from(CacheWatchLagged { resume_from });
-                // A client that is gone needs no ending.
+                // Ignore write errors, because a client that has disconnected needs no final frame.
                 let _ = self.egress.send.write_all(&mut [lagged.encode()]).await;
                 None
             }
@@ -330,8 +330,8 @@ impl Watch {
     }
 }
 
-/// Whether compaction may have removed deletions that the watch has not seen. Call this after reading a page: the floor
-/// is raised before compacted files can be read.
+/// Whether compaction may have removed deletions that the watch has not seen. Call this after reading a page, because
+/// compaction raises the log's tombstone floor before its files can be read.
 fn is_overtaken(position: Offset, log: Option<&LogReader>) -> bool {
     log.is_some_and(|log| position < log.tombstone_floor())
 }

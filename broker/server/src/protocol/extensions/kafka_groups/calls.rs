@@ -30,7 +30,7 @@ const READS_MAX: usize = 1_000;
 /// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
 const PROTOCOLS_MAX: usize = 100;
 
-/// Submits the calls of one turn. Those for one group keep their order.
+/// Submits the calls that were read together. Calls for one group keep their order.
 pub(crate) async fn calls(client: &Arc<Client>, turn: Turn) {
     for (ask, caller) in turn.requests {
         if let Err(failure) = client.check_tenant(turn.names.tenant()) {
@@ -84,7 +84,7 @@ fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
 async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
     match ask {
         Ask::KafkaDelete(ask) => {
-            // It must not overtake a held leave or commit.
+            // The deletion must not overtake an earlier leave or offset commit that still waits for its shard.
             client.router.settle().await;
             offsets::delete(&client, &ask.groups, caller).await;
         }
@@ -339,7 +339,8 @@ fn heartbeat(
     let topics = Topics::of(client);
     group_shard.decide(
         |now, core, effects| {
-            // Other members keep their partitions, whatever the caller may read.
+            // The upgrade skips the permission check, so that other members keep partitions that this caller may not
+            // read.
             core.upgrade(now, &group_id, &beat, &|topic| topics.named(topic), effects);
             core.beat(now, &group_id, beat, &|name| topics.readable(name), effects)
         },

@@ -198,7 +198,7 @@ pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller
             .await
         {
             Ok(group_shard) => group_shard,
-            // The caller asks the other coordinators too.
+            // Skip the shards that other brokers lead. The client asks those brokers too.
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
             Err(failure) => return caller.fail(failure),
         };

@@ -340,7 +340,8 @@ pub(super) async fn delete(client: &Client, groups: &List<Text>, caller: Caller)
     })));
 }
 
-/// Deletes a group that has no members and no positions in `foreign` streams. Returns an error number, or 0.
+/// Deletes a group, unless it has members, or positions in streams that the caller may not manage (`foreign`). Returns
+/// a Kafka error code, or 0.
 async fn delete_group(
     coordinator: &Arc<CoordinatorShard>,
     group_id: &GroupId,

@@ -109,7 +109,7 @@ fn encode(outcome: Outcome, times: Times) -> calls::Outcome {
     };
     let times = match appended {
         Appended::Committed { .. } => times,
-        // The log holds the time of the first attempt.
+        // A duplicate keeps the append time of its first attempt, so do not report the current time.
         Appended::Duplicate { .. } => Times {
             append_ms: -1,
             ..times

@@ -227,7 +227,8 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             shards.push(EMPTY);
             continue;
         }
-        // Opening would wait for another broker's failover, and delay the shards that are served here.
+        // Do not wait for another broker's shard, because its failover would delay the reply about the shards that are
+        // served here.
         let found = match shared.shards.role(&handle.spec(), shard.index) {
             Err(why @ (NotServed::Elsewhere(..) | NotServed::LeaderDown(_))) => {
                 Err(RawError::of(&OpenFailed::from(why).failure().into()))

@@ -98,7 +98,9 @@ async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<F
     state.client.check_tenant(names.tenant())?;
     let shards: usize = ask.streams.iter().map(|stream| stream.shards.len()).sum();
     if shards > FETCH_SHARDS_MAX {
-        let message = format!("{shards} shards in one fetch, the limit is {FETCH_SHARDS_MAX}");
+        let message = format!(
+            "the fetch names {shards} shards, which is over the limit of {FETCH_SHARDS_MAX}"
+        );
         return Err(Failure::new(Code::LimitExceeded, message));
     }
     let mut targets = Vec::with_capacity(shards);

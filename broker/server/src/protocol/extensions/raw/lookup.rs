@@ -301,7 +301,7 @@ pub(super) fn end_of(
     let asked = Generation(u32::try_from(of).unwrap_or(u32::MAX));
     let low = reader.generation_end(asked, start..end)?;
     let low = kept_by_takeover(reader, asked, low)?.map_or(low, |kept| kept.max(start));
-    // In a gap that compaction left, the batch found is a later one.
+    // If compaction removed that offset, the lookup finds a later batch, so ignore generations above the requested one.
     let before = match low > start {
         true => generation_at(reader, Offset(low.0 - 1), end)?.filter(|found| *found <= asked.0),
         false => None,

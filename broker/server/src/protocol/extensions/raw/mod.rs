@@ -18,7 +18,7 @@ use felix_wire::extension::requests::{Ask, Reply};
 use super::calls::Turn;
 use crate::protocol::stream::StreamState;
 
-/// Carries out the calls of one turn that name the same stream, in their order.
+/// Carries out, in order, the calls on one stream that were read together.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "dispatch sends only this family's calls here"
