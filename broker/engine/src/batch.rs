@@ -106,12 +106,12 @@ impl Draft {
         self
     }
 
-    /// How many offsets it will take.
+    /// How many offsets the batch will take.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Its size as counted against the shard's limits.
+    /// The batch's size as counted against the shard's limits.
     pub fn bytes_len(&self) -> u64 {
         bytes_len(self.log.len(), self.native.as_ref())
     }
@@ -132,7 +132,7 @@ impl Draft {
         !self.log.is_empty()
     }
 
-    /// Assigns its offsets, and patches the base offset and generation into the log bytes.
+    /// Assigns the batch's offsets, and writes the base offset and generation into its record batch header.
     pub(crate) fn seal(mut self, base: Offset, generation: Generation) -> Batch {
         let bytes_len = self.bytes_len();
         if !self.log.is_empty() {
@@ -237,7 +237,7 @@ impl Batch {
         self.native.get_or_init(make)
     }
 
-    /// Its record batch v2 in the form that readers see, if that has been built.
+    /// The record batch v2 in the form that readers see, if [`Self::shown_or`] has built it.
     pub fn shown(&self) -> Option<&Bytes> {
         self.shown.get()
     }

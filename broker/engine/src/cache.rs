@@ -218,7 +218,7 @@ pub enum CacheRefused {
         limit: u64,
     },
     /// The sum would overflow an `i64`.
-    #[error("adding {delta} to {sum} is out of range")]
+    #[error("adding {delta} to {sum} would overflow the counter")]
     Overflow {
         /// The counter's current sum.
         sum: i64,
@@ -240,7 +240,7 @@ pub enum CacheRefused {
         offset: Offset,
     },
     /// The shard has too many recent idempotency keys to accept another. Try again later.
-    #[error("{keys} idempotency keys are remembered, which is the limit")]
+    #[error("the shard has reached its limit of {keys} idempotency keys; try again later")]
     IdsFull {
         /// The number of remembered keys.
         keys: usize,
@@ -500,7 +500,8 @@ impl CacheShard {
         }
     }
 
-    /// In a large cache, an operation mostly waits for memory. Prefetching overlaps the waits of one turn's operations.
+    /// Loads the entries that `ops` need into the processor's cache. In a large cache an operation mostly waits for
+    /// memory, and prefetching lets those waits overlap.
     fn prefetch(&self, ops: &[(CacheTicket, CacheOp)]) {
         let (mut read, mut written, mut counters) = (Vec::new(), Vec::new(), Vec::new());
         for (_, op) in ops {

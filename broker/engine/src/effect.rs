@@ -81,7 +81,7 @@ pub enum Effect {
         from: Offset,
         /// One or more contiguous batches, possibly shared with other readers.
         batches: Run,
-        /// How many offsets directly below `from` hold records that are never delivered.
+        /// How many offsets directly below `from` hold nothing for readers, such as control batches.
         skipped_before: u64,
         /// How many records before `from` this reader lost since the last delivery because it was
         /// too slow. In-memory streams only; these are not part of `skipped_before`.

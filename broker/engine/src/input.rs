@@ -53,7 +53,7 @@ pub struct Append {
     pub batch: Draft,
     /// Append only if this is the next offset, appends in flight included.
     pub expected: Option<Offset>,
-    /// For an idempotent producer. Such a batch should be acknowledged `Committed`.
+    /// The producer and sequence number, if the producer is idempotent. Such a batch should use [`AckWhen::Committed`].
     pub producer: Option<Produced>,
     /// When to answer.
     pub ack: AckWhen,
@@ -64,7 +64,7 @@ pub struct Append {
 pub enum Start {
     /// With the next batch to be committed.
     Latest,
-    /// With the oldest that is still there.
+    /// With the oldest retained record.
     Earliest,
     /// With this offset, which must not lie below the oldest nor above the committed mark.
     Offset(Offset),
@@ -109,7 +109,7 @@ pub enum CloseReason {
 pub enum Input {
     /// A publish.
     Append(Append),
-    /// The journal wrote everything below `end`. Marks that go back are ignored.
+    /// The journal wrote everything below `end`. An `end` below an earlier one is ignored.
     Written {
         /// The offset after the last written record.
         end: Offset,
@@ -126,7 +126,7 @@ pub enum Input {
     WriteFailed {
         /// The first offset that was not written.
         from: Offset,
-        /// The failure. Anything but [`WriteFailure::Full`] poisons the shard.
+        /// The failure. Anything but [`WriteFailure::Full`] stops appends until the shard is reopened.
         why: WriteFailure,
     },
     /// Start a subscription. Answered with `Subscribed` or `SubscribeRefused`.
@@ -159,7 +159,8 @@ pub enum Input {
         /// The reader.
         reader: ReaderId,
     },
-    /// Retention removed everything below `start`. An in-memory stream ignores this, because only its ring limits it.
+    /// Retention removed everything below `start`. An in-memory stream ignores this, because only the size of its ring
+    /// buffer limits what it keeps.
     Trimmed {
         /// The first offset that is still there.
         start: Offset,

@@ -67,14 +67,14 @@ pub struct KafkaObserved {
 pub(crate) struct KafkaProducers {
     cap: usize,
     producers: BTreeMap<ProducerId, Producer>,
-    /// The producers, ordered by the base offset of their last batch. The first is evicted first.
+    /// The producers, ordered by the base offset of their last batch. The least recently active one is evicted first.
     by_age: BTreeSet<(Offset, ProducerId)>,
 }
 
 /// One producer's recent batches. There is always at least one.
 #[derive(Clone, Debug)]
 struct Producer {
-    /// In the order of the log. Epochs do not fall.
+    /// The batches in log order. Their epochs never decrease.
     recent: VecDeque<Remembered>,
 }
 
@@ -139,7 +139,8 @@ impl KafkaProducers {
             base,
             end,
         });
-        // Batches in flight do not count against the limit, so a rollback still leaves enough committed ones.
+        // Only committed batches count against the limit, so that enough of them remain if the batches in flight are
+        // rolled back.
         while known
             .recent
             .get(REMEMBERED_BATCHES)
@@ -278,7 +279,7 @@ mod tests {
             assert_eq!(table.judge(sent(0, batch * 10, 10)), again(base));
         }
         assert_eq!(table.judge(sent(0, 0, 10)), GAP(60));
-        // The same first sequence with another last one is another batch.
+        // A batch with the same first sequence number but a different last one is not a duplicate.
         assert_eq!(table.judge(sent(0, 50, 9)), GAP(60));
         assert_eq!(table.judge(sent(0, 61, 1)), GAP(60));
     }

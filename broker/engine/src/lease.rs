@@ -1,15 +1,16 @@
 //! Keeps two brokers from serving the same in-memory shard.
 //!
-//! Such a shard has no replicas that could fence its old leader. A broker therefore serves it only while it knows that
-//! no other broker had a newer catalogue a moment ago. Its peers can tell it that, or else the control plane. A broker
-//! that is given the shard waits until all peers have that catalogue, or until their leases have run out.
+//! Such a shard has no replicas that could fence its old leader. A broker therefore serves it only under a short lease.
+//! The broker renews the lease when its peers or the control plane confirm that its catalogue is current. A new leader
+//! waits until all peers have the catalogue that names it, or until their leases have expired.
 
 use felix_model::{Generation, TimeMs};
 
 /// How long a broker may serve after it last knew that its catalogue was current.
 pub const LEASE_MS: u64 = 2_000;
 
-/// How long a new leader waits for a silent broker. The excess covers clock rates and messages on their way.
+/// How long a new leader waits for a broker that does not answer. It exceeds [`LEASE_MS`] to allow for clock drift and
+/// for messages in transit.
 pub const WAIT_MS: u64 = 2_500;
 
 /// A broker's catalogue revision, and when this broker learned of it.
@@ -17,11 +18,12 @@ pub const WAIT_MS: u64 = 2_500;
 pub struct Announcement {
     /// The revision.
     pub revision: u64,
-    /// By this broker's clock.
+    /// When this broker learned of the revision, by its own clock.
     pub at: TimeMs,
 }
 
-/// The time from which the lease may run, if every peer has announced a revision no newer than this broker's own.
+/// The start time of the renewed lease. Returns `None` unless every peer has announced a catalogue revision no newer
+/// than this broker's own.
 #[must_use]
 pub fn renewed_from(own: Announcement, peers: &[Option<Announcement>]) -> Option<TimeMs> {
     peers.iter().try_fold(own.at, |oldest, peer| {
@@ -30,7 +32,8 @@ pub fn renewed_from(own: Announcement, peers: &[Option<Announcement>]) -> Option
     })
 }
 
-/// Whether no earlier leader can still serve a shard. `arrival` is when this broker first saw itself named.
+/// Whether every earlier leader has stopped serving a shard. `arrival` is the first catalogue revision in which this
+/// broker saw itself as the shard's leader.
 #[must_use]
 pub fn is_released(
     generation: Generation,

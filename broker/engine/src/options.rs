@@ -36,21 +36,21 @@ pub enum Storage {
         /// The most that the stream holds for all readers together, in [`Batch::bytes_len`](crate::Batch::bytes_len).
         /// It holds at least one batch, whatever its size.
         ring_bytes: u64,
-        /// The largest backlog of one reader. It is capped at `ring_bytes`, or at half of that under `drop_new`, which
-        /// must keep slow readers' backlogs beside the new records.
+        /// The largest backlog of one reader, in bytes. It is capped at `ring_bytes`. Under `drop_new` the cap is half
+        /// of that, because the stream must hold both the slow readers' backlogs and the new records.
         reader_bytes: u64,
-        /// The policy for a reader whose backlog exceeds that.
+        /// The policy for a reader whose backlog exceeds `reader_bytes`.
         overflow: Overflow,
     },
 }
 
-/// Bounds that protect the broker rather than describe the stream.
+/// Limits that protect the broker's resources. They are not part of a stream's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of recent batches that a durable stream keeps in memory for readers at the tail. A larger window saves
     /// slow readers from reading the journal, but costs that memory in every busy shard.
     pub window_bytes: u64,
-    /// Bytes admitted and not yet committed. One batch is admitted even when it is larger.
+    /// The most bytes that may be admitted and not yet committed. A single batch is admitted even if it is larger.
     pub in_flight_bytes_max: u64,
     /// The most readers at a time.
     pub readers_max: u32,

@@ -1,4 +1,4 @@
-//! Encodes what a shard's committed batches say about idempotent producers.
+//! Encodes a snapshot of a shard's idempotent producers, as of its committed batches.
 //!
 //! ```text
 //! magic "FXP1" | generation u32 | end u64 | batches, by producer | crc32c u32                    (big-endian)

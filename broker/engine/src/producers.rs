@@ -12,8 +12,9 @@ use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
 
-/// Committed batches remembered for each producer: more than any published client leaves unanswered. Batches in flight
-/// do not count, so a rollback still leaves this many. The limit on bytes in flight bounds those.
+/// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
+/// flight. Uncommitted batches do not count, so a rollback still leaves this many; the limit on bytes in flight bounds
+/// their number.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
 
 /// A producer's batch and its offsets in the log.
@@ -32,7 +33,7 @@ pub struct Observed {
 pub struct ProducerTable {
     cap: usize,
     producers: BTreeMap<ProducerId, Producer>,
-    /// The producers, ordered by the base offset of their last batch. The first is evicted first.
+    /// The producers, ordered by the base offset of their last batch. The least recently active one is evicted first.
     by_age: BTreeSet<(Offset, ProducerId)>,
     /// The Kafka producers. An id is either native or Kafka for its whole life.
     kafka: KafkaProducers,
@@ -227,7 +228,8 @@ impl ProducerTable {
                 known.last = batch.base;
                 self.by_age.insert((known.last, producer));
             } else {
-                // Batches in flight never evict committed ones, so this producer has no committed batch.
+                // All of this producer's batches were rolled back, so forget it. It had no committed batch: `admit`
+                // never drops one to make room for a batch in flight.
                 self.producers.remove(&producer);
             }
         }

@@ -30,19 +30,21 @@ pub enum AppendRefused {
         tail: Offset,
     },
     /// The producer skipped a sequence number.
-    #[error("the next sequence of this producer is {expected}")]
+    #[error("the batch is out of sequence; expected sequence number {expected} from this producer")]
     SequenceGap {
         /// The next sequence number.
         expected: u64,
     },
     /// The sequence number is too old to check for a duplicate.
-    #[error("the sequence is too old; only the last {remembered} are remembered")]
+    #[error(
+        "the sequence number is too old to check for a duplicate; only the last {remembered} are remembered"
+    )]
     SequenceExpired {
         /// How many batches are remembered.
         remembered: u32,
     },
     /// The sequence number was already used for different payloads.
-    #[error("the sequence was used for other payloads, at offset {base}")]
+    #[error("the sequence number was already used for different payloads, at offset {base}")]
     SequenceReused {
         /// The offset of the earlier batch's first record.
         base: Offset,
@@ -64,19 +66,21 @@ pub enum AppendRefused {
         limit: u64,
     },
     /// A Kafka producer skipped a batch, or repeated one that is too old to recognise.
-    #[error("the next sequence of this producer is {expected}")]
+    #[error("the batch is out of sequence; expected sequence number {expected} from this producer")]
     KafkaSequence {
         /// The next sequence number.
         expected: i32,
     },
     /// A producer with a newer epoch has taken over the id.
-    #[error("a producer of epoch {epoch} has taken the id over")]
+    #[error("a newer producer, with epoch {epoch}, has taken over this producer id")]
     ProducerFenced {
         /// The current epoch.
         epoch: i16,
     },
     /// Try again: too much is in flight to the journal.
-    #[error("{in_flight} bytes are in flight, the limit is {limit}")]
+    #[error(
+        "too many bytes are waiting to be committed ({in_flight}; the limit is {limit}); try again"
+    )]
     Busy {
         /// Bytes admitted and not yet committed.
         in_flight: u64,
@@ -99,10 +103,10 @@ pub enum AppendRefused {
     Poisoned,
     /// The batch was handed to the journal, and then a flush failed or a failed write could not be
     /// undone.
-    #[error("a write failed; whether the batch is in the log is not known")]
+    #[error("a write failed, so the batch may or may not be in the log")]
     OutcomeUnknown,
     /// The shard takes no more appends here.
-    #[error("the shard is closed here: {reason:?}")]
+    #[error("the shard is closed on this broker: {reason:?}")]
     Closed {
         /// Why it closed.
         reason: CloseReason,
@@ -113,19 +117,19 @@ pub enum AppendRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeRefused {
     /// Retention has removed the offset.
-    #[error("the oldest offset is {oldest}")]
+    #[error("the requested offset is no longer retained; the oldest offset is {oldest}")]
     TooOld {
         /// First offset that is still there.
         oldest: Offset,
     },
     /// The offset lies beyond the end.
-    #[error("the next offset is {next}")]
+    #[error("the requested offset is past the end of the shard; the next offset is {next}")]
     InFuture {
         /// The committed mark.
         next: Offset,
     },
     /// The shard is at its limit of readers.
-    #[error("the shard has {limit} readers, which is the limit")]
+    #[error("the shard has reached its limit of {limit} readers")]
     TooManyReaders {
         /// [`Limits::readers_max`](crate::Limits::readers_max).
         limit: u32,
@@ -134,7 +138,7 @@ pub enum SubscribeRefused {
     #[error("the reader is subscribed already")]
     Duplicate,
     /// The shard serves no readers here any more.
-    #[error("the shard is closed here: {reason:?}")]
+    #[error("the shard is closed on this broker: {reason:?}")]
     Closed {
         /// Why it closed.
         reason: CloseReason,

@@ -30,14 +30,14 @@ pub enum Decision {
     Refuse,
 }
 
-/// The requests of one client stream to one shard.
+/// Routes the requests of one client stream to one shard.
 ///
-/// A forwarded request may still be on its way when the leader changes. Later requests therefore wait for its answer
-/// before they take another way.
+/// A forwarded request may still be in transit when the leader changes. To keep the order, later requests wait for its
+/// answer before they go to the new leader.
 #[derive(Debug)]
 pub struct Route<R> {
     held: VecDeque<R>,
-    /// A request is held, or was taken by [`Route::next_held`] and is not decided yet.
+    /// Whether a request is held, or was taken by [`Route::next_held`] and is not decided yet.
     is_holding: bool,
     unanswered: u64,
     /// The generation of the leader that has the unanswered requests.
@@ -70,7 +70,8 @@ impl<R> Route<R> {
         !std::mem::replace(&mut self.is_holding, true)
     }
 
-    /// Takes the oldest held request. Call [`Route::decide`] until it is no longer held, before taking the next.
+    /// Takes the oldest held request. Before taking the next, call [`Route::decide`] until it stops returning
+    /// [`Decision::Hold`].
     pub fn next_held(&mut self) -> Option<R> {
         let next = self.held.pop_front();
         self.is_holding = next.is_some();
@@ -93,7 +94,7 @@ impl<R> Route<R> {
         }
     }
 
-    /// Notes that a forwarded request was answered, or that its connection was lost.
+    /// Records that a forwarded request was answered, or that its connection was lost.
     pub fn answered(&mut self) {
         self.unanswered = self.unanswered.saturating_sub(1);
     }

@@ -42,7 +42,7 @@ pub struct Shard {
     committed: Offset,
     /// The end of the last committed data batch. Control batches may follow.
     visible_end: Offset,
-    /// The start records with which the recovered log ended.
+    /// The offsets of the leader-change records at the end of the recovered log.
     start_records: Range<Offset>,
     /// Admitted and not committed: exactly `committed..end`, in order.
     in_flight: VecDeque<Arc<Batch>>,
@@ -95,22 +95,23 @@ impl Shard {
         }
     }
 
-    /// For a recovered log that holds only control batches from `visible_end` on.
+    /// Sets the end of the last data batch, for a recovered log that holds only control batches from `visible_end` on.
     #[must_use]
     pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
         self.visible_end = visible_end.min(self.end);
         self
     }
 
-    /// For a recovered log that holds only start records from `first` on. A change of leader must not fail a conditional
-    /// append, so the next append may expect any of their offsets.
+    /// Declares that the recovered log holds only leader-change records from `first` on. The next conditional append
+    /// may then expect any of their offsets, so that a change of leader does not make it fail.
     #[must_use]
     pub fn with_start_records(mut self, first: Offset) -> Self {
         self.start_records = first..self.end;
         self
     }
 
-    /// While it is full, the shard refuses new records. Repeated batches are still answered, and control batches pass.
+    /// Sets whether the shard is full. A full shard refuses new records, but still answers duplicate batches and
+    /// accepts control batches.
     pub fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
     }
@@ -120,7 +121,7 @@ impl Shard {
         self.visible_end
     }
 
-    /// Advances by one input and pushes what must be done. `now` must not go back.
+    /// Handles one input and adds the resulting effects. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Append(append) => self.append(now, append, effects),
@@ -140,7 +141,7 @@ impl Shard {
         self.check();
     }
 
-    /// When [`Input::Timeout`] is due, if nothing else happens before.
+    /// When to pass in the next [`Input::Timeout`].
     pub fn next_timeout(&self) -> Option<TimeMs> {
         self.held.deadline()
     }

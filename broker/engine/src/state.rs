@@ -85,7 +85,7 @@ pub struct CommitOp {
 pub struct Committed {
     /// The offset of its record, which is also the version of the keys that it wrote.
     pub offset: Offset,
-    /// It was sent before, under the same idempotency key; nothing was appended now.
+    /// Whether the commit was sent before with the same idempotency key. If so, nothing was appended this time.
     pub repeated: bool,
 }
 
@@ -139,7 +139,7 @@ pub enum CommitRefused {
         offset: Offset,
     },
     /// The table of idempotency keys is full, and none is old enough to drop. Try again later.
-    #[error("{keys} idempotency keys are remembered, which is the limit")]
+    #[error("the shard has reached its limit of {keys} idempotency keys; try again later")]
     IdsFull {
         /// How many keys it holds.
         keys: usize,
@@ -271,8 +271,8 @@ impl StateView {
         }
     }
 
-    /// Whether the record of a commit is still needed: for a value, for a deletion that an older record
-    /// could undo, or to answer for its idempotency key.
+    /// Whether a commit's record is still needed. It is if it holds a current value, holds a deletion without which an
+    /// older value would return, or has an idempotency key that is still remembered.
     #[must_use]
     pub fn keeps(&self, offset: Offset, commit: &Commit) -> bool {
         let is_remembered = |id: &Bytes| self.once.needs(id, offset);

@@ -15,7 +15,8 @@ pub struct Stats {
     pub refused_batches: u64,
     /// Batches that an idempotent producer sent again, and that were answered with the original offset.
     pub duplicate_batches: u64,
-    /// Batches that were answered `Accepted`, or not at all, and then failed to be written.
+    /// Batches whose write failed without their publisher being told, because it had asked for an early ack or for
+    /// none.
     pub unacknowledged_lost_batches: u64,
     /// Batches handed to readers, counted once for each.
     pub delivered_batches: u64,
@@ -26,7 +27,7 @@ pub struct Stats {
     /// Records that slow readers of an in-memory stream lost, counted once for each reader. It includes losses that a
     /// reader has not been told of yet.
     pub lost_records: u64,
-    /// Readers that ended because retention overtook them.
+    /// Readers that ended because retention removed their next record.
     pub overtaken_readers: u64,
     /// The current number of readers.
     pub readers: u64,

@@ -43,7 +43,10 @@ impl Window {
     }
 
     pub(crate) fn push(&mut self, batch: Arc<Batch>) {
-        debug_assert_eq!(batch.base, self.end, "the window has no holes");
+        debug_assert_eq!(
+            batch.base, self.end,
+            "a batch must begin where the window ends"
+        );
         self.bytes += batch.bytes_len;
         self.end = batch.end;
         self.batches.push_back(batch);
@@ -86,7 +89,7 @@ impl Window {
         found
     }
 
-    /// The next run for a reader. Its position must not be below the window's start.
+    /// The next batches to deliver to a reader. The reader's position must not be below the window's start.
     pub(crate) fn next_run(&self, want: &Want) -> NextRun {
         let first = self
             .batches
@@ -114,12 +117,12 @@ pub(crate) struct NextRun {
     pub(crate) bytes: u64,
     /// The reader's position after the run.
     pub(crate) next: Offset,
-    /// `max_bytes` ended the run.
+    /// Whether the size limit `max_bytes` kept further batches out.
     is_cut_short: bool,
 }
 
 impl NextRun {
-    /// Whether this run, which was built for `made_for`, is also right for `want`.
+    /// Whether these batches, which were chosen for the pull `made_for`, are also the right answer to `want`.
     pub(crate) fn answers(&self, made_for: &Want, want: &Want) -> bool {
         let same_batches = made_for.position == want.position && made_for.until == want.until;
         let fits = !self.is_cut_short
@@ -170,7 +173,7 @@ pub(crate) fn next_run<'a>(batches: impl Iterator<Item = &'a Arc<Batch>>, want: 
 
 /// Whether a page is valid: its batches are contiguous and committed, and the first holds `position`.
 ///
-/// Accepting a gap would report lost data as a skip, so the reader is ended instead.
+/// A page with a gap ends the reader. Accepting the page would present lost records as offsets that never held any.
 pub(crate) fn is_page_at(batches: &[Arc<Batch>], position: Offset, committed: Offset) -> bool {
     let Some(first) = batches.first() else {
         return false;

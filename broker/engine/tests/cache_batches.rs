@@ -162,7 +162,7 @@ mod tests {
                 .filter(|outputs| outputs.is_err())
                 .count();
         }
-        assert!(refused > 0, "some batches are refused");
+        assert!(refused > 0, "expected the log to refuse some batches");
     }
 
     #[test]

@@ -139,7 +139,7 @@ mod tests {
         journal: BTreeMap<Offset, Arc<Batch>>,
         in_flight: VecDeque<(Offset, Offset)>,
         committed: Model,
-        /// The model as of each end of a batch in flight.
+        /// The model's state after each batch in flight, with that batch's end offset.
         tails: VecDeque<(Offset, Model)>,
         asked: HashMap<u64, Expected>,
         next_ticket: u64,
@@ -324,7 +324,10 @@ mod tests {
                 let batch = Arc::clone(&self.journal[&before]);
                 for record in records(&batch) {
                     let gone = tail.entries.remove(&record.key.unwrap()).unwrap();
-                    assert!(gone.2.unwrap() <= now, "only what expired is deleted");
+                    assert!(
+                        gone.2.unwrap() <= now,
+                        "only expired entries may be deleted"
+                    );
                 }
                 self.tails.push_back((end, tail));
             }
@@ -532,7 +535,10 @@ mod tests {
             while !world.in_flight.is_empty() {
                 world.commit();
             }
-            assert!(world.asked.is_empty(), "seed {seed}: every op is answered");
+            assert!(
+                world.asked.is_empty(),
+                "seed {seed}: every operation must be answered"
+            );
             world.check_state();
         }
     }

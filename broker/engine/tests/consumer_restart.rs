@@ -176,7 +176,7 @@ fn members_keep_their_epochs_and_partitions_across_a_restart() {
     assert_eq!(
         served.log.len(),
         log,
-        "nothing changed, and nothing is written"
+        "a heartbeat that changes nothing must write nothing"
     );
 }
 
@@ -246,12 +246,12 @@ fn replay_gives_a_partition_to_the_member_with_the_later_record() {
     served.core.tick(TimeMs(1_001), &mut effects);
     served.beat(1_002, &mut b);
     assert_eq!(b.shards(), [0, 1, 2, 3]);
-    // The log has both members, and only the second owns partitions. It is asked to give up half.
+    // The log has both members, and only the second owns partitions. The second is asked to give up half of them.
     let mut served = served.restart(1_003);
     let (answer, changes) = served.ask(1_004, &b);
     served.write(changes);
     assert_eq!(answer.unwrap().assigned.map(|left| left.len()), Some(2));
-    // The first learns that it owns nothing, and gets its half once the second has given it up.
+    // The first member learns that it owns nothing, and gets its half once the second has given that up.
     served.beat(1_005, &mut a);
     assert_eq!(a.shards(), Vec::<u32>::new());
     served.settle(1_006, &mut [&mut a, &mut b]);

@@ -191,7 +191,7 @@ proptest! {
 fn settle(answer: Result<MemberAssignment, HeartbeatRefused>, client: &mut Client) {
     match answer {
         Ok(held) => client.handle_answer(held),
-        // It gives everything up and joins again.
+        // A refused member gives up all its partitions and joins again.
         Err(_) => *client = Client::default(),
     }
 }
@@ -301,7 +301,9 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
                     }
                 }
             }
-            GroupEffect::Answer { answer, .. } => panic!("it was answered at once: {answer:?}"),
+            GroupEffect::Answer { answer, .. } => {
+                panic!("the join was answered before its generation was written: {answer:?}")
+            }
         }
     }
     generation

@@ -199,7 +199,8 @@ impl World {
                 member.next = Next::Join;
             }
         }
-        // A classic group does not store a leave during a rebalance. This stands for the end of that member's session.
+        // A classic group does not store a leave that happens during a rebalance. Remove such members here, as their
+        // session timeout would.
         let gone = (1..=self.started).filter(|id| !self.members.contains_key(id));
         let (ticket, members) = (Ticket(0), gone.map(who).collect());
         self.call(ClassicInput::Leave { ticket, members });
@@ -360,7 +361,8 @@ impl Member {
     }
 }
 
-/// A leader's round robin. It leaves a partition unassigned while another member owns it.
+/// Assigns partitions round robin, as a group's leader would. A partition stays unassigned while another member owns
+/// it.
 fn assign(owned: &[(MemberId, BTreeSet<u32>)]) -> Vec<(MemberId, Bytes)> {
     let shares = owned.iter().enumerate().map(|(at, (id, _))| {
         let share = (0..TOPIC.width).filter(|shard| {

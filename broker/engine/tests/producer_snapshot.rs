@@ -31,7 +31,7 @@ fn a_damaged_snapshot_is_refused_and_no_bytes_cause_a_panic() {
     }
 }
 
-/// The snapshot of a shard that has committed six rounds of eight.
+/// The snapshot of a shard in which each of eight rounds has appended, and the first six are committed.
 fn file() -> Vec<u8> {
     let mut options = ShardOptions::durable(CommitWhen::Written);
     options.end = Offset(12);

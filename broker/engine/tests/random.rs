@@ -197,7 +197,8 @@ impl Pair {
         let batch = if self.model.is_durable() && !payloads.is_empty() {
             let mut log =
                 records_from_payloads(&native, None, 0, &InternalHeaders::default()).unwrap();
-            // The shard reads only this bit; the checksum is the journal's concern.
+            // Set the control bit without updating the checksum. The shard reads only this bit, and only the journal
+            // verifies checksums.
             log[22] |= u8::from(control) << 5;
             Draft::from_log(log).unwrap().with_native(native.clone())
         } else {
@@ -291,7 +292,7 @@ impl Pair {
         self.page(reader, from, found);
     }
 
-    /// Some of the batches that were read are gone.
+    /// Answers a read with a compacted page, which lacks some of the batches in `read`.
     fn answer_sparse(&mut self, reader: ReaderId, from: u64, read: &[Arc<Batch>]) {
         let gone = &self.disk.gone;
         let left = read.iter().filter(|batch| !gone.contains(&batch.base.0));
@@ -351,7 +352,10 @@ impl Pair {
             self.report();
         }
         self.close();
-        assert!(self.is_closed, "nothing is in flight, so it is closed");
+        assert!(
+            self.is_closed,
+            "the shard must close once nothing is in flight"
+        );
         assert!(
             self.owed.is_empty(),
             "appends were never answered: {:?}",
@@ -414,7 +418,9 @@ impl Pair {
                     let mut written = self.disk.written.iter();
                     let written = written.find(|written| written.base == batch.base);
                     assert_eq!(
-                        written.expect("only what is written is delivered").log(),
+                        written
+                            .expect("a delivered batch must have been written")
+                            .log(),
                         batch.log()
                     );
                 }

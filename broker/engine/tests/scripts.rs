@@ -1,4 +1,4 @@
-//! Runs the scripts in `testdata/`: commands, and below `----` what the shard did.
+//! Runs the scripts in `testdata/`. Each lists commands, then `----`, then the shard's expected output.
 //!
 //! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine scripts` rewrites the transcripts. Review the diff.
 

@@ -125,7 +125,7 @@ mod tests {
 
         fn answer(&mut self, ticket: Ticket, outcome: Outcome) {
             let before = self.answers.insert(ticket.0, outcome);
-            assert_eq!(before, None, "{ticket:?} is answered once");
+            assert_eq!(before, None, "{ticket:?} was answered twice");
         }
 
         fn written(&mut self, end: u64) {
@@ -618,7 +618,7 @@ mod tests {
             for record in world.log.iter().flat_map(records) {
                 if let Some(id) = commit_in(&record).and_then(|commit| commit.idempotency) {
                     let before = landed_once.insert(id, record.offset.0);
-                    prop_assert_eq!(before, None, "a commit with an id lands once");
+                    prop_assert_eq!(before, None, "a commit with an idempotency key must be appended only once");
                 }
             }
         }

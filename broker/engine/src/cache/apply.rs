@@ -17,7 +17,7 @@ impl CacheShard {
         effects: &mut Vec<CacheEffect>,
     ) {
         let Some(flight) = self.flights.pop_front_if(|flight| flight.ticket == ticket) else {
-            debug_assert!(false, "batches are answered in order");
+            debug_assert!(false, "batches must be answered in order");
             return;
         };
         match outcome {

@@ -1,4 +1,5 @@
-//! Evaluates operations against the state at the tail, and builds the turn's batch.
+//! Evaluates cache operations against the newest state, including uncommitted writes, and collects their records into a
+//! batch.
 
 use bytes::Bytes;
 use felix_model::forms::{IDEMPOTENCY_KEY_BYTES_MAX, KeyedBuilder};
@@ -14,8 +15,8 @@ use crate::input::{AckWhen, Append, Input, Ticket};
 use crate::keyed::{Key, OnceVerdict, Remembered, Values};
 use crate::refused::AppendRefused;
 
-/// At this size, the turn's batch is submitted and a new one starts. It is far below the log's limit, so one more
-/// record always fits.
+/// At this size, the batch under construction is submitted and a new one starts. The size is far below the log's limit,
+/// so one more record always fits.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// The batch that this turn is building.
@@ -25,7 +26,7 @@ pub(super) struct Building {
     flight: Flight,
 }
 
-/// The live entry of a key at the tail.
+/// A key's live entry, taking uncommitted writes into account.
 struct AtTail {
     found: Option<Found>,
     /// The offset of the key's newest record in flight, if there is one.
@@ -187,7 +188,8 @@ impl CacheShard {
             }
         }
         let key = self.entry_key(&key);
-        // Watchers must see the old entry expire, even if the expiry pass has not reached it yet.
+        // Delete an expired entry before overwriting it, so that watchers see it expire even if the expiry pass has not
+        // reached it yet.
         if self.holds_expired(now, &key) {
             self.stats.expired += 1;
             let key = Key::clone(&key);
@@ -420,7 +422,7 @@ impl CacheShard {
         };
         debug_assert!(
             pushed.is_ok(),
-            "a batch is submitted long before it reaches its limits"
+            "the batch must be submitted before it reaches its size limit"
         );
         if let (Some(once), Staged::Add { sum, .. }) = (once, &record) {
             let what = Remembered {
@@ -454,8 +456,8 @@ impl CacheShard {
         }
     }
 
-    /// Answers once the record at `seen` commits, or at once if `seen` is `None`. If that record fails, the operation
-    /// fails too.
+    /// Answers an operation once the uncommitted record that it read, at `seen`, commits, or at once if `seen` is
+    /// `None`. If the write of that record fails, the operation fails too.
     fn answer(
         &mut self,
         ticket: CacheTicket,

@@ -17,8 +17,8 @@ const EVICTED_PER_BATCH: usize = 1024;
 /// The state of one compaction pass, which starts at the log's first record.
 #[derive(Debug, Default)]
 pub struct Compaction {
-    /// Counters with an idempotent add that must be kept. Their deletion must be kept too, or a replay would restore
-    /// them.
+    /// Counters that have an add whose idempotency key is still remembered, so compaction keeps that add. It must also
+    /// keep the counter's deletion, or a replay would bring the counter back.
     pinned: HashSet<Key>,
 }
 
@@ -89,8 +89,8 @@ impl CacheShard {
         }
     }
 
-    /// Writes checkpoints so that compaction can drop adds. A counter gets one if it has adds after its last
-    /// checkpoint, unless that checkpoint is at or above `below`.
+    /// Writes checkpoint records, which hold a counter's sum, so that compaction can drop the earlier adds. A counter
+    /// gets one if it has adds after its last checkpoint, unless that checkpoint is at or above `below`.
     ///
     /// Each call examines a limited number of counters, starting after the key `after`. It returns the key to pass to
     /// the next call, or `None` when no counters are left.

@@ -23,8 +23,8 @@ use crate::membership::{ClassicSnapshot, MemberId};
 
 const VERSION: u8 = 1;
 
-/// Precedes a member's id in a key. Read as a partition it names no real stream, so it cannot clash with a position's
-/// key.
+/// Precedes a member's id in a record key. These bytes name no real partition, so a member's key cannot clash with the
+/// key of a committed offset.
 const MEMBER: [u8; 12] = [0xff; 12];
 
 /// The stored state of a group, apart from its positions.

@@ -113,7 +113,7 @@ impl Consumer {
         members.flat_map(|member| member.kept.reads.values().flatten())
     }
 
-    /// When [`Self::pass`] is due, if nothing else happens before.
+    /// When [`Self::pass`] must next be called to handle timeouts.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         let members = self.members.values();
         members
@@ -226,7 +226,8 @@ impl Consumer {
             .and_then(|instance| self.instances.get(instance))
             .cloned();
         let away = before.filter(|before| *before != who.member);
-        // A static member of the classic protocol sends no leave when it stops.
+        // A static member of the classic protocol sends no leave request when it stops, so its instance id can always
+        // be taken over.
         let is_released = |it: &MemberRecord| it.is_away || it.classic.is_some();
         if let Some(before) = &away
             && !self.kept(before).is_some_and(is_released)
@@ -395,7 +396,7 @@ impl Consumer {
         changed
     }
 
-    /// Moves a member towards its target, and returns the partitions that it may own.
+    /// Moves a member towards its target assignment, and returns the partitions that it may own now.
     fn reconcile(
         &mut self,
         now: TimeMs,
@@ -461,7 +462,7 @@ impl Consumer {
         self.members.insert(id.clone(), Member::restored(kept));
     }
 
-    /// Replays an epoch that may have been given out.
+    /// Restores the group's epoch from the log, so that no epoch is given out twice.
     pub(super) fn restore_epoch(&mut self, epoch: u32) {
         self.epoch = self.epoch.max(epoch);
         self.target_epoch = self.epoch;
@@ -473,7 +474,7 @@ impl Consumer {
         for member in self.members.values_mut() {
             member.resume(now, self.options.session_ms);
         }
-        // The assignment changes only if some records never reached the log.
+        // Recomputing the assignment changes it only if some member records never reached the log.
         if self.share_out() {
             self.epoch += 1;
             self.target_epoch = self.epoch;

@@ -27,7 +27,7 @@ pub type FindTopic<'a> = &'a dyn Fn(&str) -> Option<(TopicName, Topic)>;
 #[derive(Debug)]
 pub(super) struct Subscription {
     topics: BTreeMap<String, (TopicName, Topic)>,
-    /// Empty for an eager member, which gives up everything before it joins.
+    /// Empty for a member that uses eager rebalancing, because it gives up all partitions before it joins.
     pub(super) owned: BTreeSet<Partition>,
 }
 
@@ -43,7 +43,7 @@ impl Subscription {
         }
         let user_data = count(&mut from)?;
         from = from.get(user_data..)?;
-        // Some clients announce a version and leave its fields out.
+        // Some clients send version 1 or later but omit the fields of that version.
         let owned = if version >= 1 && !from.is_empty() {
             partitions(&mut from, find)?
         } else {

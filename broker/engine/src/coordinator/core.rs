@@ -50,14 +50,14 @@ impl Coordinator {
                 known.protocol_type.clone_from(&kept.protocol_type);
                 let version = Version::of(&kept);
                 known.durable = Some(version);
-                // A newer version may still be in flight.
+                // Keep `written` if it is newer: that version of the group's record is still being written.
                 if !known
                     .written
                     .is_some_and(|written| written.is_after(version))
                 {
                     known.written = known.durable;
                 }
-                // A group with members is newer in memory than in the log.
+                // Update only an empty group. A group with members already has newer state in memory than in the log.
                 if known.members.is_empty() && known.members.generation() < kept.generation {
                     known.members = Members::after(&options, kept.kind, kept.generation);
                 }
@@ -250,7 +250,7 @@ impl Coordinator {
             && let Some(consumer) =
                 Consumer::from_classic(self.options.consumer, now, classic, find)
         {
-            // Joins and syncs that wait for the others are sent again.
+            // Fail the pending joins and syncs with `RebalanceInProgress`, so that the clients send them again.
             let mut waiting = Vec::new();
             classic.close(&mut waiting);
             effects.extend(waiting.into_iter().map(|effect| GroupEffect::Answer {
@@ -262,7 +262,8 @@ impl Coordinator {
         }
     }
 
-    /// Handles a KIP-848 heartbeat. A join creates the group. The answer must wait for the write that this may push.
+    /// Handles a KIP-848 heartbeat. A join creates the group. If this adds a write to `effects`, the caller must
+    /// complete the write before it sends the answer.
     ///
     /// # Errors
     /// Why the heartbeat is refused.
@@ -283,7 +284,8 @@ impl Coordinator {
         held
     }
 
-    /// Handles a call of a native member. Its answer must wait for the write that this may push.
+    /// Handles a call of a native member. If this adds a write to `effects`, the caller must complete the write before
+    /// it sends the answer.
     pub fn native(
         &mut self,
         now: TimeMs,
@@ -315,7 +317,8 @@ impl Coordinator {
         }
     }
 
-    /// The group, which is created for a member that joins. `None` if it has classic members.
+    /// Returns the KIP-848 or native group, and creates it if a member is joining. Returns `None` if a classic group
+    /// with members has that id.
     fn consumer(
         &mut self,
         id: &GroupId,
@@ -366,7 +369,7 @@ impl Coordinator {
         }
     }
 
-    /// When [`Self::tick`] is due, if nothing else happens before.
+    /// When [`Self::tick`] must next be called.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         self.deadlines.first().map(|(due, _)| *due)
     }

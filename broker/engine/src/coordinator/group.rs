@@ -37,7 +37,8 @@ pub struct GroupId {
 }
 
 impl GroupId {
-    /// A native group of the stream with this number. No tenant's name has a slash, so Kafka clients cannot reach it.
+    /// The id of a native group of the stream with this number. Its tenant field contains a slash, which no real
+    /// tenant's name does, so Kafka clients cannot reach the group.
     pub fn native(tenant: &str, stream: u64, group: &str) -> Self {
         Self {
             tenant: format!("{tenant}/native"),
@@ -88,7 +89,7 @@ pub enum GroupView<'a> {
     Consumer(&'a Consumer),
 }
 
-/// The answer to a parked call.
+/// The answer to a membership call that may have had to wait.
 pub type GroupAnswer = Result<ClassicAnswer, MembershipRefused>;
 
 /// An action that the coordinator asks its caller to carry out.
@@ -118,7 +119,7 @@ pub(super) struct Group {
     pub(super) positions: BTreeMap<Partition, Position>,
     /// Members whose current state may not be in the log yet.
     pub(super) unsure: BTreeSet<MemberId>,
-    /// The version that the log has, or is about to have.
+    /// The newest version of the group's record that is in the log or is being written to it.
     pub(super) written: Option<Version>,
     /// The version that the log has.
     pub(super) durable: Option<Version>,
@@ -214,7 +215,7 @@ impl Group {
         }
     }
 
-    /// Makes the group classic again once only members of that protocol are left.
+    /// Converts the group back to a classic group once all remaining members use the classic protocol.
     pub(super) fn downgrade(&mut self, now: TimeMs, options: ClassicOptions) {
         if let Members::Consumer(consumer) = &mut self.members
             && let Some(saved) = consumer.to_classic()
@@ -241,11 +242,11 @@ impl Group {
         told: Option<&MemberId>,
     ) -> Vec<(MemberId, Option<MemberRecord>)> {
         let Members::Consumer(consumer) = &mut self.members else {
-            // A classic group's members are in its own record.
+            // A classic group stores its members in the group's record, so delete any separate member records.
             return self.unsure.iter().map(|id| (id.clone(), None)).collect();
         };
         let mut ids = consumer.touched();
-        // The record that ends a classic group in the log must bring all of its members.
+        // The log still holds this group as a classic one. The write that converts it must include every member.
         if self.durable.is_some_and(|it| it.kind == Kind::Classic) {
             ids.extend(self.unsure.iter().cloned());
         }
@@ -258,13 +259,13 @@ impl Group {
         kept.collect()
     }
 
-    /// Notes that a member's record has reached the log.
+    /// Marks a member as stored, now that its record has reached the log.
     pub(super) fn member_written(&mut self, id: &MemberId, kept: Option<&MemberRecord>) {
         let stands = match &self.members {
             Members::Consumer(consumer) => consumer.kept(id),
             Members::Classic(_) => None,
         };
-        // If they differ, a newer record is in flight or was lost.
+        // If the member in memory differs from the stored record, a newer record is still being written or was lost.
         if stands == kept {
             self.unsure.remove(id);
         }

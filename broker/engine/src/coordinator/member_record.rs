@@ -142,7 +142,8 @@ pub(super) fn number(from: &mut &[u8]) -> Result<u32, BadChange> {
 }
 
 fn reads(from: &mut &[u8]) -> Result<BTreeMap<TopicName, Option<Topic>>, BadChange> {
-    // Nothing is allocated from a count, so a false one only runs into the end of the input.
+    // Do not preallocate from a count in the input. A corrupt count then only makes decoding fail at the end of the
+    // input.
     let mut reads = BTreeMap::new();
     for _ in 0..number(from)? {
         let name = TopicName {

@@ -42,7 +42,7 @@ impl Replay {
                 group_id,
                 kept: None,
             } => {
-                // The write that removed its last member may have failed.
+                // The log may still hold members of the group, if the write that removed the last one failed.
                 let options = self.core.options();
                 if let Members::Classic(classic) = &mut self.core.group(&group_id).members {
                     *classic = ClassicGroup::after(options.classic, classic.generation());

@@ -12,23 +12,23 @@ use super::log::GroupLogWriter;
 use super::request::{Answer, Holder, Outcome, Poll, SettleRefused, Ticket};
 use crate::options::CommitWhen;
 
-/// Identifies a group in memory. Never reused, so a late event for a deleted group cannot reach another.
+/// Identifies a group in memory. Ids are never reused, so a late event for a deleted group cannot reach another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupId(pub(super) u64);
 
-/// Names the claims of one delivery.
+/// Identifies a [`Lease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LeaseId(u64);
 
-/// The claims of one delivery, which lapse together.
+/// The claims on the records of one delivery, which expire together.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) group: GroupId,
     pub(super) holder: Holder,
     pub(super) deadline: TimeMs,
-    /// The offsets of the delivery. Some may since have left this lease.
+    /// The offsets of the delivered records. Some may no longer be claimed under this lease.
     pub(super) offsets: Vec<u64>,
-    /// How many of them are still claimed under it.
+    /// How many of the records are still claimed under this lease.
     left: usize,
 }
 
@@ -44,11 +44,11 @@ pub(super) enum Timer {
 /// Which records a poll takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The next ones, whatever their keys.
+    /// The next records, whatever their keys.
     Poll,
     /// The first unfinished record of each key.
     Claim,
-    /// Those, and the records that follow them in their keys.
+    /// The first unfinished record of each key, and the later records with the same key.
     ClaimSequence,
     /// The poll takes no records. It only waits until a record is available.
     Wait,
@@ -72,11 +72,11 @@ pub(super) struct Waiting {
 /// The purpose of a read.
 #[derive(Debug)]
 pub(super) enum Reading {
-    /// Owed records for a poll.
+    /// Records to redeliver to a poll.
     Poll {
         group: GroupId,
         waiting: Waiting,
-        /// In the order in which they are handed out.
+        /// The records' offsets, in delivery order.
         offsets: Vec<u64>,
     },
     /// Records to copy into dead letters.
@@ -100,7 +100,7 @@ pub(super) enum Reading {
     Schedule(super::request::ScheduleId),
 }
 
-/// A record to turn into a dead letter, and the settlement that waits for it.
+/// A record to turn into a dead letter, and the worker's request that waits for the result.
 #[derive(Clone, Debug)]
 pub(super) struct Burial {
     pub(super) offset: u64,
@@ -108,7 +108,7 @@ pub(super) struct Burial {
     pub(super) told: Option<(SettlingId, usize)>,
 }
 
-/// Names a settlement that is not complete.
+/// Identifies a settlement (a worker's ack, nack or similar request) that still waits for dead letters to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SettlingId(u64);
 
@@ -122,7 +122,7 @@ struct Settling {
 /// An answer that waits for the group log.
 #[derive(Debug)]
 struct PendingAnswer {
-    /// It is sent once the group log is committed up to this offset.
+    /// The answer is sent once the group log is committed up to this offset.
     needs: u64,
     ticket: Ticket,
     answer: Answer,
@@ -139,17 +139,18 @@ pub(super) struct Core {
     held: VecDeque<PendingAnswer>,
     leases: BTreeMap<LeaseId, Lease>,
     pub(super) claims: usize,
-    /// Open records of all groups.
+    /// The number of unfinished records that all groups track.
     pub(super) open: usize,
-    /// A poll is waiting because the shard is at a limit. While this is set, groups are served in turn.
+    /// Whether a poll is waiting because the shard is at its limit of claims or unfinished records. While this is set,
+    /// groups are served round robin.
     pub(super) crowded: bool,
-    /// The disk has no room for dead letters, which are copies of records.
+    /// Whether new dead letters are postponed, because the disk has no room for their copies of records.
     pub(super) are_dead_letters_paused: bool,
     /// Offsets of the stream that are known to hold no record.
     pub(super) skipped: Vec<Range<Offset>>,
     /// The group that was served last.
     pub(super) last: GroupId,
-    /// Polls that wait, of all groups.
+    /// The waiting polls of all groups.
     pub(super) polls: BTreeMap<Ticket, GroupId>,
     timers: BTreeSet<(TimeMs, Timer)>,
     pub(super) reads: BTreeMap<ReadId, Reading>,
@@ -208,8 +209,8 @@ impl Core {
         self.moment = Moment { now, ..moment };
     }
 
-    /// Answers once every earlier change is committed. Even a read-only answer may depend on a change that is in
-    /// flight.
+    /// Sends an answer once every earlier change to the group log is committed. Even the answer to a read may depend on
+    /// an uncommitted change.
     pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
         let needs = self.group_log.end();
         if self.held.is_empty() && needs <= self.committed {
@@ -366,7 +367,7 @@ impl Core {
         });
     }
 
-    /// Answers a settlement, now or once its last dead letter is written.
+    /// Answers a worker's ack, nack or similar request, now or once the last dead letter that it causes is written.
     pub(super) fn settled(&mut self, ticket: Ticket, settled: Settled) {
         let Settled { id, results, left } = settled;
         if left == 0 {
@@ -386,7 +387,7 @@ impl Core {
         SettlingId(self.name())
     }
 
-    /// Records the result for one dead letter of a settlement.
+    /// Records the result of writing one dead letter, for the worker's request that waits for it.
     pub(super) fn tell(
         &mut self,
         told: Option<(SettlingId, usize)>,
@@ -408,7 +409,7 @@ impl Core {
     }
 }
 
-/// The results of a settlement that are known at once.
+/// The results of a worker's ack, nack or similar request, as far as they are known without waiting.
 #[derive(Debug)]
 pub(super) struct Settled {
     pub(super) id: SettlingId,

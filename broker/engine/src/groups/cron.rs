@@ -71,7 +71,8 @@ impl Cron {
             .unix()
     }
 
-    /// The run to make in place of `run`, which is due. It lies after `now` if all missed runs are skipped.
+    /// Applies the policy for missed runs to `run`, which is due, and returns the time of the run to make. That time is
+    /// after `now` if the policy skips all missed runs.
     pub(super) fn catch_up(&self, run: TimeMs, now: TimeMs) -> TimeMs {
         let previous = || {
             self.pattern
@@ -120,7 +121,7 @@ impl Cron {
     }
 }
 
-/// Connects croner to our version of jiff. Calendar fields are small, so the casts lose nothing.
+/// Adapts our version of `jiff` to the `croner` crate. Calendar fields are small numbers, so the casts are lossless.
 #[derive(Clone)]
 struct LocalTime(Zoned);
 

@@ -108,7 +108,7 @@ impl Group {
         );
     }
 
-    /// Splits `which` into runs of existing dead letters and the offsets that have none.
+    /// Splits `which` into ranges of offsets that have a dead letter, and the offsets that have none.
     fn choose(&mut self, core: &Core, which: &Which) -> (Vec<Run>, Vec<Offset>) {
         self.used = core.now();
         let (mut runs, mut missing) = (Vec::new(), Vec::new());

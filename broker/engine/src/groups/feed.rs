@@ -21,16 +21,16 @@ pub(super) struct Feed {
     bytes: u64,
     batches: VecDeque<Arc<Batch>>,
     current: Option<Records>,
-    /// A record that was taken and put back because it did not fit.
+    /// A record that a poll took and put back because it did not fit the answer.
     peeked: Option<Record>,
 }
 
-/// Whether the cursor was asked for more.
+/// Whether the cursor has been asked for more records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Demand {
     No,
     Yes,
-    /// It has nothing and waits for the next commit.
+    /// The cursor has no records and waits for the next commit.
     Parked,
 }
 
@@ -57,7 +57,8 @@ impl Feed {
         self.batches.extend(batches);
     }
 
-    /// Whether a poll for `most` records should wait for another pull: too few are buffered, and the stream has more.
+    /// Whether a poll for `most` records should wait for the buffer to be refilled: too few records are buffered, and
+    /// the stream has more.
     pub(super) fn is_short(&self, most: usize, bytes_max: u64, tail: u64) -> bool {
         let at_hand = self.end.saturating_sub(self.position);
         self.asked != Demand::Parked

@@ -26,7 +26,7 @@ use super::settings::ShardSettings;
 /// The durable part of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fold {
-    /// Whether the group log knows the group.
+    /// Whether the group log has a record of this group.
     pub(super) persisted: bool,
     /// The first offset never handed out.
     pub(super) next: u64,
@@ -41,9 +41,9 @@ pub(super) struct Fold {
     pub(super) policy: Option<RetryPolicy>,
     /// `None` until the group is first used. Setting a retry policy does not count as use.
     pub(super) settings: Option<ShardSettings>,
-    /// The open records that claims took, by key.
+    /// The unfinished records of each key, for claims that are ordered by key.
     pub(super) order: KeyOrder,
-    /// How many jobs started at each recent time, while the group has a rate.
+    /// How many jobs started at each recent time. Tracked only while the group has a rate limit.
     pub(super) starts: BTreeMap<u64, u64>,
 }
 
@@ -51,20 +51,21 @@ pub(super) struct Fold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Open {
     pub(super) attempts: u32,
-    /// For a redriven record, the offset of its copy in the group log.
+    /// For a dead letter that was queued for redelivery, the offset of its copy in the group log.
     pub(super) kept: Option<u64>,
     pub(super) state: State,
 }
 
-/// The state of an open record. Only `Resting` survives a restart; the others become `Owed`.
+/// The state of an unfinished record. Only `Resting` (delayed) survives a restart. The other states become `Owed`
+/// (waiting for redelivery).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Owed,
     Resting(TimeMs),
-    /// It is being read for a poll.
+    /// The record is being read for a poll.
     Fetching(ReadId),
     Claimed(LeaseId),
-    /// It is being read to become a dead letter.
+    /// The record is being read so that it can be copied into a dead letter.
     Burying,
 }
 
@@ -129,7 +130,7 @@ impl Fold {
             Change::Settings(settings) => self.settings = Some(*settings),
             Change::Started { at, count } => {
                 let rate = self.settings.and_then(|settings| settings.group.rate);
-                // Two periods, because `at` is rounded up.
+                // Keep the counts for two periods of the rate limit, because `at` is rounded up.
                 let kept_ms = rate.map_or(0, |rate| rate.per_ms().saturating_mul(2));
                 self.starts.retain(|step, _| step.abs_diff(*at) <= kept_ms);
                 *self.starts.entry(*at).or_default() += count;
@@ -187,7 +188,7 @@ impl Fold {
         }
     }
 
-    /// Moves the first offset never handed out forward to `next`.
+    /// Advances the offset of the next first delivery to `next`.
     fn pass(&mut self, next: u64) {
         self.next = self.next.max(next);
         self.ahead.remove_below(self.next);
@@ -226,7 +227,8 @@ impl Fold {
         );
     }
 
-    /// A record may be open already after a seek backwards. It then keeps its attempts.
+    /// Queues a dead letter for redelivery. If a backward seek has already delivered the record again, the record keeps
+    /// its attempt count.
     fn redrive(&mut self, offset: u64) {
         let Some(letter) = self.take_dead_letter(offset) else {
             return;
@@ -242,8 +244,8 @@ impl Fold {
         Some(letter)
     }
 
-    /// Drops the records below `below`, which retention removed. Claimed records stay, because their workers have them,
-    /// and so do those with a copy in the group log.
+    /// Drops the records below `below`, which retention removed. Two kinds stay: claimed records, which their workers
+    /// still have, and records with a copy in the group log.
     fn skip(&mut self, below: u64) {
         let lost: Vec<u64> = self.lost_below(below).collect();
         for offset in lost {
@@ -347,7 +349,7 @@ impl Fold {
             fold.dead_letter_bytes += letter.bytes;
             fold.dead_letters.insert(offset, letter);
         }
-        // Older checkpoints end here, or after the policy.
+        // Checkpoints from older releases end here, or after the retry policy.
         if !fields.is_empty() {
             fold.policy = fields.policy()?;
         }
@@ -375,7 +377,8 @@ impl Fold {
     }
 }
 
-/// The copy to store with a dead letter: `batch`, or nothing if that would take `held` over `limit`.
+/// The record copy to store with a dead letter. It is `batch`, or empty if adding `batch` to the `held` bytes would
+/// exceed `limit`.
 pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
     if held.saturating_add(batch.len() as u64) > limit {
         Bytes::new()

@@ -20,11 +20,11 @@ pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) name: GroupName,
     pub(super) fold: Fold,
-    /// Open records that can be handed out at once.
+    /// Unfinished records that can be delivered at once.
     pub(super) owed: BTreeSet<u64>,
-    /// Open records that wait for an earlier record of their key.
+    /// Unfinished records that wait for an earlier record with the same key.
     pub(super) blocked: BTreeSet<u64>,
-    /// How many open records are claimed.
+    /// How many records are claimed by workers.
     pub(super) claimed: usize,
     /// Acks below this offset are accepted even for records not handed out yet, because they may have been handed out
     /// before a restart.
@@ -37,7 +37,7 @@ pub(super) struct Group {
     trimmed_below: u64,
     pub(super) waiting: VecDeque<Waiting>,
     pub(super) feed: Option<Feed>,
-    /// For each member, the newest connection on which it reclaimed its earlier claims.
+    /// For each member, the newest connection on which it took over its claims from earlier connections.
     pub(super) reclaimed: BTreeMap<Arc<[u8]>, u64>,
     /// The time of the last request.
     pub(super) used: TimeMs,
@@ -63,14 +63,14 @@ impl Group {
         }
     }
 
-    /// Restores the open records after a restart. Each is redelivered, keeps its delay, or stays claimed for the worker
-    /// that may be running it.
+    /// Restores the unfinished records after a restart. Each is queued for redelivery, keeps its delay, or stays
+    /// claimed for the worker that may still be processing it.
     pub(super) fn restore(&mut self, core: &mut Core) {
         core.open += self.fold.open.len();
         let settings = self.settings();
         let keeps_claims = settings.shared || settings.max_running.is_some();
         let (mut owed, mut running) = (Vec::new(), Vec::new());
-        // A delay written by a clock that ran ahead could exceed the longest one allowed.
+        // Cap the delay. If it was stored while the clock ran ahead, it could exceed the longest delay allowed.
         let latest = core.now().plus(limits::DELAY_MS_MAX);
         for (&offset, open) in &mut self.fold.open {
             match &mut open.state {
@@ -94,7 +94,7 @@ impl Group {
         }
     }
 
-    /// Puts open records on one claim that lasts `ms`.
+    /// Claims records for `holder` under one lease that lasts `ms` milliseconds.
     pub(super) fn claim(&mut self, core: &mut Core, holder: Holder, ms: u64, offsets: &[u64]) {
         self.claimed += offsets.len();
         let lease = core.lease(self.id, holder, ms, offsets.to_vec());
@@ -171,14 +171,14 @@ impl Group {
             }
         }
         self.bury(core, burials);
-        // There is no room for their dead letters, so do not read them yet.
+        // There is no room for more dead letters. Try again later, and do not read the records until then.
         let due = core.now().plus(limits::BURY_AGAIN_MS);
         for offset in later {
             self.rest(core, offset, due);
         }
     }
 
-    /// Delays an open record until `due`.
+    /// Delays a record's redelivery until `due`.
     pub(super) fn rest(&mut self, core: &mut Core, offset: u64, due: TimeMs) {
         if let Some(open) = self.fold.open.get_mut(&offset) {
             open.state = State::Resting(due);
@@ -209,7 +209,7 @@ impl Group {
         self.serve(core);
     }
 
-    /// Marks open records as finished. `runs` must ascend.
+    /// Marks records as finished. The ranges in `runs` must be in ascending order.
     pub(super) fn finish(&mut self, core: &mut Core, runs: Vec<Run>) {
         if runs.is_empty() {
             return;
@@ -249,7 +249,7 @@ impl Group {
         }
     }
 
-    /// How many offsets below this one were neither handed out nor finished.
+    /// How many offsets below `below` were neither delivered nor finished.
     fn never_handed_out(&self, below: u64) -> u64 {
         let next = self.fold.next;
         let ahead = self.fold.ahead.iter().map(|run| {
@@ -278,7 +278,7 @@ impl Group {
             .collect();
         for read in reads.into_iter().rev() {
             match core.reads.remove(&read) {
-                // Its timer may have fired during the read.
+                // The poll timed out during the read, and its timer may already have fired, so answer it now.
                 Some(Reading::Poll { waiting, .. }) if waiting.deadline <= core.now() => {
                     self.answer_empty(core, &waiting);
                 }

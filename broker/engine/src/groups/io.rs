@@ -9,11 +9,11 @@ use super::request::{Answer, GroupRequest, ScheduleId, Ticket};
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
 
-/// Names one cursor of a group in the stream's shard. Never used twice.
+/// Identifies a group's cursor in the stream's shard. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeedId(pub u64);
 
-/// Names one read of records. Never used twice.
+/// Identifies one read of records. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
@@ -100,7 +100,7 @@ pub enum Input {
         /// The batches, ascending; the first may begin below what was asked for.
         batches: Vec<Arc<Batch>>,
     },
-    /// A cursor that was pulled has nothing, and delivers with the next commit.
+    /// A cursor that was asked for records has none. It will deliver after the next commit.
     FeedParked {
         /// The cursor.
         feed: FeedId,
@@ -173,7 +173,7 @@ pub enum Effect {
         /// Its first offset.
         from: Offset,
     },
-    /// Let a cursor deliver once.
+    /// Ask a cursor for one delivery of records.
     Pull {
         /// The cursor.
         feed: FeedId,

@@ -10,7 +10,7 @@ pub(super) struct KeyOrder {
     keys: BTreeMap<u64, u64>,
     /// Pairs of key and offset.
     queues: BTreeSet<(u64, u64)>,
-    /// Records that the latest change moved to the front of their queues.
+    /// Records that the latest change moved to the front of their key's queue, so that they can now be delivered.
     pub(super) unblocked: Vec<u64>,
 }
 
@@ -36,13 +36,13 @@ impl KeyOrder {
             .is_some()
     }
 
-    /// The record that this one waits for.
+    /// The previous unfinished record with the same key as the one at `offset`.
     pub(super) fn previous(&self, offset: u64) -> Option<u64> {
         let key = *self.keys.get(&offset)?;
         Some(self.queues.range((key, 0)..(key, offset)).next_back()?.1)
     }
 
-    /// The record that waits for this one.
+    /// The next unfinished record with the same key as the one at `offset`.
     pub(super) fn next(&self, offset: u64) -> Option<u64> {
         let key = *self.keys.get(&offset)?;
         Some(self.queues.range((key, offset)..=(key, u64::MAX)).nth(1)?.1)

@@ -1,9 +1,9 @@
 //! The limits of consumer groups.
 
-/// The longest name of a group, consumer or schedule, in bytes. The published protocol sets it.
+/// The longest name of a group, consumer or schedule, in bytes. The Felix wire protocol fixes this limit.
 pub const NAME_BYTES_MAX: usize = 128;
 
-/// The most records in one poll. The published protocol sets it.
+/// The most records in one poll. The Felix wire protocol fixes this limit.
 pub const POLL_RECORDS_MAX: usize = 1_000;
 
 /// The approximate size limit of one poll. The first record is handed out even if it is larger.
@@ -47,8 +47,8 @@ pub const GROUPS_MAX: usize = 1_000;
 /// The most waiting polls in one shard.
 pub const POLLS_MAX: usize = 10_000;
 
-/// The most dead letters of one group. At the limit, a record without attempts left is not redelivered, but waits for
-/// room.
+/// The most dead letters of one group. At the limit, a record that has used up its attempts is not redelivered. It
+/// waits until there is room for its dead letter.
 pub const DEAD_LETTERS_MAX: usize = 20_000;
 
 /// The former name of [`DEAD_LETTERS_MAX`].
@@ -62,11 +62,12 @@ pub const LETTER_BYTES_MAX: u64 = 64 << 20;
 /// The pause before another attempt to store a dead letter, in milliseconds.
 pub const BURY_AGAIN_MS: u64 = 30_000;
 
-/// Longest reason a consumer can give, in bytes. [`DEAD_LETTERS_MAX`] of them must fit a frame and a checkpoint.
+/// The longest reason that a consumer can give for a dead letter, in bytes. [`DEAD_LETTERS_MAX`] reasons must fit into
+/// one frame and into one checkpoint.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// The most ranges of offsets that may be finished ahead of the next delivery. They come from acks of records handed
-/// out before a restart.
+/// The most ranges of acknowledged offsets that a group tracks beyond its next delivery. Such ranges arise when workers
+/// acknowledge records that they received before a restart.
 pub const AHEAD_RANGES_MAX: usize = 10_000;
 
 /// The most entries in one page of a listing.
@@ -106,7 +107,7 @@ pub const SCHEDULE_BYTES_MAX: u64 = 64 << 20;
 /// recognised.
 pub const FIRED_MS: u64 = 3_600_000;
 
-/// The most ids of appended schedules that are remembered.
+/// The most schedule ids that are remembered after their records were appended.
 pub const FIRED_MAX: usize = 10_000;
 
 /// The most scheduled records that are being appended at a time.
@@ -123,11 +124,14 @@ pub const BLOCKED_MAX: usize = 10_000;
 /// It covers a client's idle timeout and one interval between renewals.
 pub const RESTORED_CLAIM_MS: u64 = 15_000;
 
-/// Longest cron expression, in bytes. A shard's recurrences must fit one frame and one checkpoint.
+/// The longest cron expression, in bytes. All recurring schedules of a shard must fit into one frame and into one
+/// checkpoint.
 pub const CRON_BYTES_MAX: usize = 256;
 
-/// A run is missed when it is later than this, in milliseconds. A failover takes less.
+/// A scheduled run counts as missed once it is this many milliseconds late. A failover takes less time, so it causes no
+/// missed runs.
 pub const RUN_LATE_MS: u64 = 60_000;
 
-/// The pause between catch-up runs, in milliseconds. A schedule can only be changed between runs.
+/// The pause between runs that make up for missed ones, in milliseconds. It lets clients change the schedule, which is
+/// only possible between runs.
 pub const RUN_PAUSE_MS: u64 = 50;

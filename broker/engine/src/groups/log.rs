@@ -94,7 +94,7 @@ pub(super) struct NewDeadLetter {
     pub(super) attempts: u32,
     pub(super) at: TimeMs,
     pub(super) reason: Arc<str>,
-    /// The record as a batch of its own; empty when it is not kept.
+    /// The record, encoded as a single-record batch. Empty if no copy is stored.
     pub(super) batch: Bytes,
 }
 
@@ -133,7 +133,7 @@ pub(super) enum Entry {
 /// Why a record of the group log cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupLogRefused {
-    /// It ends too early, or a field of it is out of bounds.
+    /// The record is truncated, or one of its fields is out of range.
     #[error("the record at offset {at} of the group log is malformed")]
     Malformed {
         /// The record's offset.
@@ -141,7 +141,7 @@ pub enum GroupLogRefused {
     },
     /// A newer build wrote it.
     #[error(
-        "the record at offset {at} of the group log is of version {version}, kind {kind}: start the newer build"
+        "a newer build wrote the group log's record at offset {at} (version {version}, kind {kind}); start that build"
     )]
     Newer {
         /// The record's offset.

@@ -75,8 +75,8 @@ use crate::refused::WriteFailure;
 pub struct GroupOptions {
     /// When a batch of the group log is committed. It matches the stream's setting.
     pub commit: CommitWhen,
-    /// How durable a schedule's `firing` mark must be before its record is appended. Use `Flushed` unless the stream
-    /// never flushes, because only that prevents a duplicate after a power cut.
+    /// How durable a schedule's `firing` record in the group log must be before the scheduled record is appended to the
+    /// stream. Use `Flushed` unless the stream never flushes, because only that prevents a duplicate after a power cut.
     pub fire: CommitWhen,
     /// Written into every batch of the group log.
     pub generation: Generation,
@@ -136,7 +136,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Advances by one input and pushes what must be done. Call [`Self::finish`] before the effects are carried out.
+    /// Handles one input and adds the resulting effects. Call [`Self::finish`] before carrying them out.
     pub fn handle(&mut self, moment: Moment, input: Input, effects: &mut Vec<Effect>) {
         // The effects of recovery come first.
         effects.append(&mut self.core.effects);
@@ -149,14 +149,14 @@ impl Groups {
         *effects = std::mem::take(&mut self.core.effects);
     }
 
-    /// Ends a turn, and writes its changes to the group log as one batch.
+    /// Ends a series of [`Self::handle`] calls, and writes their changes to the group log as one batch.
     pub fn finish(&mut self, effects: &mut Vec<Effect>) {
         if self.stopped.is_none() {
             self.core.group_log.finish(effects);
         }
     }
 
-    /// When [`Input::Timeout`] is due by [`Moment::now`], if nothing else happens before.
+    /// When to pass in the next [`Input::Timeout`], by the monotonic clock ([`Moment::now`]).
     pub fn next_timeout(&self) -> Option<TimeMs> {
         if self.stopped.is_some() {
             return None;
@@ -166,7 +166,7 @@ impl Groups {
         times.into_iter().flatten().min()
     }
 
-    /// When [`Input::Timeout`] is due by [`Moment::wall`], if nothing else happens before.
+    /// When to pass in an [`Input::Timeout`] for the next schedule, by the wall clock ([`Moment::wall`]).
     pub fn next_schedule(&self) -> Option<TimeMs> {
         if self.stopped.is_some() {
             return None;
@@ -174,7 +174,8 @@ impl Groups {
         self.schedules.next_due()
     }
 
-    /// Holds back the records that fall due while the stream is full. Each attempt would add to the group log.
+    /// Pauses or resumes the appending of scheduled records. Pause it while the stream is full, because each failed
+    /// attempt would make the group log grow.
     pub fn pause_schedules(&mut self, is_paused: bool) {
         self.schedules.is_paused = is_paused;
     }
@@ -184,7 +185,7 @@ impl Groups {
         self.core.are_dead_letters_paused = is_paused;
     }
 
-    /// Names offsets of the stream that hold no record, so that lags leave them out.
+    /// Sets the ranges of the stream's offsets that hold no record, so that they do not count towards a group's lag.
     pub fn set_skipped(&mut self, skipped: Vec<Range<Offset>>) {
         self.core.skipped = skipped;
     }
@@ -309,8 +310,8 @@ impl Groups {
         }
     }
 
-    /// Serves the waiting groups in turn while the shard is at a limit. It starts after the group served last, so that
-    /// no group can keep the capacity that it frees.
+    /// Serves the waiting groups round robin while the shard is at its limit of claims or unfinished records. It starts
+    /// after the group served last, so that one group cannot keep reusing the capacity that it frees.
     fn share(&mut self) {
         self.core.crowded = false;
         let waiting = |(id, group): (&GroupId, &Group)| (!group.waiting.is_empty()).then_some(*id);
@@ -622,7 +623,7 @@ impl Groups {
     }
 
     fn was_read(&mut self, read: ReadId, found: Vec<(Want, Found)>) {
-        // An unknown read belongs to a group that was moved or deleted meanwhile.
+        // If the read is unknown, its group was deleted or moved by a seek during the read.
         match self.core.reads.remove(&read) {
             Some(Reading::Poll {
                 group,

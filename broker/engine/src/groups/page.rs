@@ -8,7 +8,8 @@ use super::io::{Found, Want};
 use super::limits;
 use super::serve::carried_bytes;
 
-/// Returns the items that fit, and whether any are left for the next page. An item without a record wants offset `u64::MAX`.
+/// Adds the records to a page of items. Returns the items that fit, and whether any are left for the next page. An item
+/// that has no stored record is marked by the offset `u64::MAX`.
 pub(super) fn fill<Item>(
     items: Vec<(Item, Want)>,
     found: Vec<(Want, Found)>,

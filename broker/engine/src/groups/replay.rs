@@ -38,8 +38,8 @@ impl Replay {
         }
     }
 
-    /// Notes that the stream's log ended at `end` when it was recovered, and has grown since. The lowest such end
-    /// applies. The default is [`Moment::tail`].
+    /// Sets the end that the stream's log had when it was recovered, for a log that has grown since. If this is called
+    /// several times, the lowest end applies. The default is [`Moment::tail`].
     pub fn cut(&mut self, end: Offset) {
         self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
     }
@@ -145,7 +145,8 @@ impl Replay {
                     .any(|run| run.start + run.count > end);
             if beyond {
                 group.commit(core, &Change::Cut { end });
-                // `commit` adjusted the count for open records that were never added to it.
+                // Reset the count of unfinished records. `commit` has just adjusted it for records that were never
+                // counted.
                 core.open = 0;
             }
             groups.names.insert(name, id);
@@ -227,7 +228,8 @@ impl Groups {
             states.push((name, group.fold.encode()));
         }
         self.schedules.encode(&mut states);
-        // Older releases cannot read this kind, and may still lead a shard that has never used it.
+        // Write this record only if it is needed. Older releases cannot read it, and they must still be able to lead a
+        // shard that never stored retention state.
         if self.retained != Retained::default() {
             states.push((Bytes::new(), self.retained.encode(kind::RETENTION)));
         }

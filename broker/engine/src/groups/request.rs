@@ -92,7 +92,8 @@ pub enum GroupRequest {
     Poll(Poll),
     /// Waits until this poll would find a record, and claims nothing. Answered by empty [`Answer::Records`].
     Wait(Poll),
-    /// Like a poll, but only records whose keys have no earlier unfinished record. An unused group becomes shared.
+    /// Like a poll, but takes only records whose keys have no earlier unfinished record. If the group has not been used
+    /// before, it becomes a shared group.
     Claim {
         /// The poll's parameters.
         poll: Poll,
@@ -150,7 +151,7 @@ pub enum GroupRequest {
         /// The dead letters.
         which: Which,
     },
-    /// Moves a group and voids its claims. Answered by [`Answer::Position`].
+    /// Moves a group's position and cancels its claims. Answered by [`Answer::Position`].
     Seek {
         /// The group.
         group: GroupName,
@@ -196,7 +197,7 @@ pub enum GroupRequest {
     },
     /// Lists the recurring schedules. Answered by [`Answer::Recurrences`].
     Recurrences,
-    /// Adds to what the shard knows about its retention. Answered by [`Answer::Position`], with the shard's start.
+    /// Updates the shard's stored retention state. Answered by [`Answer::Position`], with the shard's start.
     Retain(Box<super::Retained>),
     /// Cancels a schedule. Answered by [`Answer::Cancelled`].
     Cancel {
@@ -245,35 +246,36 @@ pub struct Settle {
     pub verb: Verb,
     /// The records.
     pub items: Vec<Item>,
-    /// If set, this worker must hold each claim and name its attempt. With `None`, any client may settle.
+    /// If set, this worker must hold each claim and give the attempt's number. With `None`, any client may settle the
+    /// records.
     pub holder: Option<Holder>,
 }
 
 /// The action that a worker takes on delivered records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// They are finished.
+    /// The records are finished.
     Ack,
-    /// They are redelivered after a delay.
+    /// The records are redelivered after a delay.
     Nack {
         /// The delay, capped at [`limits::DELAY_MS_MAX`]. 0 redelivers at once.
         delay_ms: u64,
     },
-    /// Their attempts failed. They are retried, or become dead letters after the last attempt.
+    /// Processing the records failed. They are retried, or become dead letters after the last attempt.
     Fail {
         /// Replaces the backoff of the retry policy.
         delay_ms: Option<u64>,
-        /// Goes on the dead letter; cut to [`limits::REASON_BYTES_MAX`].
+        /// The reason to store with a dead letter, cut to [`limits::REASON_BYTES_MAX`].
         reason: Option<Arc<str>>,
     },
-    /// They are given back at once, and their attempts do not count.
+    /// The records are given back for immediate redelivery, and this attempt does not count.
     Release,
-    /// Their claims last this much longer from now.
+    /// The claims on the records are extended to last `ms` from now.
     Extend {
         /// The new duration, above 0 and capped at [`limits::VISIBILITY_MS_MAX`].
         ms: u64,
     },
-    /// They become dead letters.
+    /// The records become dead letters.
     Bury {
         /// The worker's reason, cut to [`limits::REASON_BYTES_MAX`].
         reason: Option<Arc<str>>,
@@ -283,13 +285,13 @@ pub enum Verb {
 /// The result of settling one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was acknowledged or released, or there was nothing left to do.
+    /// The record was acknowledged or released, or there was nothing left to do.
     Done,
-    /// Its claim lasts this many milliseconds from now.
+    /// The record's claim lasts this many milliseconds from now.
     Extended(u64),
-    /// It is delivered again after this many milliseconds.
+    /// The record is delivered again after this many milliseconds.
     Retry(u64),
-    /// It is a dead letter.
+    /// The record is now a dead letter.
     DeadLetter,
 }
 
@@ -402,7 +404,7 @@ pub struct Delivery {
     pub record: Record,
     /// How often it was handed out; 1 is the first time.
     pub attempts: u32,
-    /// How many offsets directly below hold no record. Set only on the first delivery.
+    /// How many offsets directly below this record hold no record. Set only on the first delivery.
     pub skipped_before: u64,
 }
 
@@ -453,7 +455,7 @@ pub struct ScheduleView {
     pub id: ScheduleId,
     /// When it is due.
     pub due: TimeMs,
-    /// Its place among those that are due at the same time.
+    /// The schedule's order among those that are due at the same time.
     pub order: u64,
     /// Bytes of its batch.
     pub bytes: u64,
@@ -465,13 +467,13 @@ pub struct ScheduleView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleRefused {
     /// No record has that offset yet.
-    #[error("offset is at or past the tail, {tail}")]
+    #[error("no record has this offset yet; the shard ends at {tail}")]
     PastTail {
         /// The committed mark.
         tail: Offset,
     },
-    /// The record was not handed out since the group was last moved or rebuilt. Poll again.
-    #[error("the record was not handed out since the group was last moved or rebuilt")]
+    /// The record has not been delivered since the group's last seek or recovery. Poll again.
+    #[error("the record was not handed out since the group's last seek or recovery; poll again")]
     NotHandedOut,
     /// The claim has expired or belongs to another delivery.
     #[error("the claim is no longer valid")]
@@ -489,12 +491,12 @@ pub enum SettleRefused {
         ranges: usize,
     },
     /// The group is at its limit of dead letters. Redrive or discard some.
-    #[error("the group has {letters} dead letters, which is the limit")]
+    #[error("the group has reached its limit of {letters} dead letters; redrive or discard some")]
     TooManyLetters {
         /// [`limits::DEAD_LETTERS_MAX`].
         letters: usize,
     },
-    /// The record becomes a dead letter once there is room.
+    /// The disk is too full. The record becomes a dead letter once there is room.
     #[error("the disk is too full for another dead letter")]
     StorageFull,
 }
@@ -504,7 +506,7 @@ pub enum SettleRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupRefused {
     /// The offset is outside the retained records.
-    #[error("offset {offset} is outside of {oldest} to {tail}")]
+    #[error("offset {offset} is outside the shard's range, {oldest} to {tail}")]
     OutOfRange {
         /// The requested offset.
         offset: Offset,
@@ -522,23 +524,25 @@ pub enum GroupRefused {
     /// The cron expression names a date that does not exist.
     #[error("the cron expression matches no date; check its day and month")]
     NeverRuns,
-    /// Try again in a moment.
+    /// A run of the schedule is being appended. Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,
     /// The shard is at its limit of groups.
-    #[error("the shard has {limit} groups, which is the limit")]
+    #[error("the shard has reached its limit of {limit} groups")]
     TooManyGroups {
         /// [`limits::GROUPS_MAX`].
         limit: usize,
     },
     /// The shard is at its limit of waiting polls.
-    #[error("the shard has {limit} waiting polls, which is the limit")]
+    #[error("the shard has reached its limit of {limit} waiting polls")]
     TooManyPolls {
         /// [`limits::POLLS_MAX`].
         limit: usize,
     },
     /// The shard is at its limit of scheduled records, by count or by size.
-    #[error("{count} records of {bytes} bytes are scheduled, which is the limit")]
+    #[error(
+        "the shard has no room for another scheduled record; it holds {count}, with {bytes} bytes in all"
+    )]
     TooManySchedules {
         /// How many there are.
         count: usize,
@@ -562,7 +566,7 @@ pub enum GroupRefused {
         limit: usize,
     },
     /// The record is being appended and can no longer be cancelled.
-    #[error("the scheduled record is being appended")]
+    #[error("cannot cancel the scheduled record, because it is already being appended")]
     BeingAppended,
     /// A record of the stream, or of the group log, cannot be read.
     #[error("the log cannot be read at offset {offset}")]
@@ -574,10 +578,10 @@ pub enum GroupRefused {
     #[error("the disk is full")]
     StorageFull,
     /// A write to the group log failed, so the request may or may not have taken effect.
-    #[error("a write failed; whether it was done is not known")]
+    #[error("a write failed, so the request may or may not have taken effect")]
     OutcomeUnknown,
-    /// The shard's groups are closed here.
-    #[error("the groups of this shard are closed here")]
+    /// The shard's groups are closed on this broker.
+    #[error("the groups of this shard are closed on this broker")]
     Closed,
 }
 

@@ -8,24 +8,26 @@ use felix_model::{Offset, TimeMs};
 use super::log::{Fields, Writer};
 use crate::keyed::{Key, Remembered};
 
-/// How many idempotency keys of removed commits are kept. At their longest they fill a quarter of a checkpoint.
+/// The most idempotency keys that are kept for commits that retention removed. Keys of the maximum length then fill a
+/// quarter of a checkpoint.
 pub const RETAINED_KEYS_MAX: usize = 50_000;
 
-/// An append time may be late by this fraction of its age.
+/// Stored append times are approximate: one may be too late by up to its age divided by this number.
 const TIME_PRECISION: u64 = 8;
 
-/// The retention of one shard, or a change to it.
+/// The retention state of one shard, or a change to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retained {
-    /// The records below it are removed for good.
+    /// Records below this offset are permanently removed.
     pub start: Offset,
-    /// Retention applies although the shard has commits. Older releases exempted such shards.
+    /// Whether retention applies even though the shard holds commits (changes to entity state). Older releases exempted
+    /// such shards from retention.
     pub covers_commits: bool,
-    /// Every record below an offset was appended at or before its time. The offsets rise.
+    /// Pairs of offset and time, in offset order. Every record below the offset was appended at or before the time.
     pub times: Vec<(Offset, TimeMs)>,
     /// The shard has forgotten the idempotency keys below this offset.
     pub keys_from: Offset,
-    /// The idempotency keys of commits below `start`. The offsets rise.
+    /// The idempotency keys of commits below `start`, in offset order.
     pub keys: Vec<(Key, Remembered<i64>)>,
 }
 
@@ -44,7 +46,7 @@ impl Retained {
         dated.unwrap_or_default().max(self.start)
     }
 
-    /// Adds a change. Nothing moves back, so concurrent changes may come in any order.
+    /// Merges a change into this state. No field ever decreases, so concurrent changes may be merged in any order.
     pub(super) fn merge(&mut self, change: Self) {
         self.start = self.start.max(change.start);
         self.covers_commits |= change.covers_commits;
@@ -67,7 +69,8 @@ impl Retained {
         self.keys.drain(..forgotten.max(excess));
     }
 
-    /// Drops the times of removed records, and thins out the rest: the older the times, the further apart they may be.
+    /// Drops the append times of removed records, and keeps only a sample of the rest: the older the times, the further
+    /// apart the samples.
     fn thin_times(&mut self) {
         let now = self.times.last().map_or(TimeMs::ZERO, |(_, at)| *at);
         let mut kept: Vec<(Offset, TimeMs)> = Vec::new();

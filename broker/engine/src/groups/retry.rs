@@ -26,7 +26,7 @@ impl Groups {
         self.with_group(ticket, name, |group, core| {
             if group.fold.policy != policy {
                 group.configure(core, &Change::Policy(policy));
-                // A lower limit also holds for records that wait for redelivery.
+                // Queue the waiting records again, so that a lower attempt limit applies to them too.
                 let owed = std::mem::take(&mut group.owed);
                 group.owe(core, owed);
             }
@@ -113,7 +113,8 @@ impl Group {
         let mut released = BTreeMap::new();
         for &item in items {
             let record_state = self.record_state(core, item, holder);
-            // Without a claim, only the attempt's number keeps a repeated request from lowering the count twice.
+            // Release a record whose claim has expired only if the request gives the attempt's number. Otherwise a
+            // repeated request would lower the attempt count twice.
             let lapsed = record_state == Ok(RecordState::Open(State::Owed)) && item.attempts > 0;
             if lapsed || matches!(record_state, Ok(RecordState::Claimed(_))) {
                 let offset = item.offset.0;
@@ -138,7 +139,8 @@ impl Group {
         self.fold.open.get(&offset).map_or(0, |open| open.attempts)
     }
 
-    /// The jitter is a hash of the offset and the time, because the state machine has no source of randomness.
+    /// The delay before a record's next attempt. The jitter is a hash of the offset and the time, because the state
+    /// machine has no source of randomness.
     fn backoff_ms(&self, core: &Core, offset: u64) -> u64 {
         let seed = [offset, core.now().0].map(u64::to_be_bytes);
         let policy = self.fold.policy.unwrap_or_default();

@@ -34,7 +34,7 @@ pub const SCHEDULE_HEADER: &[u8] = b"s";
 /// Every scheduled record of a shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedules {
-    /// The stream takes no records now.
+    /// Whether appends are paused because the stream is full.
     pub(super) is_paused: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
     /// Pending schedules, in the order in which they will be appended.
@@ -56,7 +56,7 @@ struct Schedule {
     bytes: u64,
     /// The offset of its record in the group log.
     group_log: u64,
-    /// The end of the stream's log when its append began.
+    /// The end of the stream's log when the append of the scheduled record began.
     data_end: Option<u64>,
     progress: Progress,
     recurring: Option<Recurring>,
@@ -162,7 +162,8 @@ impl Schedules {
         self.check_room(id, bytes)
     }
 
-    /// Checks that a schedule fits, in place of any that has its id.
+    /// Checks that a schedule fits the shard's limits. An existing schedule with the same id does not count, because it
+    /// would be replaced.
     fn check_room(&self, id: &ScheduleId, bytes: u64) -> Result<(), GroupRefused> {
         let replaced = self.by_id.get(id).map(|schedule| schedule.bytes);
         let count = self.by_id.len() - usize::from(replaced.is_some());
@@ -398,7 +399,8 @@ impl Schedules {
             }
             Planned::Firing { data_end } => {
                 if let Some(schedule) = self.by_id.get_mut(&id) {
-                    // Keep the lowest end, because the first attempt may already have appended the record.
+                    // Keep the lowest log end of all attempts. Recovery searches from there, and the first attempt may
+                    // already have appended the record.
                     let first = schedule.data_end.get_or_insert(*data_end);
                     *first = (*first).min(*data_end);
                     self.due.remove(&(schedule.due, schedule.order, id.clone()));

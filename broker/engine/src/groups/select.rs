@@ -1,4 +1,5 @@
-//! Chooses the records for a poll. A record whose key is busy is queued behind that key, and later ones pass it.
+//! Chooses the records for a poll. If an earlier record with the same key is unfinished, a record waits for it, and
+//! records with other keys go ahead.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use super::ranges::Run;
 use super::request::Delivery;
 use super::serve::{bytes_max, carried_bytes, too_large};
 
-/// New records taken out of a feed.
+/// New records that a poll took from the group's buffer.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     pub(super) deliveries: Vec<Delivery>,
@@ -41,7 +42,8 @@ impl Group {
         selected.take(most).collect()
     }
 
-    /// Takes up to `most` new records for an answer that has `bytes` already. Its first record may have any size.
+    /// Takes up to `most` new records for an answer that already holds `bytes` bytes. The answer's first record may
+    /// exceed the size limit.
     pub(super) fn take_new(
         &mut self,
         core: &mut Core,
@@ -50,7 +52,8 @@ impl Group {
         mut bytes: usize,
     ) -> Taken {
         let (mode, room) = (waiting.mode, self.room(core));
-        // Half of the shard's open records stay free for deliveries.
+        // Records that wait for their key may use only half of the shard's limit of unfinished records. The rest stays
+        // free for deliveries.
         let blocked_max = limits::BLOCKED_MAX
             .saturating_sub(self.blocked.len())
             .min((limits::OPEN_MAX / 2).saturating_sub(core.open));
@@ -107,7 +110,8 @@ impl Group {
             });
         }
         if !keys.is_empty() {
-            // This covers the deliveries too, so that none is skipped if a crash loses the change that delivers them.
+            // Log the delivered records as queued too, so that none is skipped if a crash loses the later change that
+            // marks them as delivered.
             self.commit(
                 core,
                 &Change::Queued {

@@ -44,13 +44,14 @@ impl Group {
         }
         self.waiting.push_back(waiting);
         self.serve(core);
-        // While the shard is at a limit, the poll must wait for its group's turn.
+        // While the shard is at its limit of claims or unfinished records, groups are served round robin, so the poll
+        // must wait.
         if !core.crowded {
             self.end_if_no_wait(core, ticket);
         }
     }
 
-    /// Gives a poll without a wait an empty answer, unless records are being fetched for it.
+    /// Gives a non-blocking poll an empty answer, unless records are being fetched for it.
     fn end_if_no_wait(&mut self, core: &mut Core, ticket: Ticket) {
         let coming = self.feed.as_ref().is_some_and(|feed| {
             feed.asked == Demand::Yes && feed.position < core.moment.visible_end.0
@@ -108,7 +109,8 @@ impl Group {
             } else if taken.deliveries.is_empty() {
                 self.waiting.push_front(waiting);
                 if self.room(core) > 0 && self.feed.as_mut().is_some_and(Feed::has_next) {
-                    // Too many records wait for their keys. Reading on would only fill memory.
+                    // Too many records are waiting for earlier records with the same key. Reading further would only
+                    // fill memory.
                     return self.dismiss(core);
                 }
                 return self.ask_for_more(core);
@@ -247,7 +249,8 @@ impl Group {
                 continue;
             }
             let attempts = open.attempts;
-            // During the read, other polls may have used up the limits, or the record before this one may have dropped out.
+            // Check again whether the record may be delivered. During the read, other polls may have used up the
+            // limits, or the previous record with this key may have been left out of the answer.
             let is_delivered = |offset| {
                 old.binary_search_by_key(&offset, |(record, _): &(Record, u32)| record.offset.0)
                     .is_ok()
@@ -288,7 +291,7 @@ impl Group {
             Taken::default()
         };
         if old.is_empty() && taken.deliveries.is_empty() {
-            // Its timer may have fired during the read.
+            // The poll's timer may have fired during the read, so check its deadline here.
             if waiting.deadline <= core.now() {
                 self.answer_empty(core, &waiting);
                 return self.serve(core);
@@ -401,7 +404,7 @@ impl Group {
         }
     }
 
-    /// The cursor has reached the tail, so polls without a wait get an empty answer.
+    /// Gives non-blocking polls an empty answer, because the cursor has reached the end of the stream.
     pub(super) fn parked(&mut self, core: &mut Core) {
         if let Some(feed) = &mut self.feed
             && feed.asked == Demand::Yes
@@ -411,7 +414,7 @@ impl Group {
         self.dismiss(core);
     }
 
-    /// Gives every poll without a wait an empty answer, unless records are being fetched.
+    /// Gives every non-blocking poll an empty answer, unless records are being fetched.
     pub(super) fn dismiss(&mut self, core: &mut Core) {
         let hasty: Vec<Ticket> = self
             .waiting

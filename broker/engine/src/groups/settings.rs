@@ -10,7 +10,8 @@ use super::group::Group;
 use super::log::{Change, Fields, Writer};
 use super::request::{Answer, GroupName, GroupRefused, Ticket};
 
-/// Starts are counted in this many steps per period, which bounds their memory and costs at most 1 % of the rate.
+/// Job starts are counted in this many time buckets per period of the rate limit. That bounds the memory, and lowers
+/// the achieved rate by at most 1 %.
 const RATE_STEPS: u64 = 100;
 
 /// A group's settings, with what a shard needs to find its part of the limits.
@@ -25,7 +26,7 @@ pub struct ShardSettings {
 }
 
 impl ShardSettings {
-    /// The parts of all shards add up to `limit`.
+    /// This shard's part of a limit for the whole group. The parts of all shards add up to `limit`.
     fn part(&self, limit: u32) -> usize {
         let shards = self.shards.max(1);
         (limit / shards) as usize + usize::from(self.shard < limit % shards)
@@ -75,7 +76,8 @@ impl Groups {
 }
 
 impl Group {
-    /// Commits a policy or settings. A new group begins at the oldest record, and has lost nothing to retention.
+    /// Stores a retry policy or settings. If that creates the group, the group begins at the oldest record, and earlier
+    /// records do not count as lost to retention.
     pub(super) fn configure(&mut self, core: &mut Core, change: &Change) {
         if !self.fold.persisted {
             let below = core.moment.start.0;
@@ -111,7 +113,7 @@ impl Group {
         left(settings.group.max_running, self.claimed).min(left(rate, started as usize))
     }
 
-    /// Counts starts in the log, so that the rate also holds across a restart.
+    /// Writes the number of started jobs to the group log, so that the rate limit also holds across a restart.
     pub(super) fn count_starts(&mut self, core: &mut Core, count: usize) {
         if let Some(rate) = self.settings().rate {
             let at = core
@@ -128,7 +130,7 @@ impl Group {
         }
     }
 
-    /// Serves the group again when its oldest start stops counting.
+    /// Sets a timer to serve the group again when its oldest job start no longer counts against the rate limit.
     pub(super) fn wait_for_rate(&self, core: &mut Core) {
         let oldest = self.recent_starts(core).next();
         if let Some((expires, _)) = oldest {
@@ -136,8 +138,8 @@ impl Group {
         }
     }
 
-    /// Each recent step's expiry time and number of starts. Steps over a period ahead came from a wrong clock and are
-    /// ignored.
+    /// The expiry time and number of job starts of each recent time bucket. Buckets more than a period in the future
+    /// were written by a wrong clock and are ignored.
     fn recent_starts(&self, core: &Core) -> impl Iterator<Item = (TimeMs, u64)> {
         let (now, per_ms) = (
             core.now(),

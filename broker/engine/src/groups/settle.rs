@@ -20,16 +20,16 @@ use super::serve::want;
 pub(super) enum RecordState {
     /// Claimed under this lease.
     Claimed(LeaseId),
-    /// Handed out, and without a claim now.
+    /// Delivered and unfinished, but not claimed now.
     Open(State),
     /// Finished, or the offset never held a record.
     Done,
-    /// Not known to be handed out, but it may have been before a restart.
+    /// Not known to have been delivered, but it may have been delivered before a restart.
     Inherited,
 }
 
 impl Group {
-    /// Carries out a settlement, and answers with one result for each record.
+    /// Handles a worker's ack, nack or similar request, and answers with one result for each record.
     pub(super) fn settle(&mut self, core: &mut Core, ticket: Ticket, settle: Settle) {
         self.used = core.now();
         let Settle {
@@ -336,7 +336,8 @@ pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefuse
     }
 }
 
-/// A named member holds its claims on any connection. Any client may settle a claim that has no name.
+/// Whether `caller` may settle a claim of `held`. A named member may settle its claims from any connection, and any
+/// client may settle a claim that has no member name.
 fn same(held: &Holder, caller: &Holder) -> bool {
     held.member.is_none() || held.member == caller.member
 }

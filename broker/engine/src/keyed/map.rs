@@ -10,10 +10,10 @@ use hashbrown::HashTable;
 
 use super::Key;
 
-/// Slots in one allocation. A growing map never copies more entries than this.
+/// The number of slots in one allocation. A growing map never copies more entries than this.
 const CHUNK_SLOTS: usize = 4096;
 
-/// Slot numbers in one page of the sorted list. An insert moves half of them on average.
+/// The number of slot numbers in one page of the sorted list. An insert moves half of them on average.
 const PAGE_SLOTS: usize = 1024;
 
 /// Maps keys to values. It holds fewer than 2^32 keys, which would take over 300 GB.
@@ -24,7 +24,7 @@ pub(super) struct KeyMap<V> {
     by_hash: HashTable<(u32, u32)>,
     /// Slot numbers in the order of their keys. No page is empty.
     pages: Vec<Vec<u32>>,
-    /// Clients choose the keys, so they must not be able to predict the hashes. No result depends on the seed.
+    /// A randomly seeded hasher, so that clients cannot choose keys that collide. No result depends on the seed.
     hasher: RandomState,
 }
 
@@ -85,7 +85,10 @@ impl<V> KeyMap<V> {
 
     /// Adds a key that is not in the map.
     pub(super) fn insert_new(&mut self, key: Key, value: V) {
-        debug_assert!(self.find(&key).is_none(), "the key is new");
+        debug_assert!(
+            self.find(&key).is_none(),
+            "the key must not be in the map yet"
+        );
         let (page, position) = self.locate(|other| other < &*key);
         let slot = self.store(key, value);
         let Some(slots) = self.pages.get_mut(page) else {
@@ -182,7 +185,8 @@ impl<V> KeyMap<V> {
     }
 }
 
-/// The table takes its position from the low bits of a hash, and a tag from the high bits.
+/// Spreads a 32-bit hash over 64 bits, because the table takes the bucket from the low bits and a tag from the high
+/// bits.
 fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -252,7 +256,8 @@ mod tests {
         let mut model: BTreeMap<Key, u64> = (0..3_000).map(|it| (key(it * 7), it)).collect();
         let mut map = KeyMap::from_sorted(model.clone().into_iter());
         let mut random = 1_u64;
-        // Each number is the inserts per eight steps, so the map grows and shrinks by several chunks and pages.
+        // Each number says how many of every eight steps are inserts. The map thus grows and shrinks by several chunks
+        // and pages.
         for inserts in [8, 4, 1, 7, 0, 0, 0, 3] {
             assert_same(&map, &model);
             for step in 0..30_000 {

@@ -34,8 +34,8 @@ const KIND_SUMS: u8 = 2;
 const KIND_ONCE: u8 = 3;
 const KIND_END: u8 = 4;
 
-/// The largest payload of a chunk. Writers stop at a few thousand rows, so this only limits the memory that a damaged
-/// length can claim.
+/// The largest payload of a chunk. Real chunks hold only a few thousand rows, so this limit only keeps a corrupt length
+/// from causing a huge allocation.
 const CHUNK_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Why a snapshot cannot be used. The log is replayed instead, which is slower but loses nothing.
@@ -45,7 +45,7 @@ pub enum SnapshotRefused {
     #[error("the snapshot cannot be read: {0}")]
     Io(#[from] io::Error),
     /// The file is not a snapshot, or has another version.
-    #[error("not a snapshot of version {VERSION}")]
+    #[error("the file is not a snapshot, or its version is not {VERSION}")]
     Foreign,
     /// A chunk is damaged or missing.
     #[error("the snapshot is damaged in chunk {chunk}")]
@@ -161,7 +161,8 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// The offset of the snapshot's newest record. If the log ends at or below it, the log has lost records.
+    /// The offset of the newest record that the snapshot reflects. If the log ends at or below it, the log has lost
+    /// records.
     #[must_use]
     pub fn newest(&self) -> Option<Offset> {
         let entries = self.entries.iter().map(|(_, entry)| entry.offset);

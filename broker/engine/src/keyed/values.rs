@@ -13,7 +13,7 @@ use super::Key;
 const VALUE_OVERHEAD_BYTES: u64 = 128;
 
 const CACHE_LINE_BYTES: usize = 64;
-/// The processor fetches the rest of a longer value by itself.
+/// How many cache lines of a value to prefetch. The processor fetches the rest of a longer value by itself.
 const PREFETCHED_LINES: usize = 5;
 
 /// Maps record offsets to values, within a budget of bytes.
@@ -27,7 +27,8 @@ pub struct Values {
     used: u64,
     slots: Vec<Option<Slot>>,
     free: Vec<usize>,
-    /// Slot numbers alone, so that the table stays in the processor's cache.
+    /// Finds a value's slot by its offset. The table holds only slot numbers, so that it is small enough to stay in the
+    /// processor's cache.
     by_offset: HashTable<u32>,
     hand: usize,
 }
@@ -36,7 +37,8 @@ pub struct Values {
 struct Slot {
     offset: Offset,
     key: Key,
-    /// Unlike `Bytes`, it has its reference count next to its data, which saves a read one cache miss.
+    /// An `Arc<[u8]>` stores its reference count next to its data, so a read has one cache miss fewer than with
+    /// `Bytes`.
     value: Arc<[u8]>,
     asked_for: bool,
 }
@@ -93,7 +95,8 @@ impl Values {
         Some(Bytes::from_owner(Arc::clone(&held.value)))
     }
 
-    /// Loads the starts of several values into the processor's cache, in short loops whose waits for memory overlap.
+    /// Prefetches the first bytes of several values into the processor's cache. The loops are short, so that their
+    /// waits for memory overlap.
     pub(crate) fn prefetch(&self, offsets: impl Iterator<Item = Offset>) {
         let candidates = offsets.filter_map(|offset| self.by_offset.iter_hash(hash(offset)).next());
         let slots: Vec<u32> = candidates.copied().collect();
@@ -167,7 +170,7 @@ impl Values {
 
     /// Evicts a value that was not used recently, and returns its key and offset.
     pub fn pop(&mut self) -> Option<(Key, Offset)> {
-        // The first round clears every mark, so two rounds are enough.
+        // The first pass over the slots clears every recently-used bit, so two passes are enough.
         for _ in 0..self.slots.len() * 2 {
             let slot = self.hand;
             self.hand = (self.hand + 1) % self.slots.len();
@@ -208,7 +211,8 @@ fn offset_in(slots: &[Option<Slot>], slot: u32) -> Option<Offset> {
     Some(slots.get(slot as usize)?.as_ref()?.offset)
 }
 
-/// The log assigns the offsets, so the hash needs no secret. It also spreads evenly spaced offsets well.
+/// Hashes an offset. The log assigns offsets, not clients, so the hash needs no secret seed. It also spreads evenly
+/// spaced offsets well.
 fn hash(offset: Offset) -> u64 {
     let product = offset.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     product ^ (product >> 32)

@@ -52,9 +52,9 @@ pub struct ClassicGroup {
     instances: BTreeMap<MemberId, MemberId>,
     /// Member ids that were given out but have not joined yet, with their expiry times.
     promised: BTreeMap<MemberId, TimeMs>,
-    /// The deadline of `Preparing` or `Completing`. The round then ends without the missing members.
+    /// The deadline of `Preparing` or `Completing`. The rebalance then goes on without the missing members.
     round_ends: Option<TimeMs>,
-    /// While the first round waits for more members, the latest time at which it ends.
+    /// While the group's first rebalance waits for more members, the latest time at which that wait ends.
     gathering: Option<TimeMs>,
 }
 
@@ -68,7 +68,7 @@ struct Member {
     protocols: Vec<Protocol>,
     joining: Option<Ticket>,
     syncing: Option<Ticket>,
-    /// The generation of the last round it took part in.
+    /// The generation of the last rebalance that the member took part in.
     joined_in: u32,
     assignment: Bytes,
 }
@@ -110,7 +110,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Advances by one input and pushes the answers that can be given now. `now` must not go back.
+    /// Handles one input and adds the answers that can be given now to `effects`. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: ClassicInput, effects: &mut Vec<ClassicEffect>) {
         self.pass(now, effects);
         match input {
@@ -145,7 +145,7 @@ impl ClassicGroup {
         self.end_round(now, effects);
     }
 
-    /// When [`ClassicInput::Tick`] is due, if nothing else happens before.
+    /// When to pass in the next [`ClassicInput::Tick`].
     pub fn next_deadline(&self) -> Option<TimeMs> {
         let silent = self.members.values().filter(|member| !member.is_waiting());
         let expiries = silent.map(|member| Some(member.expires));

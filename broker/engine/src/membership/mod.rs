@@ -63,7 +63,7 @@ pub enum MembershipRefused {
     #[error("another process joined as this member and took its place")]
     Fenced,
     /// The caller's generation is out of date. Kafka's `ILLEGAL_GENERATION`.
-    #[error("the group is in generation {current}, not {named}")]
+    #[error("the request is for generation {named}, but the group is in generation {current}")]
     IllegalGeneration {
         /// The group's generation.
         current: u32,
@@ -78,7 +78,7 @@ pub enum MembershipRefused {
     #[error("the member has no protocol in common with the group")]
     InconsistentProtocol,
     /// The session timeout is out of bounds. Kafka's `INVALID_SESSION_TIMEOUT`.
-    #[error("a session of {asked} ms is not within {min} to {max} ms")]
+    #[error("the session timeout is {asked} ms, but must be from {min} to {max} ms")]
     InvalidSession {
         /// The requested timeout.
         asked: u64,
@@ -88,20 +88,20 @@ pub enum MembershipRefused {
         max: u64,
     },
     /// The group is at its limit of members. Kafka's `GROUP_MAX_SIZE_REACHED`.
-    #[error("the group has {limit} members, which is the limit")]
+    #[error("the group has reached its limit of {limit} members")]
     Full {
         /// The limit.
         limit: usize,
     },
-    /// The caller joins again under this id, which is kept for it for one session. Kafka's
+    /// The caller must join again with this id, which is reserved for one session timeout. Kafka's
     /// `MEMBER_ID_REQUIRED`.
-    #[error("join again as {id}")]
+    #[error("a member id is required; join again as {id}")]
     IdRequired {
         /// The id.
         id: MemberId,
     },
     /// The group has moved, and the client must find its new coordinator. Kafka's `NOT_COORDINATOR`.
-    #[error("the group is not coordinated here any more")]
+    #[error("this broker no longer coordinates the group")]
     NotCoordinator,
 }
 

@@ -4,28 +4,31 @@ use std::collections::BTreeSet;
 
 use felix_model::{Generation, Offset};
 
-/// A broker together with its disk. A broker with a new disk is a new member, which has promised nothing.
+/// Identifies a broker together with its disk. A broker with a new disk counts as a new member, with no state from
+/// earlier generations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u32);
 
 /// The brokers that hold a log, and the one assigned to lead it.
 ///
-/// Within one generation only one change is allowed: after [`Event::Seated`], `joining` becomes `replicas`.
+/// Within one generation only one change is allowed: `joining` becomes `replicas` once the leader reports
+/// [`Event::Seated`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Given out once, to one leader. At least 1.
+    /// The generation, which is at least 1. Each is given out only once, to one leader.
     pub generation: Generation,
     /// The assigned leader.
     pub leader: MemberId,
     /// The current replica set.
     pub replicas: Vec<MemberId>,
-    /// The whole next replica set while a change is open, otherwise empty.
+    /// The complete next replica set while the set is being changed, otherwise empty.
     pub joining: Vec<MemberId>,
     /// Set once an operator has accepted the loss of records.
     pub loss: Option<Loss>,
 }
 
-/// An accepted loss. The first leader after it skips offsets, so that those of the lost records are not used again.
+/// A loss of records that an operator has accepted. The first leader after it skips offsets, so that the offsets of the
+/// lost records are not used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// The generation in which the latest loss was accepted.
@@ -35,17 +38,18 @@ pub struct Loss {
 }
 
 impl Assignment {
-    /// The brokers of both sets.
+    /// The brokers of the current and the next replica set.
     #[must_use]
     pub fn members(&self) -> BTreeSet<MemberId> {
         self.replicas.iter().chain(&self.joining).copied().collect()
     }
 }
 
-/// A change that the broker must act on. Each is reported once: the broker retries its own requests to the control plane.
+/// A change that the broker must act on. Each event is reported only once, so the broker must retry any request to the
+/// control plane by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The start record is committed, and the log can be served.
+    /// The record that starts the new generation is committed, so this broker can serve the log.
     Leading {
         /// The generation to write under.
         generation: Generation,
@@ -55,22 +59,24 @@ pub enum Event {
         /// The generation that ended.
         generation: Generation,
     },
-    /// This broker is the assigned leader but cannot use the assigned generation. Repeated if it is assigned again.
+    /// This broker is the assigned leader but cannot use the assigned generation. The event is repeated if the same
+    /// generation is assigned again.
     NeedsGeneration {
         /// The next generation must be higher than this one.
         above: Generation,
         /// Tells whether another broker would be a better leader.
         cause: Cause,
     },
-    /// The take-over has made no progress for a commit deadline. It goes on, but another broker may do better.
+    /// The take-over has made no progress for [`Limits::commit_deadline_ms`](super::Limits::commit_deadline_ms). It
+    /// continues, but another broker may do better as leader.
     Stalled {
         /// The generation that has not started.
         generation: Generation,
     },
-    /// The joining set holds the log. The control plane may make it the replica set, but only if the generation is still
-    /// this one.
+    /// The next replica set has caught up with the log. The control plane may make it the current set, but only if the
+    /// generation is still this one.
     Seated {
-        /// The generation to compare.
+        /// The generation that must still be current.
         generation: Generation,
     },
 }
@@ -78,7 +84,7 @@ pub enum Event {
 /// Why a leader needs a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The generation was used before, or a replica has promised a higher one. The same broker can lead again.
+    /// The generation was used before, or a replica has already accepted a higher one. The same broker can lead again.
     Used,
     /// The other replicas did not answer in time.
     NoMajority,
@@ -89,22 +95,22 @@ pub enum Cause {
 /// The phase of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// Its log is being opened, or its disk fails.
+    /// The replica's log is being opened, or its disk is failing.
     #[default]
     Opening,
-    /// Its log is damaged and waits to be copied from another replica.
+    /// The replica's log is damaged and waits to be copied from another replica.
     Damaged,
-    /// It waits for a leader, or for a new generation.
+    /// The replica waits for a leader, or for a new generation.
     Waiting,
-    /// It receives the leader's records.
+    /// The replica receives the leader's records.
     Following,
-    /// It waits for promises from enough replicas that have lost no records.
+    /// The new leader waits until enough replicas that have lost no records promise to reject older leaders.
     Fencing,
-    /// It fetches the furthest log.
+    /// The new leader fetches the most up-to-date log from another replica.
     Fetching,
-    /// It waits for a majority to hold its start record.
+    /// The new leader waits for a majority to store the record that starts its generation.
     Starting,
-    /// It serves.
+    /// The replica is the leader and serves requests.
     Leading,
 }
 
@@ -113,14 +119,14 @@ pub enum Phase {
 pub struct Status {
     /// Its phase.
     pub phase: Phase,
-    /// The highest generation it has promised.
+    /// The highest generation that the replica has accepted. It rejects leaders of lower ones.
     pub generation: Generation,
-    /// How far it holds the log (exclusive).
+    /// The offset below which the replica has stored the log.
     pub end: Offset,
     /// The committed mark. A follower learns it with the next append.
     pub committed: Offset,
     /// Whether it may lack records that it once acknowledged.
     pub may_have_forgotten: bool,
-    /// On a leader: how far each other member is known to hold the log.
+    /// On a leader: each other member, with the offset below which it is known to have stored the log.
     pub followers: Vec<(MemberId, Offset)>,
 }

@@ -14,16 +14,16 @@ use super::start::{OFFSETS_SKIPPED, Shortfall};
 pub struct Health {
     /// The replica's phase.
     pub phase: Phase,
-    /// The highest generation that it has promised.
+    /// The highest generation that the replica has accepted. It rejects leaders of lower ones.
     pub generation: Generation,
     /// The committed mark. A follower learns it with the next append.
     pub committed: Offset,
     /// Whether it may lack records that it once acknowledged.
     pub may_have_forgotten: bool,
-    /// A majority has answered its fence, but too many of them may have lost records. The take-over waits for the other
-    /// replicas, or for an operator to accept the loss.
+    /// Whether a majority has accepted this replica as the new leader, but too many of them may have lost records. The
+    /// take-over then waits for the other replicas, or for an operator to accept the loss.
     pub lacks_trusted_copies: bool,
-    /// The other members of both sets, while the replica leads or takes over.
+    /// The other members of the current and the next replica set, while this replica leads or takes over.
     pub followers: Vec<Follower>,
 }
 
@@ -34,7 +34,7 @@ pub struct Follower {
     pub member: MemberId,
     /// Whether it keeps up.
     pub state: FollowerState,
-    /// Committed records that it is not known to hold. For a replica that has not answered this leader, only this
+    /// How many committed records the follower is not known to have. If it has not answered this leader, only this
     /// generation's records count.
     pub lag: u64,
     /// Whether it may lack records that it once acknowledged.
@@ -44,21 +44,21 @@ pub struct Follower {
 /// Whether a follower keeps up. An idle log sends nothing, so its leader does not notice a follower that has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerState {
-    /// It does not answer, or its log does not open.
+    /// The follower does not answer, or cannot open its log.
     Silent,
-    /// It answers, but is further behind than the batches in the leader's memory.
+    /// The follower answers, but needs batches that are no longer in the leader's memory.
     CatchingUp,
-    /// It receives new batches as they are written.
+    /// The follower receives new batches as they are written.
     Current,
 }
 
 impl Replica {
-    /// Returns and clears the loss that the latest take-over found.
+    /// Returns and clears the loss of records that the latest take-over found.
     pub fn take_shortfall(&mut self) -> Option<Shortfall> {
         self.shortfall.take()
     }
 
-    /// Overwrites `health`, which saves an allocation for each write.
+    /// Writes the current state into `health`. Reusing the struct saves an allocation on each write to the log.
     pub fn update_health(&self, health: &mut Health) {
         health.phase = self.phase();
         health.generation = self.local.promise.generation;
@@ -101,7 +101,7 @@ impl Replica {
         }
     }
 
-    /// How far it holds the log, and how much of that it knows to be committed.
+    /// The end of the log that this replica has stored, and how much of that it knows to be committed.
     #[must_use]
     pub fn held_and_committed(&self) -> (Offset, Offset) {
         (self.local.held, self.local.known_committed())

@@ -2,10 +2,10 @@
 
 use felix_model::{Generation, Offset};
 
-/// A replica that missed more generations than this is copied anew.
+/// How many generations a history keeps. A replica that missed more than this many must copy the log again.
 const GENERATIONS_KEPT: usize = 64;
 
-/// How far a log reaches. The greater tip is the further log.
+/// The end of a log. Of two logs, the one with the greater `Tip` is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tip {
     /// The generation of its last record.
@@ -26,7 +26,8 @@ impl History {
         Tip { generation, end }
     }
 
-    /// Whether the leader of `generation` has appended its start record. Only that leader begins such a history.
+    /// Whether the leader of `generation` has appended the record that starts that generation. Other replicas only copy
+    /// a generation into their history after its leader has done so.
     pub(super) fn has_started(&self, generation: Generation) -> bool {
         self.0.last().is_some_and(|(last, _)| *last == generation)
     }
@@ -60,8 +61,9 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
-    /// Whether this history begins after the records of `generation` below `end`, because they are too old or the log
-    /// was a single copy since. It is false if a later generation starts below `end` and so has replaced some of them.
+    /// Whether this history is too short to cover the records of `generation` below `end`, because they are too old or
+    /// the log has been unreplicated since. Returns false if a later generation starts below `end`, and so has replaced
+    /// some of those records.
     pub(super) fn begins_after(&self, generation: Generation, end: Offset) -> bool {
         let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
         first.is_some_and(|(known, start)| *known > generation && *start >= end)
@@ -77,8 +79,9 @@ impl History {
     pub(super) fn begin(&mut self, generation: Generation, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
         self.0.push((generation, end));
-        // A generation with more than its start record had that record committed. Keep the newest such generation, so
-        // that no majority relies on a replica that shares no generation with this history.
+        // Never forget the newest generation that is known to be committed. (A generation with records after its start
+        // record had that start record committed.) Otherwise a majority could rely on a replica that shares no
+        // generation with this history.
         let has_data = |pair: &[(Generation, Offset)]| matches!(pair, [(_, start), (_, next)] if next.since(*start) > 1);
         let committed = self.0.windows(2).rposition(has_data).unwrap_or(0);
         let excess = self.0.len().saturating_sub(GENERATIONS_KEPT);

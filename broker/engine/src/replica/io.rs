@@ -21,21 +21,21 @@ pub struct Limits {
 /// The state that a replica keeps on disk beside its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Promise {
-    /// It takes part in no lower generation. Zero before its first promise.
+    /// The replica rejects every generation below this one. Zero until it accepts its first leader.
     pub generation: Generation,
-    /// The only leader that it accepts in that generation.
+    /// The only leader that the replica accepts in that generation.
     pub leader: Option<MemberId>,
-    /// The records that it may have lost since it last caught up with a leader.
+    /// The records that the replica may have lost since it last caught up with a leader.
     pub forgotten: Forgotten,
-    /// It may have acknowledged records that are not flushed. Cleared when the log has been quiet for a while, and by
-    /// the driver after it closes the log.
+    /// Whether the replica may have acknowledged records that are not flushed. Cleared when the log has had no writes
+    /// for a while, and by the driver after it closes the log.
     pub is_dirty: bool,
     /// The generations of its log.
     pub history: History,
 }
 
 impl Promise {
-    /// Notes that unflushed writes may be gone: the machine restarted, or a flush failed.
+    /// Records that unflushed writes may be lost, because the machine restarted or a flush failed.
     pub fn lose_unflushed(&mut self) {
         if self.is_dirty {
             self.forgotten = self.forgotten.max(Forgotten::Suffix);
@@ -46,12 +46,12 @@ impl Promise {
 /// Which acknowledged records a replica may have lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
-    /// None.
+    /// The replica has lost no records.
     #[default]
     Nothing,
-    /// The newest ones. It counts in a fence only when every replica answers.
+    /// The replica may have lost its newest records. A new leader can rely on its log only if every replica answers.
     Suffix,
-    /// Any. It does not count in a fence.
+    /// The replica may have lost any records, so a new leader cannot rely on its log.
     Anything,
 }
 
@@ -71,7 +71,7 @@ pub struct Opened {
     pub extent: Extent,
     /// Its end (exclusive).
     pub end: Offset,
-    /// The highest generation that it may have been written under as a single copy.
+    /// The highest generation in which the log may have been written while it was not replicated.
     pub last_generation: Generation,
     /// Whether [`Input::Held`] means flushed, and not just written.
     pub flushes: bool,
@@ -90,7 +90,7 @@ pub enum Fault {
     Restored,
     /// Flushed records are missing.
     Missing,
-    /// It cannot be used until it is truncated to zero.
+    /// The log cannot be used until it is truncated to zero.
     Damaged,
 }
 
@@ -103,9 +103,9 @@ pub enum Input {
     HandOver(Assignment),
     /// A peer's message.
     Message(MemberId, Message),
-    /// A connection with a peer is new, so messages may have been lost.
+    /// A new connection to this peer was made, so earlier messages may have been lost.
     Connected(MemberId),
-    /// A batch from the broker that continues the log. Ignored unless the replica serves.
+    /// A batch that the broker wants to append. Ignored unless this replica is serving as leader.
     Propose(Bytes),
     /// The log holds everything below this offset.
     Held(Offset),
@@ -128,9 +128,9 @@ pub enum Input {
 /// An action for the driver. Effects are carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Flush the promise before carrying out any later effect.
+    /// Write this state to disk and flush it before carrying out any later effect.
     Save(Promise),
-    /// Change the log. Its result must be the next input.
+    /// Change the log on disk. The result of the operation must be the next input.
     Disk(DiskOp),
     /// Queue a batch that ends at this offset; answered by [`Input::Held`].
     Write(Bytes, Offset),
@@ -142,11 +142,11 @@ pub enum Effect {
     Send(MemberId, Message),
     /// Records below this offset may be removed, in the background.
     Trim(Offset),
-    /// The log may be compacted to these surviving records, in the background.
+    /// The log may be compacted in the background, keeping only the records in this list.
     Compact(Bytes),
     /// A majority that includes this leader holds everything below this offset.
     Committed(Offset),
-    /// A majority has answered this round and all earlier ones.
+    /// A majority has confirmed this replica's leadership, for the request with this number and all earlier ones.
     Confirmed(u64),
     /// Tell the broker.
     Event(Event),
@@ -163,7 +163,7 @@ pub enum DiskOp {
     Truncate(Offset),
     /// Like `Truncate`, but first save the records that are cut. They were acknowledged, and the leader lacks them.
     SetAside(Offset),
-    /// Store a chunk beside the log. With the last one, the copy replaces the log.
+    /// Store a chunk of another replica's log beside this log. After the last chunk, the copy replaces this log.
     Stage(Chunk),
 }
 
@@ -172,7 +172,8 @@ pub enum DiskOp {
 pub enum Read {
     /// The first batches of this range, up to [`Limits::append_bytes`].
     Batches(std::ops::Range<Offset>),
-    /// This chunk of the copy that the ticket names. Chunk zero fixes the copy's content.
+    /// The chunk with this index, of the log copy that the ticket identifies. Reading chunk zero determines the copy's
+    /// content.
     Chunk(u32),
     /// The list of records that compaction has left.
     Survivors,
@@ -181,13 +182,13 @@ pub enum Read {
 /// The result of an [`Effect::Read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
-    /// At least one batch, with no record missing, and where the last one ends.
+    /// One or more contiguous batches, and the offset after the last one.
     Batches(Vec<Bytes>, Offset),
     /// Retention or compaction has removed records at the start of the range.
     Gone,
     /// A chunk.
     Chunk(Chunk),
-    /// The list, in the journal's format.
+    /// The list of records that compaction has left, in the journal's format.
     Survivors(Bytes),
     /// The disk failed.
     Failed,

@@ -1,4 +1,4 @@
-//! Counts majorities for a leader: commits, read confirmations and the change of the replica set.
+//! Decides when a majority agrees with the leader: to commit records, to confirm reads, and to change the replica set.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,23 @@ use super::message::{Body, Downstream};
 use super::send::Sender;
 use super::timer::Backoff;
 
-/// Newcomers start to count once they are less than this far behind, which bounds the pause for writers.
+/// New replicas start to count towards the majority once they are less than this many milliseconds behind. That limits
+/// how long writers must wait for them.
 const NEAR_MS: u64 = 1_000;
 
-/// A leader that has appended its start record.
+/// The state of a leader that has appended the record that starts its generation.
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// The end of the start record. Nothing is committed until a majority holds it.
+    /// The offset after the generation's start record. Nothing is committed until a majority has stored that record.
     start_end: Offset,
     is_serving: bool,
     commit_by: Option<TimeMs>,
     change: Change,
-    /// Until this time, a change of the set also waits for members that do not answer.
+    /// Until this time, a change of the replica set also waits for members that do not answer.
     answers_by: TimeMs,
-    /// The latest round that was sent.
+    /// The number of the latest leadership confirmation that was requested from the followers.
     round: u64,
-    /// Its retries and deadline, until it is confirmed.
+    /// The retry timer and deadline of that request, until a majority answers it.
     open_round: Option<(Backoff, TimeMs)>,
     wants_round: bool,
 }
@@ -35,11 +36,12 @@ pub(super) struct Leading {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     None,
-    /// The joining set does not count yet. It is catching up with the end that the log had at this time.
+    /// The next replica set does not count towards commits yet. It is catching up to this offset, which was the log's
+    /// end at this time.
     CatchingUp(Offset, TimeMs),
-    /// Both sets count.
+    /// A commit needs a majority of both the current and the next replica set.
     Joint,
-    /// Both sets count, and the broker knows that the change can be completed.
+    /// Like `Joint`, and the broker has been told that it can complete the change.
     Reported,
 }
 
@@ -52,7 +54,7 @@ struct Votes<'a> {
 }
 
 impl Replica {
-    /// Whether it is between [`Event::Leading`] and [`Event::Deposed`].
+    /// Whether this replica serves as leader: it has reported [`Event::Leading`], and not yet [`Event::Deposed`].
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.leading().is_some_and(|leading| leading.is_serving)
@@ -130,7 +132,8 @@ impl Leading {
         round.into_iter().chain(self.commit_by).min()
     }
 
-    /// The highest value that this leader and a majority of each set that counts have reached.
+    /// The highest value that both this leader and a majority of the replica set have reached. While both the current
+    /// and the next set count, it takes a majority of each.
     fn agreed<T: Copy + Default + Ord>(&self, votes: Votes<'_>, own: T, of: fn(&Sender) -> T) -> T {
         let Assignment {
             replicas, joining, ..
@@ -191,7 +194,8 @@ impl Leading {
         }
     }
 
-    /// Keeps one round in flight. Reads that arrive meanwhile share the next.
+    /// Asks the followers to confirm this leader, with one request in flight at a time. Reads that arrive meanwhile
+    /// share the next request.
     fn confirm(&mut self, local: &mut Local, votes: Votes<'_>) {
         loop {
             if self.open_round.is_none() && std::mem::take(&mut self.wants_round) {
@@ -217,10 +221,10 @@ impl Leading {
 }
 
 impl Votes<'_> {
-    /// The lowest end among the members that the change of the set waits for.
+    /// The lowest log end among the members that must catch up before the replica set changes.
     ///
-    /// A member that leaves deletes its copy, so the change then waits for the whole next set. Otherwise it waits for the
-    /// newcomers.
+    /// A member that leaves deletes its copy, so in that case the whole next set must catch up. Otherwise only the new
+    /// members must.
     fn slowest_awaited(self, is_overdue: bool) -> Offset {
         let Assignment {
             replicas, joining, ..
@@ -233,10 +237,10 @@ impl Votes<'_> {
         let is_awaited = |id: &MemberId| {
             let is_gone = is_overdue && is_silent(id);
             if replicas.contains(id) {
-                // A dead member does not hold up a change that leaves as many live copies as it found.
+                // Do not wait for an unresponsive member if the change does not reduce the number of live copies.
                 drops_a_copy && !(is_replaced && is_gone)
             } else {
-                // A set that grows by several members does not wait for a silent one.
+                // If the set only grows, and by several members, do not wait for a new member that is unresponsive.
                 drops_a_copy || newcomers == 1 || !is_gone
             }
         };

@@ -1,4 +1,4 @@
-//! Tracks a replica's own log and promise, and collects its effects.
+//! Tracks a replica's own log and its stored state (the [`Promise`]), and collects its effects.
 
 use bytes::Bytes;
 use felix_model::{BatchHeader, Generation, Offset, TimeMs};
@@ -12,19 +12,20 @@ use super::tail::Tail;
 /// The wait before a log whose disk failed is opened again.
 const REOPEN_MS: u64 = 1_000;
 
-/// A log without writes for this long is flushed and marked clean. The next write waits for the dirty mark.
+/// A log without writes for this long is flushed and marked clean. The next write must wait until `is_dirty` is stored
+/// again.
 const QUIET_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disk {
-    /// To be opened at this time.
+    /// The log is closed, and will be opened at this time.
     Closed(TimeMs),
     Busy,
     Open,
     Damaged,
 }
 
-/// The flush that clears the dirty mark.
+/// The state of the flush after which [`Promise::is_dirty`] can be cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flush {
     NotNeeded,
@@ -43,7 +44,7 @@ pub(super) struct Local {
     pub(super) run: u64,
     pub(super) disk: Disk,
     pub(super) extent: Extent,
-    /// Includes queued writes. Invariant: held <= end.
+    /// The end of the log, including queued writes. Invariant: `held <= end`.
     pub(super) end: Offset,
     pub(super) held: Offset,
     pub(super) committed: Offset,
@@ -88,7 +89,7 @@ impl Local {
         }
     }
 
-    /// Whether the promised generation is this member's own.
+    /// Whether this member is the leader of the generation that it has accepted.
     pub(super) fn is_leader(&self) -> bool {
         self.promise.leader == Some(self.me)
     }
@@ -133,7 +134,7 @@ impl Local {
         is_written
     }
 
-    /// Saves the dirty mark, unless the log flushes each write before it is acknowledged.
+    /// Sets and stores [`Promise::is_dirty`], unless the log flushes each write before it is acknowledged.
     pub(super) fn mark_dirty(&mut self) {
         if !self.flushes {
             self.flush = Flush::Due(self.now.plus(QUIET_MS));
@@ -171,7 +172,8 @@ impl Local {
         }
     }
 
-    /// Cuts the log to match `leader`'s history. Records that clients may have been promised are set aside.
+    /// Truncates the log to match `leader`'s history. Removed records that may have been acknowledged to clients are
+    /// saved first.
     pub(super) fn truncate(&mut self, keep: Offset, leader: &History) {
         let last = self.answer().tip.generation;
         let committed = self.known_committed();
@@ -215,7 +217,7 @@ impl Local {
         self.now.plus(self.limits.commit_deadline_ms)
     }
 
-    /// Gives a take-over more time.
+    /// Postpones the time at which a take-over counts as stalled.
     pub(super) fn note_progress(&mut self) {
         self.stalls_at = self.stalls_at.map(|_| self.deadline());
     }
@@ -260,7 +262,8 @@ impl Local {
             }
             Fault::Missing | Fault::Damaged => self.promise.forgotten = Forgotten::Anything,
         }
-        // A queued save would otherwise erase the mark that the driver has stored for a restore.
+        // Update `forgotten` in the queued saves too. They would otherwise overwrite the value that the driver stored
+        // when it found that the disk was restored.
         for effect in &mut self.effects {
             if let Effect::Save(promise) = effect {
                 promise.forgotten = self.promise.forgotten;

@@ -1,4 +1,4 @@
-//! The state of one replica, its promises, and the dispatch of its inputs.
+//! Holds the state of one replica, decides which leader it accepts, and dispatches its inputs.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,9 @@ pub struct Replica {
     is_assignment_new: bool,
     /// The deadline for the previous leader to finish its writes, while this member waits to take over.
     hands_over_by: Option<TimeMs>,
-    /// The highest generation that a leader has announced for its successor.
+    /// The highest generation for which a previous leader has announced that it has handed over the log.
     released: Generation,
-    /// A generation that this member may have led under, although its promise does not say so.
+    /// A generation in which this member may have been leader, although its stored state does not say so.
     possibly_used: Generation,
     pub(super) role: Role,
     pub(super) senders: BTreeMap<MemberId, Sender>,
@@ -38,15 +38,15 @@ pub struct Replica {
 #[derive(Debug)]
 pub(super) enum Role {
     Follower,
-    /// Collects promises.
+    /// Waits for the other replicas to accept it as the new leader.
     Fencing,
-    /// Receives the furthest log, which has this tip.
+    /// Fetches the most up-to-date log, which ends at this `Tip`.
     Fetching(Tip),
     Leading(Box<Leading>),
 }
 
 impl Replica {
-    /// A replica whose log is still closed. `run` is a random number.
+    /// Creates a replica whose log is still closed. `run` is a random number that identifies this run of the replica.
     #[must_use]
     pub fn new(
         me: MemberId,
@@ -55,7 +55,7 @@ impl Replica {
         limits: Limits,
         run: u64,
     ) -> Self {
-        // A disk restored from a backup has lost promises as well as records.
+        // A disk restored from a backup has lost not only records, but also which generations it had accepted.
         let possibly_used = match promise.forgotten {
             Forgotten::Nothing => Generation::ZERO,
             Forgotten::Suffix | Forgotten::Anything => assignment.generation,
@@ -119,7 +119,7 @@ impl Replica {
     }
 
     /// Returns the effects to carry out. Call it at the start, after each batch of inputs, and at
-    /// [`Replica::next_timeout`]. `wall_clock` only dates the start record.
+    /// [`Replica::next_timeout`]. `wall_clock` is used only for the timestamp of a generation's start record.
     pub fn poll(&mut self, now: TimeMs, wall_clock: TimeMs) -> Vec<Effect> {
         self.local.now = now;
         if self.hands_over_by.take_if(|by| *by <= now).is_some() {
@@ -209,7 +209,8 @@ impl Replica {
             && new.replicas == old.joining
             && new.joining.is_empty();
         let is_used_up = matches!(self.role, Role::Follower) && !self.is_assignment_new;
-        // A control plane that was restored from a backup can take back a handover that this member still waits for.
+        // A control plane that was restored from a backup can withdraw a handover that this member is still waiting
+        // for.
         let replaces_unused = self.is_assignment_new
             && new != *old
             && new.generation >= self.local.promise.generation;
@@ -226,7 +227,8 @@ impl Replica {
         }
     }
 
-    /// Before the first promise, only the open log tells which generations it has used as a single copy.
+    /// Whether the replica may accept a generation. Before its first one, it must open its log to learn which
+    /// generations it used while unreplicated.
     fn can_promise(&self) -> bool {
         self.local.promise.generation > Generation::ZERO || self.local.disk == Disk::Open
     }
@@ -239,8 +241,9 @@ impl Replica {
             generation, leader, ..
         } = self.assignment;
         let is_unused = generation > self.local.promise.generation;
-        // A promise would fail the writes that the previous leader has in flight. A follower therefore waits for the
-        // fence, and the next leader waits for the previous one to release the log.
+        // Accepting the new generation now would fail the writes that the previous leader has in flight. A follower
+        // therefore waits for the new leader's `Fence` message, and the new leader waits for the previous one to
+        // release the log.
         let is_early =
             self.hands_over_by.is_some() && self.released <= self.local.promise.generation;
         if is_unused && self.is_following() && (leader != self.local.me || is_early) {
@@ -249,7 +252,8 @@ impl Replica {
         (self.is_assignment_new, self.hands_over_by) = (false, None);
         if is_unused {
             if self.local.is_leader() && leader != self.local.me {
-                // Sent before the promise is flushed, so that the two leaders flush at the same time.
+                // Release the log to the new leader before flushing the new generation to disk, so that both brokers
+                // flush at the same time.
                 let body = Body::Up(Upstream::Hello(self.local.run));
                 let release = Effect::Send(leader, Message { generation, body });
                 self.local.effects.push(release);
@@ -274,7 +278,7 @@ impl Replica {
         self.await_leader();
     }
 
-    /// Ends leading and all transfers, and waits for the promised leader.
+    /// Stops leading, ends all transfers, and waits for the leader that this replica has accepted.
     fn follow(&mut self) {
         if self.is_serving() {
             let generation = self.local.promise.generation;
@@ -332,7 +336,8 @@ impl Replica {
             let was_leader = !matches!(self.role, Role::Follower);
             self.promise(generation, from);
             if was_leader {
-                // A control plane that was restored from a backup may still name this member. Others ignore the request.
+                // Ask for a new generation, because a control plane that was restored from a backup may still name this
+                // member as leader. Any other control plane ignores the request.
                 self.ask_for_generation(generation, Cause::Used);
             }
         }
@@ -340,8 +345,8 @@ impl Replica {
         match &mut self.receiver {
             Some(receiver) if generation == promised && receiver.from == from => {
                 match (&body, &self.role) {
-                    // A restored control plane gave this generation out twice, and each of the two replicas takes the
-                    // other for the leader. The offered log may lack committed records.
+                    // A control plane that was restored from a backup gave this generation out twice, and each of the
+                    // two replicas believes that the other is the leader. The offered log may lack committed records.
                     (Downstream::Offer(offer), Role::Follower)
                         if !offer.history.has_started(generation) =>
                     {
@@ -349,7 +354,7 @@ impl Replica {
                     }
                     // The leader has all it needs from this replica.
                     (Downstream::Offer(_), Role::Follower) => self.senders.clear(),
-                    // The source has lost records since it answered the fence.
+                    // The replica whose log is being fetched has lost records since it answered the `Fence` message.
                     (Downstream::Offer(offer), Role::Fetching(tip))
                         if offer.history.tip(offer.end) != *tip =>
                     {
@@ -377,7 +382,7 @@ impl Replica {
         }
         let is_follower = matches!(self.role, Role::Follower);
         let awaits = |receiver: &Receiver| receiver.from == from && !receiver.is_synced();
-        // A leader fetches only before it starts.
+        // A leader may fetch another replica's log only before it has started its generation.
         let may_fetch = !self.local.promise.history.has_started(generation)
             && self.receiver.as_ref().is_some_and(awaits);
         match (body, self.senders.get_mut(&from)) {

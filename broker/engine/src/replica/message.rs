@@ -15,7 +15,8 @@ pub struct Message {
     pub body: Body,
 }
 
-/// Records flow downstream: from the leader to its followers, or from the furthest replica to a leader that takes over.
+/// A message's content. Records flow downstream: from the leader to its followers, or from the most up-to-date replica
+/// to a leader that is taking over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// From the sender of records.
@@ -27,9 +28,10 @@ pub enum Body {
 /// A message from the sender of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Downstream {
-    /// Asks for a promise and the receiver's state. Also restarts a stalled transfer.
+    /// Asks the receiver to reject older generations from now on, and to report its state. Also restarts a stalled
+    /// transfer.
     Fence,
-    /// Asks the receiver to cut its fork and say where to resume.
+    /// Asks the receiver to truncate its log where it diverges from the sender's, and to say where to resume.
     Offer(Offer),
     /// The committed mark, and batches exactly as they are stored.
     Append(Offset, Vec<Bytes>),
@@ -37,9 +39,9 @@ pub enum Downstream {
     Chunk(Chunk),
     /// The sender's log now starts here.
     Trim(Offset),
-    /// Once the receiver holds this offset, it may compact its log to these surviving records.
+    /// Once the receiver has stored the log up to this offset, it may compact the log, keeping only the listed records.
     Compact(Offset, Bytes),
-    /// Asks whether the generation is still current, in this round.
+    /// Asks whether the generation is still current. The answer repeats this request number.
     Confirm(u64),
 }
 
@@ -48,9 +50,9 @@ pub enum Downstream {
 pub enum Upstream {
     /// Asks to be sent the log, with the receiver's [`Answer::run`].
     Hello(u64),
-    /// Answers a fence.
+    /// Answers [`Downstream::Fence`].
     Promised(Answer),
-    /// The receiver has promised this generation to another leader.
+    /// The receiver has already accepted another leader, in this generation.
     Refused(Generation),
     /// Answers an offer, or the last chunk of a copy.
     Resume {
@@ -68,14 +70,15 @@ pub enum Upstream {
         /// See [`Chunk::index`].
         index: u32,
     },
-    /// Answers this round.
+    /// Answers the [`Downstream::Confirm`] with this number.
     Confirmed(u64),
 }
 
-/// A replica's state after its promise.
+/// The state that a replica reports once it has accepted a new leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Changes whenever the replica may have lost records, so that it can recognise offers from before that.
+    /// A number that changes whenever the replica may have lost records. The replica uses it to recognise offers that
+    /// were made before the loss.
     pub run: u64,
     /// How far its log reaches.
     pub tip: Tip,
@@ -97,7 +100,7 @@ pub struct Offer {
 /// Part of a copy of the log's compacted prefix. The prefix is empty where retention removed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Tells this copy from others.
+    /// Identifies the copy that this chunk belongs to.
     pub copy: u64,
     /// Counts from zero.
     pub index: u32,

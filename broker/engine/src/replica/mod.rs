@@ -1,10 +1,11 @@
 //! Replicates one log: a state machine without IO for one member of a replica set.
 //!
-//! The control plane names a leader and a generation. The leader fences a majority, fetches the furthest log, appends a
-//! start record and serves once that is committed. `docs/internals/replication.md` gives the rules and their reasons.
+//! The control plane names a leader and a generation. The leader makes a majority reject older leaders (fencing),
+//! fetches the most up-to-date log, and appends a record that starts its generation. It serves once that record is
+//! committed. `docs/internals/replication.md` gives the rules and their reasons.
 //!
-//! Pass inputs to [`Replica::handle`], then carry out what [`Replica::poll`] returns. `takeover.rs` and `lead.rs` are the
-//! leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.
+//! Pass inputs to [`Replica::handle`], then carry out what [`Replica::poll`] returns. `takeover.rs` and `lead.rs` are
+//! the leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.
 
 mod assignment;
 mod health;

@@ -1,11 +1,11 @@
-//! Recognises a data directory that went back in time.
+//! Detects a data directory that was replaced by an older copy of itself.
 //!
 //! A broker counts the changes to its disk, and tells its peers and the control plane each value once it is flushed. If
 //! one of them remembers a value that the disk never had, the disk is an older copy.
 
 use felix_model::TimeMs;
 
-/// The counter remembers its jumps for this many starts.
+/// The counter jumps at each start of the broker, and remembers this many jumps.
 const JUMPS_KEPT: usize = 8;
 
 /// A counter that rises while a broker's disk changes.
@@ -18,8 +18,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Jumps to the current time in microseconds, at each start of the broker. An older copy of the disk therefore
-    /// skips the values that it has lost. A clock that went back only weakens the check.
+    /// Moves the counter to the current time in microseconds. Call it at each start of the broker. An older copy of the
+    /// disk then jumps over the values that it has lost, which reveals the loss. A clock that went back only weakens
+    /// the check.
     pub fn start(&mut self, wall_clock: TimeMs) {
         let before = self.value;
         self.value = wall_clock.0.saturating_mul(1_000).max(before);
@@ -33,13 +34,13 @@ impl Progress {
         self.value = self.value.saturating_add(u64::from(self.value > 0));
     }
 
-    /// Whether the disk has lost the state that it had at `remembered`.
+    /// Whether the disk has lost the state that it had when the counter was at `remembered`.
     #[must_use]
     pub fn has_lost(&self, remembered: u64) -> bool {
         remembered > self.value || self.jumps.iter().any(|jump| skips(*jump, remembered))
     }
 
-    /// Notes that the loss was dealt with, so that other brokers which remember it raise no second alarm.
+    /// Marks the loss as handled, so that it is not reported again when another broker remembers the same value.
     pub fn accept_loss(&mut self, remembered: u64) {
         self.value = self.value.max(remembered);
         self.jumps.retain(|jump| !skips(*jump, remembered));

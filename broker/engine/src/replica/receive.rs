@@ -1,4 +1,5 @@
-//! Receives the log from one other member: cuts the local fork, then appends and acknowledges.
+//! Receives the log from one other member. It truncates the local log where the two diverge, then appends and
+//! acknowledges.
 
 use bytes::Bytes;
 use felix_model::{Offset, TimeMs};
@@ -79,7 +80,8 @@ impl Receiver {
             }
             Downstream::Chunk(chunk) => self.chunk = Some(chunk),
             Downstream::Trim(start) => {
-                // A replica that is behind frees what it has at once. With a full disk it could not catch up otherwise.
+                // A replica that lags behind the leader's start trims all of its records at once. Otherwise a full disk
+                // could keep it from catching up.
                 if local.disk == Disk::Open && local.held < start {
                     local.effects.push(Effect::Trim(local.held));
                 }
@@ -119,7 +121,7 @@ impl Receiver {
                 .min(offer.end)
                 .min(local.end);
             if keep < local.end || local.disk == Disk::Damaged {
-                // The fork must be gone before the history stops describing it.
+                // Truncate the divergent records before adopting the sender's history, which does not describe them.
                 local.truncate(keep, &offer.history);
                 self.offer = Some(offer);
                 return;
@@ -128,7 +130,8 @@ impl Receiver {
             if local.promise.history != offer.history {
                 local.promise.history = offer.history;
                 local.save();
-                // A start record follows, so the two changes share one flush.
+                // Mark the log dirty now, because a write will follow. The new history and the dirty flag then share
+                // one flush.
                 local.mark_dirty();
             }
         }
@@ -138,7 +141,7 @@ impl Receiver {
 
     fn stage(&mut self, local: &mut Local, chunk: Chunk) {
         if chunk.end <= local.end {
-            // Installing it would drop acknowledged records.
+            // Refuse a copy that does not reach beyond the local log. Installing it would drop acknowledged records.
             self.staging = None;
         } else if chunk.index == 0 || self.staging == Some((chunk.copy, chunk.index)) {
             self.staging = (!chunk.is_last()).then(|| (chunk.copy, chunk.index + 1));
@@ -153,7 +156,8 @@ impl Receiver {
             return;
         }
         let held = local.held;
-        // The leader offered that end after the loss, so it covers every record that this replica had acknowledged.
+        // The replica has recovered from its loss once it reaches `offered_end`. The leader offered that end after the
+        // loss, so it covers every record that this replica had acknowledged.
         if held >= offered_end
             && local.promise.forgotten != Forgotten::Nothing
             && !local.is_leader()

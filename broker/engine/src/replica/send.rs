@@ -21,11 +21,11 @@ const CHUNK_ANSWER_MS: u64 = 30_000;
 pub(super) struct Sender {
     to: MemberId,
     state: State,
-    /// Its latest answer to a fence.
+    /// The member's latest answer to [`Downstream::Fence`].
     pub(super) answer: Option<Answer>,
-    /// It has said, in this generation, that it holds this log up to here.
+    /// The offset up to which the member has acknowledged the log in this generation.
     pub(super) matched: Offset,
-    /// The latest round that it confirmed.
+    /// The number of the latest leadership confirmation that the member answered.
     pub(super) confirmed: u64,
     next: Offset,
     /// End and size of each unacknowledged append.
@@ -88,7 +88,7 @@ impl Sender {
         matches!(self.state, State::Copying { .. })
     }
 
-    /// Whether it gets new batches straight from memory.
+    /// Whether the member gets new batches straight from memory.
     pub(super) fn is_in_sync(&self, local: &Local) -> bool {
         self.state == State::Streaming && (self.next == local.end || local.tail.covers(self.next))
     }
@@ -164,7 +164,8 @@ impl Sender {
             State::Reading { ticket: awaited } | State::Copying { ticket: awaited, .. } if awaited == ticket
         );
         match loaded {
-            // The records that replace the compacted ones all lie below the present end.
+            // The follower may compact once it reaches the current end, because every record that replaces a compacted
+            // one lies below that end.
             Loaded::Survivors(list) if is_listing => {
                 self.send(local, Downstream::Compact(local.end, list))
             }
@@ -194,7 +195,7 @@ impl Sender {
             .push(Effect::Read(self.to, ticket, Read::Chunk(index)));
     }
 
-    /// Describes the log to a member that has answered the fence.
+    /// Describes the log to a member that has answered [`Downstream::Fence`].
     pub(super) fn offer(&mut self, local: &mut Local) {
         if let (State::Answered, Some(Answer { run, .. })) = (self.state, self.answer) {
             self.state = State::Offered;
@@ -231,7 +232,7 @@ impl Sender {
         }
     }
 
-    /// Lets a follower repeat its leader's retention and compaction.
+    /// Tells a follower to apply the same retention and compaction as its leader.
     fn share_extent(&mut self, local: &mut Local) {
         if !local.is_leader() {
             return;

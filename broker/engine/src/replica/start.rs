@@ -8,12 +8,12 @@ use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records, TimeM
 
 use super::assignment::MemberId;
 
-/// Version 0 and type 2.
+/// The key of the control record: version 0 and type 2 (`LEADER_CHANGE`).
 const KEY: [u8; 4] = [0, 0, 0, 2];
 const HEADER: &[u8] = b"continues";
 
-/// How many offsets a log skips after its first accepted loss. The end of the lost log is unknown, so this is far more
-/// than a replica ever lags.
+/// How many offsets a log skips the first time that an operator accepts a loss of records. The end of the lost log is
+/// unknown, so this is far more than a replica ever lags.
 pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 
 /// A loss of records that a take-over found and that no operator had accepted.
@@ -25,16 +25,17 @@ pub enum Shortfall {
     Possible,
 }
 
-/// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it.
+/// The record that starts a generation. It is stored as Kafka's `LEADER_CHANGE` control batch, so that Kafka clients
+/// skip it and Kafka tools can print it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartRecord {
-    /// The generation of the record before it, then the later ones whose logs are known to begin with the same records.
-    /// Zero stands for a single copy. Empty in a record of an earlier release.
+    /// The generation of the previous record, followed by the later generations whose logs are known to begin with the
+    /// same records. Zero stands for an unreplicated log. Empty if an earlier release wrote the record.
     pub generations: Vec<Generation>,
 }
 
 impl StartRecord {
-    /// `None` for any other batch.
+    /// Parses a start record. Returns `None` for any other batch.
     #[must_use]
     pub fn parse(batch: &Bytes) -> Option<Self> {
         let records = Records::new(batch).ok();
@@ -64,10 +65,10 @@ impl StartRecord {
         }
     }
 
-    /// A batch that takes `offsets` offsets, like one that compaction has thinned.
+    /// Encodes the record as a batch that takes up `offsets` offsets, as if compaction had removed its other records.
     ///
     /// # Errors
-    /// When the list is too long for a batch.
+    /// The list of generations is too long for a batch.
     pub fn encode(
         &self,
         leader: MemberId,

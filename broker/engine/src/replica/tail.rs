@@ -25,7 +25,8 @@ impl Tail {
             .is_some_and(|(offsets, _)| offsets.start <= offset)
     }
 
-    /// The batch that begins at `from`, those after it that fit, and where they end.
+    /// Returns the batch that begins at `from` and as many later ones as fit `bytes_max`, with the offset after the
+    /// last.
     pub(super) fn read(&self, from: Offset, bytes_max: usize) -> Option<(Vec<Bytes>, Offset)> {
         let first = self
             .batches

@@ -1,4 +1,5 @@
-//! Takes over a log: fences a majority, fetches the furthest log and appends the start record.
+//! Takes over a log as its new leader: makes a majority reject older leaders, fetches the most up-to-date log, and
+//! appends the record that starts the new generation.
 
 use felix_model::{Offset, TimeMs};
 
@@ -13,7 +14,8 @@ use super::receive::Receiver;
 use super::send::Sender;
 use super::start::{OFFSETS_SKIPPED, Shortfall, StartRecord};
 
-/// The skip doubles with each loss, up to this many losses. Every two billion offsets cost the log a segment.
+/// The number of skipped offsets doubles with each accepted loss, up to this many losses. The cap exists because every
+/// two billion skipped offsets need another segment file.
 const LOSSES_DOUBLED: u32 = 10;
 
 /// How long one of two replicas waits for the other before it goes on alone.
@@ -35,8 +37,8 @@ impl Replica {
         });
     }
 
-    /// Whether a set of two shrinks to this member. Every commit of that set included it, so unless it has lost records,
-    /// it needs no answer from the other.
+    /// Whether the replica set is shrinking from two members to just this one, and this one has lost no records. It
+    /// then needs no answer from the other, because every commit of a set of two includes both members.
     fn may_go_on_alone(&self) -> bool {
         self.assignment.replicas.len() == 2
             && self.assignment.joining == [self.local.me]
@@ -81,9 +83,11 @@ impl Replica {
         self.senders.get(&member)?.answer
     }
 
-    /// Whether older leaders are stopped and the answers include every committed record.
+    /// Whether enough replicas have answered that older leaders can no longer commit, and that every committed record
+    /// is in one of their logs.
     ///
-    /// The joining set has no say here: until it is seated, every commit includes a majority of the replica set.
+    /// The next replica set does not count here: until it becomes the current set, every commit includes a majority of
+    /// the current one.
     fn is_fenced(&self) -> bool {
         let replicas = &self.assignment.replicas;
         let answered = self.answers(Forgotten::Anything);
@@ -96,21 +100,21 @@ impl Replica {
         answered > replicas.len() / 2 && self.answers(tolerated) >= replicas.len().div_ceil(2)
     }
 
-    /// How many replicas have answered the fence, and have forgotten no more than `at_most`.
+    /// How many replicas have accepted this leader and may have lost no more than `at_most`.
     fn answers(&self, at_most: Forgotten) -> usize {
         let replicas = self.assignment.replicas.iter();
         let answers = replicas.filter_map(|id| self.answer_of(*id));
         answers.filter(|answer| answer.forgotten <= at_most).count()
     }
 
-    /// Whether a majority has answered the fence, but too many of them may have lost records.
+    /// Whether a majority has accepted this leader, but too many of them may have lost records.
     pub(super) fn lacks_trusted_copies(&self) -> bool {
         matches!(self.role, Role::Fencing)
             && self.answers(Forgotten::Anything) > self.assignment.replicas.len() / 2
             && !self.is_fenced()
     }
 
-    /// The furthest log that answered; the local one in a tie.
+    /// The most up-to-date log among the replicas that answered. The local log wins a tie.
     fn furthest(&self) -> Option<(Tip, MemberId)> {
         let me = self.local.me;
         let candidates = self
@@ -136,11 +140,13 @@ impl Replica {
         self.local.disk == Disk::Open && self.local.answer().tip >= tip
     }
 
-    /// How many times the log must still skip [`OFFSETS_SKIPPED`]. A crash may have left the skip half written.
+    /// How many more times the log must skip [`OFFSETS_SKIPPED`] offsets after an accepted loss. A crash may have
+    /// interrupted the skipping.
     fn skips_owed(&self) -> Option<u64> {
         let (loss, end) = (self.assignment.loss?, self.local.end);
         let began = self.local.promise.history.start_of(loss.generation, end)?;
-        // More than all earlier losses together, because the survivor may have missed them all.
+        // Skip more offsets than for all earlier losses together, because the surviving replica may have missed all of
+        // those skips.
         let skips = 1_u64 << (loss.count.clamp(1, LOSSES_DOUBLED) - 1);
         let done = end.since(began) / u64::from(OFFSETS_SKIPPED);
         (done < skips).then(|| skips - done)

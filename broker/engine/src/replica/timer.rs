@@ -7,7 +7,7 @@ const FIRST_RETRY_MS: u64 = 500;
 /// The longest wait, which keeps thousands of logs cheap while a peer is down.
 const RETRY_MS_MAX: u64 = 8_000;
 
-/// Fires at once, then after waits that double.
+/// A retry timer that fires at once, and then after waits that double each time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Backoff {
     pub(super) due: TimeMs,

@@ -114,7 +114,7 @@ impl Shard {
         });
     }
 
-    /// Waiting appends may take no more memory than the ring itself.
+    /// The most bytes of appends that may wait for slow readers: as many as the stream's ring buffer holds.
     fn held_bytes_max(&self) -> u64 {
         let limit = self.options.limits.in_flight_bytes_max;
         match self.options.storage {
@@ -123,7 +123,7 @@ impl Shard {
         }
     }
 
-    /// Gives an append its offsets, or refuses it, by the state of the shard right now.
+    /// Gives an append its offsets, or refuses it, based on the shard's current state.
     fn decide(&mut self, place: AnswerSlot, append: Append, effects: &mut Vec<Effect>) {
         match self.judge(&append) {
             Verdict::Append => self.admit(place, append.batch, append.producer, effects),
@@ -143,7 +143,8 @@ impl Shard {
                 .kafka()
                 .map(|produced| self.producers.judge_kafka(produced)),
         };
-        // Check this before the sequence, or the batches after a refused one would be refused for a gap instead.
+        // Refuse for a full shard before reporting a sequence gap. Otherwise the batches after a refused one would be
+        // refused for the gap, which hides the real cause.
         let is_repeated = matches!(sent_before, Some(Verdict::Duplicate { .. }));
         if self.is_full && !is_repeated && append.batch.data_bytes().is_some() {
             return Verdict::Refuse(AppendRefused::StorageFull);

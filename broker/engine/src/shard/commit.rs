@@ -10,8 +10,8 @@ use crate::effect::{Appended, Effect};
 use crate::input::{AckWhen, Ticket};
 use crate::refused::{AppendRefused, WriteFailure};
 
-/// The number of pending answers at which [`Shard::room`] reaches 0. Refusals queue too, and the limit on bytes in
-/// flight does not bound them.
+/// The number of pending answers at which [`Shard::room`] reaches 0. This limit is needed because refusals are queued
+/// too, and the limit on bytes in flight does not cover them.
 pub(super) const ANSWERS_MAX: usize = 65_536;
 
 /// Pending answers, in the order of the appends.
@@ -38,7 +38,7 @@ pub(super) struct Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It waits for slow readers.
+    /// The append waits for slow readers.
     Undecided,
     Append {
         base: Offset,

@@ -86,7 +86,7 @@ impl Kept {
     }
 }
 
-/// Whether the batch is in the backlog of a reader that was cut off.
+/// Whether the batch is in the backlog of a slow reader that was cut off from new records.
 fn is_owed(readers: &Readers, batch: &Batch) -> bool {
     readers
         .iter()
@@ -147,8 +147,8 @@ impl Shard {
         )
     }
 
-    /// Cuts off the readers that still need `batch`, which a newer batch has pushed out of the window. They lose that
-    /// newer batch.
+    /// Stops the backlog from growing for each reader that still needs `batch`, which a newer batch has pushed out of
+    /// the window. Those readers lose the newer batch.
     fn cut_off(&mut self, batch: &Batch) {
         let Some(newest) = self.window.newest_base() else {
             return;
@@ -160,7 +160,7 @@ impl Shard {
         }
     }
 
-    /// Drops `batch` from slow readers' backlogs, because those have filled the ring.
+    /// Drops `batch` from slow readers' backlogs, because the backlogs have filled the ring buffer.
     fn drop_from_backlogs(&mut self, batch: &Batch) {
         let end = self.committed;
         let mut lost = 0;
@@ -189,7 +189,8 @@ impl Shard {
         }
     }
 
-    /// Under `drop_new`: moves a reader that was cut off to the tail, once it has read its backlog.
+    /// Under `drop_new`: once a slow reader has read its backlog, moves it to the end of the stream so that it gets new
+    /// records again.
     pub(super) fn rejoin(&mut self, slot: u32) {
         let end = self.committed;
         let Some(reader) = self.reader_mut(slot) else {
@@ -247,7 +248,8 @@ impl Shard {
 }
 
 impl Reader {
-    /// Skips to `position`, and counts the skipped records as lost. Reaching the cut clears it.
+    /// Skips to `position`, and counts the skipped records as lost. A reader that reaches the end of its backlog is no
+    /// longer cut off from new records.
     fn lose_until(&mut self, position: Offset) -> u64 {
         let lost = position.0.saturating_sub(self.position.0);
         self.position = position;

@@ -40,14 +40,14 @@ pub(super) struct Reader {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It has not asked for more.
+    /// The reader has not asked for more.
     Idle,
-    /// It waits for the next commit.
+    /// The reader waits for the next commit.
     Parked {
         /// Its index in `Readers::parked`.
         place: usize,
     },
-    /// It waits for a page of the journal.
+    /// The reader waits for a page of the journal.
     Reading,
 }
 
@@ -62,7 +62,7 @@ pub struct ReaderView {
     pub lag: u64,
     /// Records that it has lost by being too slow, since it subscribed.
     pub lost: u64,
-    /// It has everything and waits for the next commit.
+    /// Whether the reader has caught up and waits for the next commit.
     pub waiting: bool,
 }
 
@@ -131,8 +131,8 @@ impl Readers {
     }
 }
 
-/// Caches the last run that was built. Waiting readers are all at the same offset, so a commit builds one run for all
-/// of them, and each costs only one effect.
+/// Caches the last list of batches that was built for a reader. Waiting readers are all at the same offset, so after a
+/// commit they all share one list.
 #[derive(Default)]
 struct Memo(Option<(Want, NextRun)>);
 
@@ -242,8 +242,8 @@ impl Shard {
                 self.serve(slot, &mut memo, effects);
             }
         }
-        // Readers that found only control batches have parked again, in a new list. Nearly always there are none, and
-        // the old list's allocation is reused.
+        // Reuse the old list's allocation, unless a reader is already waiting again. That is rare: it happens only if
+        // the commit held nothing but control batches.
         if self.readers.parked.is_empty() {
             self.readers.parked = parked;
         }

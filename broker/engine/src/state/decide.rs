@@ -91,8 +91,8 @@ impl StateView {
                 }
             }
         }
-        // A condition may hold only because of a commit in flight. That is safe: this commit is appended after that one
-        // and fails with it.
+        // A precondition may hold only because of an earlier commit that is still being written. That is safe: this
+        // commit is appended after that one, so it fails if that one does.
         for (index, condition) in op.preconditions.iter().enumerate() {
             let key = index_key(&op.commit.entity, &condition.key);
             let (current, seen) = match self.overlay.get(&key) {

@@ -177,7 +177,8 @@ impl StateSnapshot {
                 Some(piece)
             }
             Step::AsOf => {
-                // Entity state has no counters, so that section holds a single row with the newest commit's offset.
+                // Entity state has no counters, so the snapshot's section for counters is used to store the newest
+                // commit's offset.
                 let key = Key::from(b"as_of".as_slice());
                 let newest = view.as_of.map(|offset| Sum {
                     sum: 0,

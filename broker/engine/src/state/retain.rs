@@ -9,7 +9,8 @@ use super::{StateView, index_key};
 use crate::groups::{RETAINED_KEYS_MAX, Retained};
 use crate::keyed::Key;
 
-/// One pass over removed commits. It must see them in order, from the oldest in the log.
+/// One pass that picks the commits to keep among those that retention has hidden. It must see them in order, from the
+/// oldest in the log.
 #[derive(Debug, Default)]
 pub struct Sieve {
     /// Keys with an outdated value in a commit that stays. Dropping the key's deletion would revive that value on
@@ -46,7 +47,8 @@ impl Sieve {
         true
     }
 
-    /// The dropped deletions all lie below this offset. An older snapshot cannot be brought up to date.
+    /// An offset above all the deletions that this pass dropped. A snapshot from before it cannot be brought up to date
+    /// by replaying the log.
     #[must_use]
     pub fn deletions_below(&self) -> Offset {
         self.deletions_below
@@ -54,8 +56,8 @@ impl Sieve {
 }
 
 impl StateView {
-    /// Copies into `change` the idempotency keys of the commits from `from` up to its start, so that the keys outlive
-    /// their records.
+    /// Copies into `change` the idempotency keys of the commits from `from` up to `change.start`, so that the keys are
+    /// remembered after their records are removed.
     pub fn carry_keys(&self, from: Offset, change: &mut Retained) {
         let removed = self.once.walk(from);
         let removed: Vec<_> = removed

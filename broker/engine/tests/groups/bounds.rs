@@ -119,16 +119,16 @@ fn a_group_that_finishes_nothing_leaves_half_of_the_claims_to_the_others() {
     assert_eq!(
         hoard(&mut world, "a", 12_000),
         limits::GROUP_CLAIMS_MAX,
-        "a group stops at its own limit"
+        "a group must stop at its own limit"
     );
     assert_eq!(hoard(&mut world, "b", 12_000), limits::GROUP_CLAIMS_MAX);
     // The shard is full. A third group waits, and so does one that is at its own limit.
     let third = world.ask(patient("c", 10, 30_000));
     let own = world.ask(patient("a", 10, 30_000));
     assert_eq!(answered(&mut world, third), None);
-    // The room that a group frees goes to the other waiting group first.
+    // The capacity that one group frees goes to the other waiting group first.
     world.asked(settle("a", Verb::Ack, &[(0, 0), (1, 0)]));
-    let got = answered(&mut world, third).expect("there is room");
+    let got = answered(&mut world, third).expect("the poll must be answered once capacity is free");
     assert_eq!(got, vec![(Offset(0), 1), (Offset(1), 1)]);
     assert_eq!(answered(&mut world, own), None);
     world.asked(settle("b", Verb::Ack, &[(0, 0)]));
@@ -143,7 +143,7 @@ fn a_poll_that_times_out_during_a_read_is_answered() {
         world.asked(patient("g", 1, 0));
         world.asked(settle("g", Verb::Nack { delay_ms: 0 }, &[(0, 0)]));
         let ticket = world.ask(patient("g", 1, 500));
-        // Its record is being read.
+        // The poll's record is being read.
         assert_eq!(world.inbox.len(), 1);
         world.now = 500;
         world.turn(felix_engine::groups::Input::Timeout);
@@ -152,7 +152,7 @@ fn a_poll_that_times_out_during_a_read_is_answered() {
             let (group, if_new) = (name("g"), false);
             world.ask(GroupRequest::Seek { group, to, if_new });
         } else {
-            // Another client finishes it meanwhile.
+            // Another client acknowledges the record during the read.
             world.ask(settle("g", Verb::Ack, &[(0, 0)]));
         }
         assert_eq!(answered(&mut world, ticket), Some(vec![]), "seek: {seek}");

@@ -239,7 +239,10 @@ impl Run {
         for (ticket, answer) in std::mem::take(&mut self.world.answers) {
             match answer {
                 Answer::Records(deliveries) => {
-                    let group = self.polls.remove(&ticket).expect("a poll was open");
+                    let group = self
+                        .polls
+                        .remove(&ticket)
+                        .expect("an answer with records must belong to a pending poll");
                     for delivery in deliveries {
                         self.received(group, delivery.record.offset, delivery.attempts);
                     }
@@ -301,7 +304,7 @@ impl Run {
                 self.world.at(self.world.now + 5_000);
             }
             let Some(Answer::Records(records)) = self.world.taken(ticket) else {
-                panic!("a poll that does not wait is answered");
+                panic!("a non-blocking poll must be answered");
             };
             if records.is_empty() {
                 let idle = self.is_idle(group);

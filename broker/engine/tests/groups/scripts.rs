@@ -1,4 +1,4 @@
-//! Runs the scripts in `testdata/groups/`: commands, and below `----` what was answered.
+//! Runs the scripts in `testdata/groups/`. Each lists commands, then `----`, then the expected answers.
 //!
 //! ```text
 //! publish [hole=N] "a" "b"      trim N      at MS      crash [N more of the group log]      hold | commit | compact
@@ -82,7 +82,7 @@ fn new_records_at_the_offsets_of_lost_ones_are_delivered() {
     world.cut = Some(Offset(1));
     world.crash(0);
     assert_eq!(take(&mut world), [(1, 1), (2, 1)]);
-    // The group log has the cut by now.
+    // By now the group log has recorded that the stream lost those offsets.
     world.crash(0);
     assert_eq!(take(&mut world), []);
 }

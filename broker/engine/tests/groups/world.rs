@@ -33,7 +33,7 @@ pub(crate) struct World {
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) answers: Vec<(Ticket, Answer)>,
     pub(crate) reads_fail: bool,
-    /// The stream's recovered end, if it was appended to since.
+    /// The stream's end at recovery, if records have been appended since.
     pub(crate) cut: Option<Offset>,
     tickets: u64,
 }

@@ -246,7 +246,7 @@ fn a_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() {
         group.beat(id("a"), generation),
         Err(MembershipRefused::RebalanceInProgress)
     );
-    // Its heartbeats keep it in the group only until the round ends.
+    // The member's heartbeats keep it in the group only until the rebalance times out.
     group.tick(18_000);
     assert_eq!(
         group.beat(id("a"), generation),
@@ -265,7 +265,8 @@ fn a_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() {
 
 #[test]
 fn a_member_that_dies_in_any_state_is_taken_out() {
-    // While joining: its session ends, and the round does not wait for its rebalance timeout.
+    // A member goes silent during the join phase. Its session expires, and the rebalance does not wait for its
+    // rebalance timeout.
     let (mut group, _) = Group::stable();
     let (joins, _) = group.join(again("b", &["range", "new"]));
     let effects = group.tick(10_001);
@@ -277,7 +278,7 @@ fn a_member_that_dies_in_any_state_is_taken_out() {
     assert_eq!(group.core.state(), ClassicState::Completing);
     group.tick(20_001);
     assert_eq!(group.core.state(), ClassicState::Empty);
-    // In a stable group.
+    // A member goes silent in a stable group.
     let (mut group, generation) = Group::stable();
     group.now = 6_000;
     assert_eq!(group.beat(id("a"), generation), Ok(ClassicAnswer::Alive));
@@ -297,7 +298,7 @@ fn a_leader_that_never_assigns_is_replaced() {
     group.tick(11);
     let (waits, effects) = group.sync(id("b"), 1, &[]);
     assert_eq!(effects, []);
-    // Its heartbeats renew its session, but it is still removed when the round ends.
+    // The member's heartbeats renew its session, but it is still removed when the rebalance times out.
     for now in [9_000, 18_000, 27_000] {
         group.now = now;
         assert_eq!(group.beat(id("a"), 1), Ok(ClassicAnswer::Alive));

@@ -1,5 +1,5 @@
-//! Simulates Kafka clients with crashes and lost answers. No shard is assigned twice in one generation, every round
-//! ends, and finally every shard has an owner.
+//! Simulates Kafka clients with crashes and lost answers. Checks that no shard is assigned twice in one generation,
+//! that every rebalance ends, and that every shard finally has an owner.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// `lost`: the answers of this turn do not arrive.
+    /// Passes an input to the group. If `lost` is set, the answers do not reach the clients.
     fn give(&mut self, input: ClassicInput, lost: bool) {
         let mut effects = Vec::new();
         self.core.handle(TimeMs(self.now), input, &mut effects);
@@ -79,7 +79,8 @@ impl World {
         let Some(client) = self.clients.get_mut(number) else {
             return;
         };
-        // A join may wait for as long as the others take; a lost answer is asked for again.
+        // A join can take as long as the slowest member, so wait longer than that before assuming that the answer was
+        // lost and asking again.
         if !client.alive || client.asked.is_some_and(|(_, sent)| now < sent + 31_000) {
             return;
         }

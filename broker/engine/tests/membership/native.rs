@@ -33,7 +33,7 @@ fn a_shard_moves_only_after_its_holder_gave_it_back_also_across_a_restart() {
     let b = group.join("b");
     let revoked = group.beat("a", &a).unwrap();
     group.restart();
-    // A delayed heartbeat does not know of the revocation.
+    // A delayed heartbeat was sent before the member learned of the revocation.
     group
         .beat(
             "a",

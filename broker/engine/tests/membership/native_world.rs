@@ -32,7 +32,7 @@ impl Dice {
 #[derive(Debug, Default)]
 struct Member {
     alive: bool,
-    /// The connection of its latest join; 0 before.
+    /// The connection of the member's latest join, or 0 before its first.
     session: u64,
     joined: bool,
     generation: u64,
@@ -154,7 +154,7 @@ impl World {
         let Some(member) = self.members.get_mut(name) else {
             return;
         };
-        // An answer may be lost: it asks again after a while.
+        // An answer may be lost, so the member asks again after a while.
         let waits = member.asked.is_some_and(|(_, sent)| now < sent + 3_500);
         if !member.alive || waits {
             return;
@@ -213,7 +213,7 @@ impl World {
         };
         match outcome {
             Ok(assignment) => member.follow(now, sent, &assignment),
-            // It keeps working until its lease ends, and joins again.
+            // The member keeps working until its lease ends, and joins again.
             Err(MembershipRefused::UnknownMember) => member.joined = false,
             Err(_) => member.stop(),
         }

@@ -23,7 +23,7 @@ pub(crate) struct Disk {
     pub(crate) gone: BTreeSet<u64>,
     pub(crate) flushed: u64,
     pub(crate) start: u64,
-    /// It failed; batches are dropped until one begins at its end.
+    /// Set after a failed write. Batches are then dropped until one begins at the journal's end.
     dropping: bool,
     dead: bool,
     pub(crate) reports: VecDeque<Report>,
@@ -45,7 +45,7 @@ impl Disk {
             assert_eq!(
                 batch.base.0,
                 self.end(),
-                "the journal is handed a log without holes"
+                "the journal must receive contiguous batches"
             );
             self.dropping = false;
             self.written.push(batch);
@@ -76,7 +76,8 @@ impl Disk {
         } else {
             self.end()
         };
-        // Queued batches fail one group at a time; those behind are dropped when their turn comes.
+        // Only the first queued batch fails here. The batches behind it are dropped when they reach the front of the
+        // queue.
         self.queue.pop_front();
         self.dropping = true;
         self.dead = why != WriteFailure::Full;

@@ -134,7 +134,7 @@ impl Interpreter {
                         *self
                             .reads
                             .get(&command.reader())
-                            .expect("a read before its page")
+                            .expect("a `page` command needs an earlier read")
                     },
                     |from| Offset(from.parse().unwrap()),
                 ),
@@ -230,7 +230,13 @@ impl Interpreter {
         match effect {
             Effect::Write { batch, end } => {
                 self.keep(Arc::clone(batch));
-                let log = Batch::from_log(batch.log().expect("a write has bytes").clone()).unwrap();
+                let log = Batch::from_log(
+                    batch
+                        .log()
+                        .expect("a written batch must have log bytes")
+                        .clone(),
+                )
+                .unwrap();
                 assert_eq!(
                     (log.base, log.end, *end),
                     (batch.base, batch.end, batch.end)
@@ -364,7 +370,9 @@ impl Interpreter {
     }
 
     fn shard(&mut self) -> &mut Shard {
-        self.shard.as_mut().expect("the script opens a shard first")
+        self.shard
+            .as_mut()
+            .expect("the script must open a shard first")
     }
 }
 
@@ -422,9 +430,10 @@ fn payload(word: &str) -> Option<String> {
 fn log_bytes(payloads: &[&str], control: bool) -> BytesMut {
     let native = Payloads::build(payloads.iter().map(|payload| payload.as_bytes())).unwrap();
     let mut log = records_from_payloads(&native, None, 0, &InternalHeaders::default())
-        .expect("a script has small batches");
+        .expect("a script's batches must be small");
     if control {
-        // The shard reads only this bit; the checksum is the journal's concern.
+        // Set the control bit without updating the checksum. The shard reads only this bit, and only the journal
+        // verifies checksums.
         let attributes = u16::from_be_bytes([log[21], log[22]]) | CONTROL_BIT;
         log[21..23].copy_from_slice(&attributes.to_be_bytes());
     }

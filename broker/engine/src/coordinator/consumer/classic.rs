@@ -17,7 +17,8 @@ use crate::membership::{
     ClassicSync, Client, Joined, MemberId, MemberSnapshot, MembershipRefused, Protocol, Who,
 };
 
-/// The assignors that come with Kafka's clients. Their members need no user data in an assignment.
+/// The assignors that come with Kafka's clients. They need no user data in an assignment, so the broker can assign in
+/// their place.
 const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
 /// The stored session of a member that uses the classic protocol.
@@ -87,8 +88,8 @@ impl Consumer {
         Some(group)
     }
 
-    /// The members as a classic group that must rebalance, once all use that protocol and are at the group's epoch.
-    /// Before that, the classic group would refuse their commits.
+    /// Converts the members into a classic group that must rebalance. Returns `None` until every member uses the
+    /// classic protocol and has reached the group's epoch, because the classic group would refuse their offset commits.
     pub(in crate::coordinator) fn to_classic(&self) -> Option<ClassicSnapshot> {
         if self.members.is_empty() {
             return None;
@@ -202,7 +203,8 @@ impl Consumer {
         }))
     }
 
-    /// Checks a join. Returns the member whose place it takes: itself, or an earlier process of its instance.
+    /// Checks a join request. Returns the id of the member that it replaces, if any: the same member, or an earlier
+    /// process with the same instance id.
     fn admit_classic(&self, join: &ClassicJoin) -> Result<Option<MemberId>, MembershipRefused> {
         let who = &join.who;
         let before = if who.member.is_empty() {
@@ -213,7 +215,8 @@ impl Consumer {
         } else {
             None
         };
-        // Without a protocol in common the group could not become classic again.
+        // Require an assignment protocol in common with the other members, or the group could not convert back to a
+        // classic group.
         let others = self
             .members
             .iter()
@@ -265,7 +268,8 @@ impl Consumer {
     ) -> Answered {
         let session = self.renew_classic(now, who, generation)?;
         let id = &who.member;
-        // A topic may have been created, deleted or widened. Only a leader would notice that by itself.
+        // Resolve the member's topics again, because one may have been created, deleted or given more partitions. In a
+        // classic group the leader would notice that, but this group has no leader.
         if let Some(reads) = Subscription::read(&session.protocols, find).map(|it| it.reads())
             && let Some(member) = self.members.get_mut(id)
             && member.kept.reads != reads
@@ -290,7 +294,7 @@ impl Consumer {
         Err(MembershipRefused::RebalanceInProgress)
     }
 
-    /// An operator may remove a member of either kind this way, and an instance by its name alone.
+    /// Removes a member of either protocol. An operator may identify a static member by its instance id alone.
     fn leave_classic(&mut self, mut who: Who) -> (Who, Result<(), MembershipRefused>) {
         if who.member.is_empty()
             && let Some(id) = self.id_of_instance(&who)
@@ -305,7 +309,7 @@ impl Consumer {
         (who, outcome)
     }
 
-    /// Renews the session of a classic member that names its current generation.
+    /// Renews a classic member's session, if the request has the member's current generation.
     fn renew_classic(
         &mut self,
         now: TimeMs,
@@ -332,7 +336,7 @@ impl Consumer {
             .ok_or(MembershipRefused::UnknownMember)
     }
 
-    /// The member that a call names, unless another process has taken its instance.
+    /// Looks up the member that made a request. Fails if it is unknown or another process has taken its instance id.
     fn named(&self, who: &Who) -> Result<&MemberRecord, MembershipRefused> {
         match self.id_of_instance(who) {
             Some(id) if *id != who.member => Err(MembershipRefused::Fenced),

@@ -30,7 +30,7 @@ pub struct MemberRecord {
     pub host: String,
     /// Its epoch.
     pub epoch: u32,
-    /// Its previous epoch, which it still uses if it missed the answer with the new one.
+    /// The member's previous epoch, which it still uses if it missed the answer with the new one.
     pub epoch_before: u32,
     /// The static member has left temporarily. It is removed unless it returns within its session.
     pub is_away: bool,
@@ -38,7 +38,7 @@ pub struct MemberRecord {
     pub assigned: BTreeSet<Partition>,
     /// The partitions that it must give up and has not yet reported as given up.
     pub revoking: BTreeSet<Partition>,
-    /// The partitions that it should own in the end.
+    /// The partitions that the member should own once the rebalance is complete.
     pub target: BTreeSet<Partition>,
     /// Set for a member of a native group.
     pub native: Option<NativeSession>,
@@ -49,9 +49,9 @@ pub struct MemberRecord {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) kept: MemberRecord,
-    /// The next answer must include its assignment.
+    /// Whether the next answer must include the member's assignment.
     pub(super) needs_assignment: bool,
-    /// It has confirmed its current epoch.
+    /// Whether the member has confirmed its current epoch.
     pub(super) knows_epoch: bool,
     pub(super) expires: TimeMs,
     /// The deadline for giving up the revoked partitions.
@@ -65,7 +65,7 @@ impl Member {
     pub(super) fn restored(kept: MemberRecord) -> Self {
         Self {
             kept,
-            // The last answer may not have reached it.
+            // The member may have missed the last answer before the restart, so send its assignment again.
             needs_assignment: true,
             knows_epoch: false,
             expires: TimeMs(0),
@@ -102,7 +102,8 @@ impl Member {
         if self.knows_epoch {
             return Ok(());
         }
-        // Accept the previous epoch, whose answer was lost, only if the member owns nothing that it should not.
+        // The member still sends its previous epoch if an answer was lost. Accept that epoch only if the member owns no
+        // partition outside its assignment.
         let held = held.is_none_or(|held| {
             held.iter()
                 .all(|it| kept.assigned.contains(it) || kept.revoking.contains(it))
@@ -120,7 +121,8 @@ impl Member {
         if self.kept.revoking.is_empty() {
             self.revoke_until = None;
         }
-        // A difference may mean that the answer with its assignment was lost.
+        // If the member reports other partitions than it was assigned, it may have missed an answer, so send the
+        // assignment again.
         self.needs_assignment |= *held != self.kept.assigned;
     }
 

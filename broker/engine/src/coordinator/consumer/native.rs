@@ -11,24 +11,26 @@ use super::member::Member;
 use super::{Consumer, MemberRecord, Partition, Topic, TopicName};
 use crate::membership::{MemberId, MembershipRefused};
 
-/// A shorter session would take a slow network for a crash, and a longer one would leave shards idle for too long.
+/// The shortest and longest session timeout. A shorter one would mistake a slow network for a crash, and a longer one
+/// would leave a crashed member's shards idle for too long.
 const SESSION_MS: (u64, u64) = (1_000, 300_000);
 
 /// How long a member may take to give a shard back.
 const REVOKE_MS: u64 = 60_000;
 
-/// How long the first member waits for others, and how soon a member that waits for shards calls again.
+/// How long a group's first member waits for others to join. Also the heartbeat interval of a member that is waiting
+/// for shards.
 const WAIT_MS: u64 = 250;
 
-/// One for each shard of the widest stream.
+/// The most members of a native group: one for each shard of the largest possible stream.
 const MEMBERS_MAX: usize = 1_024;
 
 /// The stored session of a native member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NativeSession {
-    /// How long the member may be silent.
+    /// The session timeout: how long the member may go without a heartbeat.
     pub timeout_ms: u64,
-    /// The epoch of its join. A heartbeat with a lower one comes from a replaced process.
+    /// The epoch at which the member joined. A heartbeat with a lower epoch comes from a process that was replaced.
     pub joined: u32,
 }
 
@@ -37,7 +39,7 @@ pub struct NativeSession {
 pub struct Origin {
     /// The connection.
     pub connection: u64,
-    /// The login on it.
+    /// The login on that connection.
     pub login: u64,
 }
 
@@ -163,7 +165,8 @@ impl Consumer {
         found
     }
 
-    /// A native member that is late in giving shards back loses only those.
+    /// Takes revoked shards away from native members that have not given them back in time. The members stay in the
+    /// group and keep their other shards.
     pub(super) fn end_native_revocations(&mut self, now: TimeMs) {
         for (id, member) in &mut self.members {
             if member.kept.native.is_some()
@@ -214,7 +217,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Renews a member's session and moves it towards its target.
+    /// Renews a member's session and moves the member towards its target assignment.
     fn assign_native(
         &mut self,
         now: TimeMs,

@@ -8,7 +8,7 @@ use crate::membership::{MembershipRefused, Who};
 /// The limits of a group whose partitions the broker assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerOptions {
-    /// How long a member may be silent, in milliseconds.
+    /// The session timeout: how long a member may go without a heartbeat, in milliseconds.
     pub session_ms: u64,
     /// The interval between heartbeats, in milliseconds.
     pub heartbeat_ms: u32,
@@ -83,18 +83,19 @@ pub enum HeartbeatRefused {
     #[error(transparent)]
     Membership(#[from] MembershipRefused),
     /// The member named a wrong epoch. It must give up its partitions and join again.
-    #[error("the member is at epoch {current}")]
+    #[error("the request has the wrong member epoch; the current one is {current}")]
     FencedEpoch {
         /// The member's current epoch.
         current: i64,
     },
     /// The instance belongs to a member that has not left.
-    #[error("the instance is in use")]
+    #[error("another member of the group is using this instance id")]
     Unreleased,
     /// A join lacks a required field or reports owned partitions.
     #[error("a join must name its topics and rebalance timeout, and must own no partitions")]
     Incomplete,
-    /// The group is classic, and its members need more than partitions from an assignment.
+    /// The group uses the classic protocol and cannot be converted, because its members are not consumers or use a
+    /// custom assignor.
     #[error(
         "the group's members are not consumers or use a custom assignor; use another group or stop them first"
     )]
@@ -108,7 +109,7 @@ pub enum NotCommitted {
     #[error(transparent)]
     Membership(#[from] MembershipRefused),
     /// The member named a stale epoch.
-    #[error("the member is at epoch {current}")]
+    #[error("the request has the wrong member epoch; the current one is {current}")]
     StaleEpoch {
         /// The member's current epoch.
         current: i64,
@@ -146,6 +147,6 @@ pub struct ConsumerMemberView {
     pub reads: Vec<TopicName>,
     /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
-    /// The partitions that it should own in the end.
+    /// The partitions that the member should own once the rebalance is complete.
     pub target: BTreeSet<Partition>,
 }

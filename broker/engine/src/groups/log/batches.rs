@@ -31,7 +31,7 @@ impl GroupLogWriter {
         }
     }
 
-    /// The end of what was pushed, exclusive.
+    /// The offset after the last record that was added.
     pub(in crate::groups) fn end(&self) -> u64 {
         self.next
     }
@@ -60,7 +60,7 @@ impl GroupLogWriter {
         self.push(now, Some(key), &value.0, effects)
     }
 
-    /// Writes a record that is about the shard.
+    /// Adds a record that applies to the whole shard rather than to one group.
     pub(in crate::groups) fn push_shard(
         &mut self,
         now: TimeMs,

@@ -71,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// Runs ascend and do not overlap.
+    /// Encodes ranges of offsets, which must be in ascending order and must not overlap.
     pub(in crate::groups) fn runs(&mut self, runs: impl Iterator<Item = Run>, count: usize) {
         self.number(count as u64);
         let mut end = 0;
@@ -124,7 +124,7 @@ impl Fields {
         std::str::from_utf8(&bytes).ok().map(Arc::from)
     }
 
-    /// The outer `None` means that the field is malformed.
+    /// Decodes an optional retry policy. The outer `None` means that the field is malformed.
     pub(in crate::groups) fn policy(&mut self) -> Option<Option<RetryPolicy>> {
         if self.number()? == 0 {
             return Some(None);
@@ -157,7 +157,7 @@ impl Fields {
         mut one: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
         let count = self.number()?;
-        // Each item takes at least two bytes, so the input's length caps the allocation for a false count.
+        // Each item takes at least two bytes. Cap the allocation by the input's length, in case the count is corrupt.
         let mut list = Vec::with_capacity(usize::try_from(count).ok()?.min(self.0.len() / 2));
         for _ in 0..count {
             list.push(one(self)?);

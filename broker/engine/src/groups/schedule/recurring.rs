@@ -60,7 +60,7 @@ impl Schedules {
         Answer::Recurrences(all.collect())
     }
 
-    /// Drops the missed runs that a due schedule does not make up. Returns whether a run is still due.
+    /// Skips the missed runs of a due schedule, as its policy for missed runs says. Returns whether a run is still due.
     pub(super) fn catch_up(&mut self, core: &mut Core, id: &ScheduleId) -> bool {
         let Some(recurring) = self.recurring(id) else {
             return true;

@@ -11,7 +11,7 @@ use super::{ClassicGroup, Member, answer};
 use crate::input::Ticket;
 
 impl ClassicGroup {
-    /// Parks the join, or answers it at once if no rebalance is needed.
+    /// Holds the join until the rebalance completes, or answers it at once if no rebalance is needed.
     pub(super) fn join(
         &mut self,
         now: TimeMs,
@@ -143,8 +143,8 @@ impl ClassicGroup {
         };
         member.expires = now.plus(join.session_ms);
         let is_new = member.protocols != join.protocols;
-        // In a stable group, the leader joins to start a rebalance. Any other member with unchanged protocols has
-        // missed an answer.
+        // In a stable group, a join from the leader asks for a rebalance. A join from any other member with unchanged
+        // protocols means that it missed the answer to its last join.
         let missed_it = match state {
             ClassicState::Completing => !is_new,
             ClassicState::Stable => !is_new && !leads,

@@ -1,4 +1,4 @@
-//! Starts and ends rebalance rounds, and expires sessions.
+//! Starts and ends rebalances, and expires sessions.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use super::{ClassicGroup, answer};
 use crate::input::Ticket;
 
 impl ClassicGroup {
-    /// Removes members whose session has expired. A member with a parked request does not expire.
+    /// Removes members whose session has expired. A member that is waiting for the answer to a join or sync does not
+    /// expire.
     pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.promised.retain(|_, until| *until > now);
         let lost: Vec<MemberId> = self
@@ -28,7 +29,7 @@ impl ClassicGroup {
         self.end_round(now, effects);
     }
 
-    /// Ends the open round if all members have joined or its deadline has passed.
+    /// Ends the current phase of a rebalance if all members have joined or its deadline has passed.
     pub(super) fn end_round(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         let is_over = self.round_ends.is_some_and(|ends| ends <= now);
         match self.state {
@@ -55,7 +56,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Extends the first round's wait, because another member has joined.
+    /// Extends the first rebalance's wait for more members, because another member has joined.
     pub(super) fn extend_first_round(&mut self, now: TimeMs) {
         let delay = self.options.initial_delay_ms;
         if let Some(at_most) = self.gathering {
@@ -63,7 +64,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Opens a round in which all members must join again, unless one is open.
+    /// Starts a rebalance, in which all members must join again, unless one has already started.
     pub(super) fn prepare(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         if self.state == ClassicState::Preparing {
             return;
@@ -73,7 +74,7 @@ impl ClassicGroup {
         self.revision += 1;
         for member in self.members.values_mut() {
             if let Some(ticket) = member.syncing.take() {
-                // Its session did not run while its sync was parked.
+                // Restart the member's session, because it could send no heartbeats while it waited for its sync.
                 member.expires = now.plus(member.session_ms);
                 answer(ticket, Err(MembershipRefused::RebalanceInProgress), effects);
             }
@@ -176,7 +177,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Removes a member, and fails its parked requests with `UnknownMember`.
+    /// Removes a member, and fails its pending requests with `UnknownMember`.
     pub(super) fn forget(&mut self, id: &MemberId, effects: &mut Vec<ClassicEffect>) {
         let Some(member) = self.members.remove(id) else {
             return;

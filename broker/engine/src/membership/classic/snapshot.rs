@@ -10,7 +10,7 @@ use super::{ClassicGroup, Member};
 /// A classic group without its timers and waiting requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClassicSnapshot {
-    /// Rises with every change within a generation that the log must have.
+    /// Increases whenever the group changes within a generation in a way that must be stored.
     pub revision: u64,
     /// Whether the assignments are current. If not, a restart begins a rebalance.
     pub is_stable: bool,
@@ -45,7 +45,8 @@ impl ClassicGroup {
     }
 
     pub(crate) fn snapshot(&self) -> ClassicSnapshot {
-        // A newcomer may not know its id yet. Restored, it would hold up the rebalance for a whole session.
+        // Leave out new members, which may not know their ids yet. After a restart, such a member would block the
+        // rebalance until its session expired.
         let joined = self
             .members
             .iter()
@@ -115,7 +116,7 @@ impl ClassicGroup {
         group
     }
 
-    /// Gives every member a full session, and an open rebalance its full time.
+    /// Restarts the session timeout of every member, and the timeout of a rebalance in progress.
     pub(crate) fn resume(&mut self, now: TimeMs) {
         for member in self.members.values_mut() {
             member.expires = now.plus(member.session_ms);

@@ -53,7 +53,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Stores the leader's assignments and answers the parked syncs. A member that the leader left out gets nothing.
+    /// Stores the leader's assignments and answers the pending syncs. A member that the leader left out gets an empty
+    /// assignment.
     fn assign(
         &mut self,
         now: TimeMs,
@@ -113,7 +114,7 @@ impl ClassicGroup {
         mut who: Who,
         effects: &mut Vec<ClassicEffect>,
     ) -> (Who, Result<(), MembershipRefused>) {
-        // An operator removes an instance by its name alone.
+        // An operator may remove a static member by its instance id alone.
         if who.member.is_empty()
             && let Some(id) = who
                 .instance

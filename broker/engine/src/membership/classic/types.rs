@@ -14,8 +14,8 @@ pub struct ClassicOptions {
     pub session_ms_max: u64,
     /// The most members, counting ids that were given out but have not joined yet.
     pub members_max: usize,
-    /// How long the first round waits for more members, in milliseconds. Each join restarts the wait, up to the
-    /// rebalance timeout.
+    /// How long a group's first rebalance waits for more members, in milliseconds. Each join restarts the wait, up to
+    /// the rebalance timeout.
     pub initial_delay_ms: u64,
 }
 
@@ -121,7 +121,7 @@ pub struct ClassicSync {
 /// An event for [`ClassicGroup::handle`](super::ClassicGroup::handle).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClassicInput {
-    /// A join. Answered when all members have joined or the round times out.
+    /// A join. Answered when all members have joined or the rebalance times out.
     Join {
         /// Comes back with the answer.
         ticket: Ticket,
@@ -172,7 +172,7 @@ pub struct Joined {
     pub leader: MemberId,
     /// All members in the leader's answer; empty in the others.
     pub members: Vec<JoinedMember>,
-    /// A static leader has returned, and must leave the assignments as they are.
+    /// Whether the leader must leave the assignments as they are. Set when a static leader returns after a restart.
     pub skip_assignment: bool,
 }
 
