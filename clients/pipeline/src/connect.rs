@@ -70,7 +70,7 @@ impl<'a> Connector<'a> {
         })
     }
 
-    /// Fails if the source, which has these partitions, would read what the pipeline writes.
+    /// Fails if the pipeline would read its own output. `partitions` are the source's partitions.
     pub(crate) async fn refuse_loops(&self, partitions: &[Partition]) -> Outcome {
         let destinations = self.plan.destinations.iter().map(|to| &to.target);
         for target in destinations.chain(self.plan.dead_letters.iter().map(|to| &to.target)) {
@@ -256,11 +256,11 @@ pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome
     let positions: Vec<_> = partitions.iter().cloned().zip(ends).collect();
     tracing::warn!(
         group = plan.group,
-        "the group has no offsets, as when it is new or its source was recreated, so `start: latest` skips the records that exist now"
+        "the group has no offsets (it is new, or its source was recreated), so `start: latest` skips the records that exist now"
     );
     match source.commit(&positions).await {
         Err(failure) if is_new().await? => Err(failure),
-        // Another instance may have been first.
+        // Ignore a failure, because another instance may have committed the offsets first.
         Ok(()) | Err(_) => Ok(()),
     }
 }

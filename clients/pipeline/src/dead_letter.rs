@@ -11,21 +11,21 @@ use crate::limits::MESSAGE_BYTES_MAX;
 use crate::record::{Partition, Record};
 use crate::transform::Fault;
 
-/// The first of the added headers. Those before it are the record's own.
+/// The first header that the pipeline adds to a dead letter. Headers before it belong to the original record.
 const FIRST: &str = "record-id";
 /// The header of an audit entry; its value is [`DeadLetter::identity`].
 const RESOLVES: &str = "resolves";
-/// Marks a letter without its record's contents; its value is [`Record::digest`].
+/// The header that marks a dead letter stored without the record's contents. Its value is [`Record::digest`].
 const SHORTENED: &str = "shortened";
-/// Tells apart the lines of different runs from standard input.
+/// The header that identifies the run that read a line of standard input, since line numbers restart in each run.
 const RUN: &str = "source-run";
-/// The key and the error message of a shortened letter.
+/// The size limit for the key and the error message of a shortened dead letter.
 const SHORT_BYTES_MAX: usize = 200;
 
 /// One record's failure at one destination.
 pub(crate) struct Failed<'a> {
     pub(crate) source: &'a Record,
-    /// The record's number in the tracker.
+    /// The sequence number that the commit tracker gave the record.
     pub(crate) number: u64,
     pub(crate) fault: Fault,
     pub(crate) attempts: u32,
@@ -42,7 +42,7 @@ pub(crate) struct DeadLetter {
     pub(crate) code: String,
     pub(crate) reason: String,
     pub(crate) failed_at: String,
-    /// The digest of the source record, if the letter only points to it.
+    /// The digest of the source record. Set only if the dead letter was too large and omits the record's contents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shortened: Option<String>,
     #[serde(skip)]
@@ -200,7 +200,7 @@ impl DeadLetter {
         identity
     }
 
-    /// The entry which says that the letter was `replayed` or `dropped`.
+    /// Builds the audit entry that marks this dead letter as `replayed` or `dropped`.
     pub(crate) fn audit_entry(&self, prefix: &str, action: &str) -> Record {
         let value = serde_json::json!({
             "action": action, "id": self.id, "pipeline": self.pipeline, "destination": self.destination,
@@ -216,7 +216,7 @@ impl DeadLetter {
     }
 }
 
-/// The identity of the letter that an audit entry resolves.
+/// If the record is an audit entry, returns the id of the dead letter that it marks as replayed or dropped.
 pub(crate) fn resolved_by<'a>(record: &'a Record, prefix: &str) -> Option<&'a str> {
     record.header(&format!("{prefix}{RESOLVES}"))
 }

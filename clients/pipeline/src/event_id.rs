@@ -29,7 +29,7 @@ impl EventIds {
     pub(crate) fn new(plan: &Plan, name: &str) -> Self {
         let run = run_of(plan);
         let mut destinations = plan.destinations.iter();
-        // Contents that differ between attempts would give a repeat a new id.
+        // Hash the contents only if they are the same on every attempt. Otherwise a retry would get a new id.
         let is_steady_webhook = destinations.any(|destination| {
             let steps = destination.transform.expressions();
             destination.name == name

@@ -6,7 +6,7 @@ use std::fmt::Display;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} ({code})")]
 pub struct Failure {
-    /// Decides what happens next.
+    /// The kind of failure, which decides whether the record is retried.
     pub class: Class,
     /// A stable error code.
     pub code: String,

@@ -18,14 +18,14 @@ use crate::sample::Sample;
 use crate::sink::{Origin, Sink};
 use crate::source::{Change, Feed, Source};
 
-/// Lines that are read ahead of the task.
+/// The most lines that are read ahead of the task.
 const LINES_AHEAD: usize = 256;
 
 /// One partition whose offsets are line numbers. It keeps no position.
 pub(crate) struct FileSource {
     path: PathBuf,
     format: Format,
-    /// Kept, because the engine stops when the channel closes.
+    /// This sender is kept alive, because the engine stops when the channel closes.
     changes: Mutex<Option<mpsc::UnboundedSender<Change>>>,
 }
 

@@ -8,7 +8,7 @@ use reqwest::{Response, Url};
 use crate::limits::REQUEST_TIMEOUT;
 
 pub(crate) fn client() -> reqwest::ClientBuilder {
-    // It fails only if a provider is installed already.
+    // Ignore the result: installing fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder()
         .no_proxy()

@@ -18,11 +18,12 @@ pub(crate) const APPEND_BYTES: usize = 900_000;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
 /// The parser of expressions is recursive, so their size is bounded.
 pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
-/// Enough for the deepest expression of that size. Only the part in use takes memory.
+/// The parser's stack size, enough for the deepest expression within `EXPRESSION_BYTES_MAX`. Only the part in use takes
+/// memory.
 pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
 /// The deepest expression. Evaluation is recursive, so the depth is bounded.
 pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
-/// Enough to evaluate an expression of that depth in a build that is not optimised.
+/// A task's stack size, enough to evaluate the deepest allowed expression in a debug build.
 pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 /// How many lookups may depend on each other's results.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;

@@ -6,7 +6,7 @@ use crate::felix::{self, Connection};
 use crate::kafka::{self, Identity};
 use crate::record::Partition;
 
-/// `partitions` are those of the source.
+/// Fails if the pipeline would read its own output. `partitions` are the source's partitions.
 pub(crate) async fn check(
     plan: &Plan,
     felix: Option<&Connection>,

@@ -1,6 +1,7 @@
 //! Stores the log's id with each committed offset, so that the offset is never applied to a recreated log.
 //!
-//! An offset's metadata is its lineage, followed by `;log=SCOPE/ID@OFFSET` once the log is known.
+//! An offset's metadata is its lineage (see [`crate::once`]), followed by `;log=SCOPE/ID@OFFSET` once the log's id is
+//! known.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +30,13 @@ pub(crate) struct Mark {
     pub(crate) committed: Option<u64>,
 }
 
-/// A mark that the feed updates and commits read.
+/// A partition's log identity. The partition's reader updates it, and each offset commit stores it.
 pub(crate) type SharedMark = Arc<Mutex<Mark>>;
 
-/// The marks of one source.
+/// Tracks which log each partition of a source was read from.
 #[derive(Default)]
 pub(crate) struct Marks {
-    /// The marks from the group's committed offsets, as last fetched.
+    /// The log identity stored with each of the group's committed offsets, as last fetched.
     stored: Mutex<BTreeMap<Partition, Mark>>,
     read: Mutex<BTreeMap<Partition, SharedMark>>,
 }
@@ -90,8 +91,8 @@ impl Marks {
         })
     }
 
-    /// Returns a partition's mark. Brokers drop a deleted topic's offsets, so without a stored mark it keeps the log id
-    /// that this instance last read, which still reveals the recreation.
+    /// Returns the identity of a partition's log, stored with its committed offset. If there is none, keeps the log id
+    /// that this instance last read. Brokers drop a deleted topic's offsets, so only that id reveals a recreated topic.
     pub(crate) fn open(&self, partition: &Partition) -> SharedMark {
         let shared = self
             .read

@@ -17,14 +17,14 @@ use crate::record::Record;
 
 /// Holds `LINEAGE:DESTINATION:OFFSET`, and `.PART` after it for a part of a split record.
 pub const POSITION_HEADER: &str = "x-felix-position";
-/// How many offsets a search for a position goes back at a time.
+/// How many offsets to read at a time when searching the shard backwards for a producer's last source position.
 const STEP_BACK: u64 = 4096;
 /// Beyond this many missed offsets, searching from the end is quicker than catching up.
 const CATCH_UP_MAX: u64 = 16 * STEP_BACK;
 /// After this many refusals in a row, the task waits before it tries again.
 const REFUSALS_MAX: u32 = 16;
 
-/// A source offset and a part. A record that is not split counts as the last part.
+/// A source offset, and the index of a part of a split record. A record that is not split gets the highest index.
 type SourcePosition = (u64, u32);
 
 /// One shard of a stream.
@@ -51,16 +51,18 @@ pub trait Log: Send + Sync {
 /// One instance's view of a shard: each producer's position and sequence.
 #[derive(Default)]
 pub struct Writer {
-    /// The offsets that were read.
+    /// The range of the shard's offsets that this writer has already read.
     range: Option<(u64, u64)>,
     /// The greatest source position of each producer, among the records read or appended.
     positions: BTreeMap<String, SourcePosition>,
-    /// Each producer's next sequence. Every record before it was appended by us or lies below the end of `range`.
+    /// Each producer's next sequence number. Its earlier records were either appended by this writer or lie below the
+    /// end of `range`.
     sequences: BTreeMap<String, u32>,
 }
 
 impl Writer {
-    /// Appends those of the records that the shard does not have. `producer` names the lineage and the destination.
+    /// Appends the records that the shard does not have yet. `producer` is `LINEAGE:DESTINATION`; see the module's
+    /// docs.
     /// Cancel-safe.
     pub async fn append(&mut self, log: &dyn Log, producer: &str, records: &[Record]) -> Outcome {
         for _ in 0..REFUSALS_MAX {

@@ -14,13 +14,13 @@ pub struct Record {
     pub part: Option<u32>,
     /// Unix milliseconds.
     pub timestamp_ms: Option<i64>,
-    /// An empty key differs from none.
+    /// The key. An empty key is not the same as no key.
     pub key: Option<Bytes>,
     /// `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// In order, with repeats and null values.
+    /// The headers, in order. Names may repeat, and values may be null.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Why the source could not read all of it. Such a record fails.
+    /// Why the source could not read the whole record. If this is set, the record fails.
     pub flaw: Option<&'static str>,
 }
 
@@ -98,6 +98,7 @@ impl fmt::Display for Partition {
 pub struct Position {
     /// The next offset to read.
     pub offset: u64,
-    /// Names one pass over the partition; see [`crate::once`]. Stored as the offset's metadata.
+    /// A random id for one pass over the partition, used to detect duplicates; see [`crate::once`]. It is stored as the
+    /// offset's metadata.
     pub lineage: String,
 }

@@ -91,7 +91,7 @@ impl Sample {
 
     pub(crate) fn record(&self) -> Result<Record, &'static str> {
         if self.tombstone == Some(true) && (self.value.is_some() || self.json.is_some()) {
-            return Err("a tombstone has no `value` or `json`");
+            return Err("a tombstone cannot have `value` or `json`");
         }
         let bytes = |blob: &Option<Blob>| blob.as_ref().map(Blob::bytes).transpose();
         let headers = self

@@ -25,7 +25,7 @@ pub trait Sink: Send + Sync {
 pub struct Origin {
     /// Their source partition.
     pub partition: Partition,
-    /// Empty unless the delivery is `effectively_once`; see [`crate::once`]. When a line of standard input is replayed
+    /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. When standard input is replayed
     /// to a webhook or a counter, it holds the id of the run that read the line.
     pub lineage: String,
 }

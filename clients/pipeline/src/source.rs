@@ -65,11 +65,11 @@ pub(crate) fn no_answer() -> Failure {
 
 /// A change in what this instance owns.
 pub enum Change {
-    /// These partitions are ours now.
+    /// These partitions now belong to this instance.
     Assigned(Vec<Partition>),
-    /// These go to another instance once the sender is dropped. Commits are accepted until then.
+    /// These partitions move to another instance once the sender is dropped. Commits are accepted until then.
     Revoked(Vec<Partition>, oneshot::Sender<()>),
-    /// These already belong to another instance. Reading goes on once the sender is dropped.
+    /// These partitions already belong to another instance. The source resumes reading once the sender is dropped.
     Lost(Vec<Partition>, oneshot::Sender<()>),
     /// The source cannot go on.
     Failed(Failure),
@@ -89,7 +89,7 @@ pub trait Feed: Send {
     /// after a failure, unless that is [`Rejected`](crate::failure::Class::Rejected).
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>>;
 
-    /// Takes the jump that made [`next`](Self::next) return no records.
+    /// Takes the position change that made [`next`](Self::next) return no records.
     fn take_jump(&mut self) -> Option<Jump> {
         None
     }
@@ -98,7 +98,7 @@ pub trait Feed: Send {
 /// A change in a feed's position that was not caused by reading a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Jump {
-    /// Why it moved.
+    /// Why the position changed.
     pub cause: Cause,
     /// The offset that was to be read next.
     pub from: u64,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::record::{Partition, Position};
 
-/// The windows of all assigned partitions.
+/// Tracks which records of each assigned partition are finished, and so which offsets may be committed.
 pub struct Tracker {
     rule: Rule,
     in_flight_max: u64,
@@ -32,13 +32,13 @@ pub struct Ticket {
     epoch: u64,
 }
 
-/// A position to store. Hand it to [`Tracker::confirm`] once the group has it.
+/// A position to commit. Pass it to [`Tracker::confirm`] once the commit has succeeded.
 pub struct Commit {
     /// The assignment that the position belongs to.
     pub ticket: Ticket,
     /// The position to commit.
     pub position: Position,
-    /// How many of the assignment's records lie before it.
+    /// How many records of this assignment come before the position.
     covers: u64,
 }
 
@@ -48,17 +48,17 @@ pub struct Progress {
     pub partition: Partition,
     /// The offset after the last record read.
     pub position: Option<u64>,
-    /// The offset that the group has.
+    /// The group's committed offset.
     pub committed: Option<u64>,
     /// Unfinished records, counted once for each destination that has not finished them.
     pub in_flight: u64,
 }
 
-/// Counts of records obey `finished ≤ read` and `confirmed ≤ read`.
+/// The progress of one assigned partition. Its record counts obey `finished ≤ read` and `confirmed ≤ read`.
 #[derive(Default)]
 struct Window {
     epoch: u64,
-    /// For each record from the watermark on: its offset, and how many destinations have not finished it.
+    /// For each record from the first unfinished one on: its offset, and how many destinations have not finished it.
     open: VecDeque<(u64, u32)>,
     finished: u64,
     confirmed: u64,
@@ -78,7 +78,7 @@ impl Tracker {
         }
     }
 
-    /// Starts an empty window. Nothing is remembered from an earlier assignment.
+    /// Starts tracking a partition. Nothing is remembered from an earlier assignment.
     pub fn assign(&mut self, partition: Partition) -> Ticket {
         self.epoch += 1;
         let epoch = self.epoch;
@@ -92,7 +92,7 @@ impl Tracker {
         Ticket { partition, epoch }
     }
 
-    /// Notes the position that the group had at the assignment.
+    /// Records the group's committed position at the time of the assignment.
     pub fn resume(&mut self, ticket: &Ticket, committed: Position) {
         if let Some(window) = self.window(ticket) {
             window.position = Some(committed.offset);
@@ -101,7 +101,7 @@ impl Tracker {
         }
     }
 
-    /// Moves the position of a window whose records are all finished.
+    /// Moves a partition's position. Every record read from it must be finished.
     pub fn seek(&mut self, ticket: &Ticket, offset: u64) {
         if let Some(window) = self.window(ticket) {
             window.position = Some(offset);
@@ -142,7 +142,7 @@ impl Tracker {
         first
     }
 
-    /// Notes that one destination is finished with these records. Returns `false` if the ticket is stale.
+    /// Records that one destination has finished these records. Returns `false` if the assignment has ended.
     pub fn finish(&mut self, ticket: &Ticket, numbers: &[u64]) -> bool {
         let Some(window) = self.window(ticket) else {
             return false;
@@ -166,14 +166,14 @@ impl Tracker {
         true
     }
 
-    /// Stores this lineage with every later commit.
+    /// Sets the deduplication id (see [`crate::once`]) to store with every later commit.
     pub fn set_lineage(&mut self, ticket: &Ticket, lineage: &str) {
         if let Some(window) = self.window(ticket) {
             lineage.clone_into(&mut window.lineage);
         }
     }
 
-    /// The positions that the group does not have yet.
+    /// The positions that are ready to commit and not committed yet.
     pub fn due(&self) -> Vec<Commit> {
         let due = |(partition, window): (&Partition, &Window)| {
             let (position, covers) = window.due(self.rule)?;
@@ -190,14 +190,14 @@ impl Tracker {
         self.windows.iter().filter_map(due).collect()
     }
 
-    /// Whether the group has the newest position that the rule allows.
+    /// Whether the newest position that may be committed has been committed.
     pub fn is_committed(&mut self, ticket: &Ticket) -> bool {
         let rule = self.rule;
         self.window(ticket)
             .is_some_and(|window| window.due(rule).is_none())
     }
 
-    /// Notes that the group stored a position.
+    /// Records that a commit succeeded.
     pub fn confirm(&mut self, commit: Commit) {
         if let Some(window) = self.window(&commit.ticket) {
             window.confirmed = commit.covers;

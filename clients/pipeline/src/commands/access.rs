@@ -57,7 +57,7 @@ impl Tokens {
                 digest(&SHA256, given).as_ref() == digest(&SHA256, token.as_bytes()).as_ref()
             })
         };
-        // Without a token the server is on loopback, and only needs to keep out web pages.
+        // Without a token, the server listens only on loopback, so it only has to refuse requests from web pages.
         let may_read =
             has(&self.read) || (self.read.is_none() && !headers.contains_key(header::ORIGIN));
         let is_open = self.read.is_none() && self.skip.is_none();

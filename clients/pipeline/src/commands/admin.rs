@@ -27,7 +27,7 @@ const LIMITS: Limits = Limits {
     per_loopback_address: 128,
     ..Limits::API
 };
-/// The only body is a record's id.
+/// The only request body that the server accepts is the id of a record to skip.
 const BODY_BYTES_MAX: usize = 4096;
 
 struct Server {
@@ -154,7 +154,7 @@ impl Server {
                     part.topic, part.partition
                 );
             }
-            // An outage revokes all partitions. Keep reporting the block, so that the alert keeps firing.
+            // A source outage revokes all partitions. Keep reporting them as blocked, so that the alert keeps firing.
             if let Some(down) = status
                 .source_down
                 .as_ref()

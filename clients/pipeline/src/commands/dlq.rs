@@ -27,7 +27,7 @@ pub(super) enum Command {
     Ls {
         #[command(flatten)]
         choice: Choice,
-        /// Print one JSON object for each
+        /// Print one JSON object for each dead letter
         #[arg(long)]
         json: bool,
     },
@@ -82,12 +82,12 @@ struct DeadLetterReader<'a> {
     evaluator: &'a Evaluator,
     choice: &'a Choice,
     filter: Option<Expression>,
-    /// The identities that have an audit entry.
+    /// The ids of the dead letters that were already replayed or dropped.
     resolved: BTreeSet<String>,
     pass: Pass,
-    /// The identities that a replay checked for newer data. A letter that arrived later waits for the next replay.
+    /// The ids of the dead letters that this replay checked for newer data. Others wait for the next replay.
     checked: Option<BTreeSet<String>>,
-    /// The sink for audit entries.
+    /// The sink for audit entries, which record that a dead letter was replayed or dropped.
     sink: Option<Arc<dyn Sink>>,
 }
 
@@ -98,11 +98,11 @@ struct Pass {
     unread: VecDeque<Record>,
     seen: BTreeSet<String>,
     found_ids: BTreeSet<String>,
-    /// Records that are neither letters nor audit entries.
+    /// The number of records that are neither dead letters nor audit entries.
     foreign: u64,
-    /// Letters on which the filter fails.
+    /// The number of dead letters for which evaluating `--filter` failed.
     undecided: u64,
-    /// Letters that arrived after the check for newer data.
+    /// The number of dead letters that arrived after the check for newer data.
     late: u64,
 }
 
@@ -216,7 +216,8 @@ impl Command {
     }
 }
 
-/// Collects the identities of resolved letters. This needs its own pass, because an audit entry comes after its letter.
+/// Collects the ids of the dead letters that were replayed or dropped. This needs its own pass, because the audit entry
+/// that says so comes after its dead letter.
 async fn read_resolved(
     connector: &Connector<'_>,
     settings: &DeadLetters,

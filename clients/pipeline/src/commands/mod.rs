@@ -79,7 +79,7 @@ struct Instance {
     admin: Option<SocketAddr>,
 }
 
-/// Ends the program with a code, after a message unless that is empty.
+/// An exit code, and a message to print first unless it is empty.
 struct Exit(i32, String);
 
 impl From<Failure> for Exit {
@@ -95,7 +95,7 @@ pub fn main() -> ! {
     if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
         felix_process::log_to_stderr();
     }
-    // A pipeline file may use any variable, so only near misses are reported.
+    // A pipeline file may use any environment variable, so report only names that look like misspelt settings.
     for variable in felix_process::variables::unknown(&[]) {
         if variable.nearest.is_some() {
             tracing::warn!("{variable}");
@@ -170,7 +170,7 @@ impl Instance {
             if !listen.ip().is_loopback() && token_file.is_none() {
                 return Err(Exit(
                     2,
-                    "an address beyond loopback needs `admin.token_file` in the file".to_owned(),
+                    "a non-loopback admin address needs `admin.token_file` in the file".to_owned(),
                 ));
             }
             plan.admin = Some(crate::config::file::Admin {

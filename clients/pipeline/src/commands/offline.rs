@@ -82,7 +82,7 @@ impl Check {
     }
 }
 
-/// Checks the connections. Skips the sinks and schemas that a run would create.
+/// Checks the connections. Skips the sinks and schemas that do not exist until the pipeline runs and creates them.
 async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
     if let Some(decoder) = &plan.decoder {
@@ -254,7 +254,7 @@ impl Explain {
     }
 }
 
-/// Prints the result of each step: once, or for each item if the step reads it.
+/// Prints the result of each step. A step that reads the items of `split` is printed once for each item.
 fn explain_steps(
     transform: &Transform,
     evaluator: &Evaluator,

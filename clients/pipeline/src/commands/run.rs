@@ -62,7 +62,7 @@ pub(super) async fn run(plan: Plan) -> Result<(), Exit> {
         publisher.abort();
         let _ = timeout(Duration::from_secs(1), cache.delete(&key)).await;
     }
-    // Dropping a client of a broker that is down would block.
+    // Leak the engine, because dropping a client blocks while its broker is down.
     std::mem::forget(engine);
     result
 }
@@ -75,7 +75,7 @@ async fn publish_status(engine: Arc<Engine>, cache: Cache, key: String, instance
         if let Err(error) = cache.put_with_ttl(&key, status, STATUS_TTL).await
             && !std::mem::replace(&mut has_warned, true)
         {
-            tracing::info!(%error, "the console shows this pipeline once its status cache exists: felixctl cache create pipelines");
+            tracing::info!(%error, "cannot publish the status for the console; if the status cache is missing, run: felixctl cache create pipelines");
         }
         sleep(STATUS_INTERVAL).await;
     }

@@ -1,4 +1,4 @@
-//! Shows a pipeline's lag from its group's offsets, and what blocks it from its running instances.
+//! Shows a pipeline's lag, using its group's offsets, and asks its running instances what blocks it.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +146,7 @@ impl Report {
         }
         if self.instances.is_empty() {
             say(
-                "No instance reports its status. A running one does so if the file has `admin`, or uses Felix and the cache `pipelines` exists.",
+                "No instance reports its status. To get reports, add `admin` to the file or, if the pipeline uses Felix, create the cache `pipelines`.",
             );
         }
         for instance in &self.instances {
@@ -251,7 +251,7 @@ pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {
         )),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Exit(
             1,
-            "the instance refused; it and this command need the same `admin.skip_token_file`"
+            "the instance refused the request; give it and this command the same `admin.skip_token_file`"
                 .to_owned(),
         )),
         other => Err(Exit(1, format!("the instance answered {other}"))),

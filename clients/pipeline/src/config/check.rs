@@ -129,7 +129,7 @@ impl Checker<'_> {
         if !is_name(&file.name.value) {
             self.refuse(
                 file.name.place,
-                "a name is 1 to 249 letters, digits, `.`, `_` or `-`",
+                "a name must be 1 to 249 letters, digits, `.`, `_` or `-`",
             );
         }
         if let Some(At {
@@ -216,7 +216,7 @@ impl Checker<'_> {
                 let word = self.delivery.word();
                 self.refuse(
                     *place,
-                    format!("a file keeps no position, so {word} cannot hold; use at_least_once"),
+                    format!("a file keeps no position, so {word} cannot be guaranteed; use at_least_once"),
                 );
             }
             return Some(Input::File(
@@ -447,7 +447,7 @@ impl Checker<'_> {
     }
 }
 
-/// Kafka's rule for topic names.
+/// Whether the name follows Kafka's rule for topic names.
 pub(super) fn is_name(name: &str) -> bool {
     (1..=249).contains(&name.len())
         && name

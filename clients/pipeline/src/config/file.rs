@@ -25,7 +25,7 @@ pub(crate) struct PipelineFile {
     /// Schema registries by name.
     #[serde(default)]
     pub(crate) registries: Entries<At<Registry>>,
-    /// The connection to Felix; that of `felixctl` by default.
+    /// The connection to Felix. By default, the pipeline uses the same settings as `felixctl`.
     pub(crate) felix: Option<Felix>,
     /// The topics, streams or file to read.
     pub(crate) source: At<Source>,
@@ -99,7 +99,7 @@ pub(crate) struct KafkaCluster {
 }
 
 impl KafkaCluster {
-    /// Whether the login is OAUTHBEARER, with which rdkafka's admin client cannot log in.
+    /// Whether the login uses OAUTHBEARER, which rdkafka's admin client does not support.
     pub(crate) fn uses_tokens(&self) -> bool {
         let sasl = self.sasl.as_ref();
         sasl.is_some_and(|sasl| sasl.mechanism == Mechanism::OAuthBearer)
@@ -123,7 +123,7 @@ pub(crate) struct Tls {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sasl {
     pub(crate) mechanism: Mechanism,
-    /// For PLAIN and SCRAM.
+    /// The user name for PLAIN and SCRAM.
     pub(crate) username: Option<String>,
     /// Holds the password for PLAIN and SCRAM.
     pub(crate) password_file: Option<PathBuf>,
@@ -157,7 +157,7 @@ pub(crate) enum Mechanism {
 pub(crate) struct Registry {
     /// A registry with Confluent's API.
     pub(crate) url: Option<String>,
-    /// For HTTP's basic login.
+    /// The user name for HTTP basic authentication.
     pub(crate) username: Option<String>,
     /// Holds the password of `username`.
     pub(crate) password_file: Option<PathBuf>,
@@ -176,7 +176,7 @@ pub(crate) struct Registry {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnOutage {
-    /// Block its partition until the registry answers.
+    /// Block the record's partition until the registry answers.
     #[default]
     Wait,
     /// Apply `on_error` after `retry.attempts`.
@@ -226,7 +226,8 @@ pub(crate) struct SchemaChoice {
 pub(crate) struct Felix {
     /// A context of `felixctl`.
     pub(crate) context: Option<String>,
-    /// The namespace of every stream and cache in the file; by default `FELIX_NAMESPACE` unless there is a `context`, or else `default`.
+    /// The namespace of every stream and cache in the file. The default is `FELIX_NAMESPACE` if that is set and there
+    /// is no `context`; otherwise it is `default`.
     pub(crate) namespace: Option<String>,
     /// The cache in which instances publish their status; `pipelines` by default.
     pub(crate) status_cache: Option<String>,
@@ -268,10 +269,10 @@ pub(crate) struct Source {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnDataLoss {
-    /// Log and count them, and go on with the oldest record.
+    /// Log and count the lost records, and continue from the oldest remaining record.
     #[default]
     Warn,
-    /// Block their partition until an operator skips them.
+    /// Block the partition until an operator skips the lost records.
     Halt,
 }
 
@@ -327,7 +328,7 @@ pub(crate) struct Destination {
     pub(crate) secret_headers: Entries<At<SecretHeader>>,
     /// Lets the webhook be on a private or loopback address.
     pub(crate) allow_private: Option<bool>,
-    /// Requests at once from each partition to a webhook, cache or counter; 32 by default.
+    /// The most concurrent requests from each partition to a webhook, cache or counter; 32 by default.
     pub(crate) concurrency: Option<At<u64>>,
     /// A file to append to, or `-` for standard output.
     pub(crate) file: Option<PathBuf>,
@@ -379,7 +380,7 @@ pub(crate) enum Partitioning {
     /// By key: as a Java producer does for a topic, and by the stream's routing for a stream.
     #[default]
     Key,
-    /// The number of the source partition.
+    /// Use the same partition number as in the source.
     Preserve,
 }
 
@@ -406,9 +407,10 @@ pub(crate) enum NullValue {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Limits {
-    /// Operations, where 16 bytes that are read or written count as one; 10000000 by default.
+    /// The most operations for one record; 10000000 by default. Reading or writing 16 bytes counts as one operation.
     pub(crate) cost: Option<At<u64>>,
-    /// The largest value that a step reads or builds, and all parts of a split record together; `64MiB` by default.
+    /// The size limit for each value that a step reads or builds, and for all parts of a split record together; `64MiB`
+    /// by default.
     pub(crate) size: Option<At<String>>,
 }
 
@@ -431,7 +433,7 @@ pub(crate) struct SecretHeader {
     pub(crate) file: Option<PathBuf>,
     /// The environment variable that holds the value.
     pub(crate) env: Option<String>,
-    /// Goes before the value, such as `"Bearer "`.
+    /// Text to put before the value, such as `"Bearer "`.
     pub(crate) prefix: Option<String>,
 }
 
@@ -470,9 +472,9 @@ pub(crate) struct Retry {
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Admin {
-    /// Such as `127.0.0.1:9464`.
+    /// The address to listen on, such as `127.0.0.1:9464`.
     pub(crate) listen: SocketAddr,
-    /// Holds the bearer token for reading metrics and status. Required beyond loopback.
+    /// Holds the bearer token for reading metrics and status. Required unless `listen` is a loopback address.
     pub(crate) token_file: Option<PathBuf>,
     /// Holds the bearer token for `pipeline skip`. With `token_file` alone, no record can be skipped.
     pub(crate) skip_token_file: Option<PathBuf>,

@@ -9,7 +9,8 @@ use super::file::KafkaCluster;
 use super::{Input, SOURCE_TOPIC, Target};
 use crate::kafka::matches;
 
-/// One part of a pattern, with its repetition: a class, an escape, the other branches of a group, or one character.
+/// Matches one element of a regular expression and its repetition. An element is a character class, an escape, the
+/// remaining branches of a group, or one character.
 static PART: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
     Regex::new(r"(\[\^?[^\]]+\]|\\.|\(\?:|\|[^)]*|.)(?:\{(\d{1,3})[^}]*\}|[*+?]+)?")
 });
@@ -41,7 +42,8 @@ pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
     a == b || resolved(a).is_some_and(|a| Some(a) == resolved(b))
 }
 
-/// On Felix, two logins at one address can be two tenants, each with its own topics.
+/// Whether two entries name the same cluster. On Felix, two logins at one address can be different tenants, each with
+/// its own topics.
 pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
     let addresses = |cluster: &KafkaCluster| -> Vec<String> {
         let each = cluster

@@ -95,7 +95,7 @@ pub(crate) struct Webhook {
     pub(crate) url: String,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) targets: crate::webhook::Targets,
-    /// The names under `headers`, as written and as sent.
+    /// Each name under `headers`, as the file spells it and as an HTTP header name.
     pub(crate) headers: Vec<(String, HeaderName)>,
     pub(crate) secret_headers: Vec<(HeaderName, file::SecretHeader)>,
 }
@@ -106,7 +106,7 @@ pub(crate) struct Destination {
     pub(crate) transform: Transform,
     pub(crate) encoders: Vec<Encoder>,
     pub(crate) on_error: OnError,
-    /// Whether `pipeline cutover` moves groups to it.
+    /// Whether `pipeline cutover` can move consumer groups to this destination.
     pub(crate) cutover: bool,
     pub(crate) concurrency: usize,
 }
@@ -152,7 +152,7 @@ impl Plan {
         }
     }
 
-    /// The schemas that destinations name, with the name of each destination.
+    /// The fixed schemas set under `encode`, each with the name of its destination.
     pub(crate) fn fixed_schemas(&self) -> impl Iterator<Item = (&str, &FixedSchema)> {
         self.destinations.iter().flat_map(|destination| {
             let encoders = destination.encoders.iter();
@@ -160,7 +160,7 @@ impl Plan {
         })
     }
 
-    /// Looks up the schemas that destinations name. Only the first call that succeeds asks the registry.
+    /// Looks up the fixed schemas set under `encode`. After one call succeeds, later calls do not ask the registry.
     pub(crate) async fn find_fixed_schemas(&self) -> Outcome {
         // An iterator that is held across an await would keep the future from being `Send`.
         for (name, schema) in Vec::from_iter(self.fixed_schemas()) {

@@ -38,7 +38,7 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> 
         ));
     }
     let mut options = serde_saphyr::Options::default();
-    // Otherwise a field named `y` or `on` in a sample becomes a boolean.
+    // Accept only `true` and `false`. Otherwise a field named `y` or `on` in a sample becomes a boolean.
     options.strict_booleans = true;
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         let error = error.without_snippet();

@@ -15,7 +15,7 @@ use crate::schema::registry::{Client, Registry, SchemaFile};
 use crate::schema::{Language, Schema};
 
 impl Checker<'_> {
-    /// Must run before `decode` and `encode` are checked.
+    /// Reads `registries`. Call this before checking `decode` and `encode`.
     pub(super) fn read_registries(&mut self) {
         for (name, at) in &self.file.registries.0 {
             let registry = self.registry(name, at);
@@ -191,7 +191,7 @@ impl Checker<'_> {
                     self.refuse(
                         at.place,
                         format!(
-                            "this destination takes its {} as text; remove `encode.{0}`",
+                            "this destination needs its {} as text; remove `encode.{0}`",
                             part.word()
                         ),
                     );
@@ -229,7 +229,7 @@ impl Checker<'_> {
             .iter()
             .any(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         if to.url.is_some() && decodes(KeyOrValue::Value) != encodes_value && !sets_type {
-            self.warn(at.place, "the body changes its format, and its `content-type` does not; set that under `headers`");
+            self.warn(at.place, "the body changes its format but keeps its old `content-type`; set a new one under `headers`");
         }
     }
 
@@ -376,13 +376,14 @@ fn read_schema(path: &Path) -> Result<SchemaFile, String> {
         Some("json") => Language::Json,
         _ => {
             return Err(
-                "a schema file ends in .avsc (Avro), .proto or .json (JSON Schema)".to_owned(),
+                "give a schema file whose name ends in .avsc (Avro), .proto or .json (JSON Schema)"
+                    .to_owned(),
             );
         }
     };
     let text =
         felix_process::text::read(path, SCHEMA_BYTES_MAX).map_err(|error| error.to_string())?;
-    // Otherwise a comment would run past a line that ends in a bare CR.
+    // Convert carriage returns to line feeds. Otherwise a comment would run past a line that ends in a bare CR.
     let text = text.replace('\r', "\n");
     let schema = Schema::parse(language, &text, &[])
         .and_then(|schema| schema.check_writable().map(|()| schema));

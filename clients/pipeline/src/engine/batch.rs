@@ -10,7 +10,8 @@ use crate::schema::framing::Schemas;
 use crate::sink::Lookup;
 use crate::transform::{Fault, Transformed};
 
-/// A small record can take a long time to refuse, so a slice holds at most 100 that cannot be decoded.
+/// The cost charged for a record that cannot be decoded. Even a small one can take long to fail, so a task handles at
+/// most 100 of them before it delivers its results.
 const FAILED_DECODE_COST: u64 = SLICE_COST / 100;
 
 /// Transforms the records of one partition.

@@ -45,7 +45,7 @@ struct Sending<'a> {
 type Queue<'a> = VecDeque<(Sending<'a>, Record)>;
 
 impl Route<'_> {
-    /// `first` is the tracker's number for the first record.
+    /// Delivers a batch. `first` is the sequence number that the commit tracker gave its first record.
     pub(super) async fn deliver(
         self,
         first: u64,
@@ -197,7 +197,7 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Settles each record whose last part is among these.
+    /// Records the outcomes of these parts, and finishes each source record that has no parts left.
     async fn end<'a>(&self, parts: &mut Parts<'a>, ended: Vec<(u64, End<'a>)>) -> Outcome {
         let (mut delivered, mut failed) = (Vec::new(), Vec::new());
         for (number, end) in ended {
@@ -275,7 +275,8 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Tries until every letter is stored. No failure drops one, but a letter that is too large is shortened.
+    /// Retries until every dead letter is stored, and never drops one. If one is too large, stores a reference to its
+    /// source record instead.
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
         let (Some(settings), Some(sink)) =
@@ -288,7 +289,7 @@ impl Route<'_> {
             partition: partition.clone(),
             lineage: String::new(),
         };
-        // A replay cannot read standard input again.
+        // A shortened dead letter only points to its source record, and a replay cannot read standard input again.
         let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
@@ -396,13 +397,13 @@ impl Route<'_> {
         }
     }
 
-    /// Letters that were not stored do not count against `max_per_minute`.
+    /// Gives back the rate limit's allowance for dead letters that were not stored.
     fn return_allowance(&self, letters: usize) {
         let mut minute = self.engine.letters_sent.lock();
         minute.1 = minute.1.saturating_sub(letters as u64);
     }
 
-    /// Raises the alarm and waits before the next attempt. Returns `true` if an operator skips the record.
+    /// Reports the task as blocked and waits before the next attempt. Returns `true` if an operator skips the record.
     pub(super) async fn wait(
         &self,
         alarm: &Alarm<'_>,
@@ -450,7 +451,7 @@ impl Route<'_> {
     }
 }
 
-/// How many records at the front may be sent at once, because no two of them share a key.
+/// How many records at the front of the queue can be sent concurrently. No two of them may share a key.
 fn independent(queue: &Queue<'_>, concurrency: usize) -> usize {
     let (mut sources, mut outputs) = (BTreeSet::new(), BTreeSet::new());
     let mut count = 0;

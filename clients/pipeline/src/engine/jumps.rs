@@ -14,7 +14,7 @@ use crate::source::{Cause, Jump};
 /// How many warnings the status keeps.
 const WARNINGS_MAX: usize = 100;
 
-/// A jump, as the status shows it.
+/// A warning in the status that the read position jumped, because the source lost records or was reset.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Warning {
     pub(crate) topic: String,
@@ -45,7 +45,7 @@ impl Engine {
         while skipped.changed().await.is_ok() && *skipped.borrow() != id {}
     }
 
-    /// Logs and counts a jump, and shows it in the status.
+    /// Logs and counts a jump in the read position, and shows it in the status.
     pub(super) fn report(&self, partition: &Partition, Jump { cause, from, to }: Jump) {
         let (code, reason) = match cause {
             Cause::NoRecords => return,

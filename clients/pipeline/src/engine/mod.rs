@@ -61,14 +61,14 @@ pub struct Engine {
     committed: watch::Sender<Instant>,
     /// The id of the record that an operator last asked to skip.
     skipped: watch::Sender<String>,
-    /// When the current minute began, and its dead letters so far.
+    /// For `max_per_minute`: when the current minute began, and how many dead letters were sent in it.
     letters_sent: Mutex<(Instant, u64)>,
 }
 
 struct PartitionTasks {
     engine: Arc<Engine>,
     tasks: JoinSet<Outcome>,
-    /// The token asks the task to stop after its current batch.
+    /// Each partition's running task. Cancelling its token asks the task to stop after the current batch.
     running: BTreeMap<Partition, (CancellationToken, AbortHandle)>,
     /// The tasks that have not been joined.
     unjoined: HashSet<Id>,

@@ -24,7 +24,8 @@ use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
 use crate::transform::{Fault, Transformed};
 
-/// Marks a lineage, because other consumers may have left other metadata in the group.
+/// The prefix of a lineage, the random id of one pass over a partition (see [`crate::once`]). It distinguishes that id
+/// from offset metadata that other consumers left in the group.
 const LINEAGE_PREFIX: &str = "felix-";
 
 pub(super) struct PartitionTask {
@@ -33,7 +34,7 @@ pub(super) struct PartitionTask {
     stop: CancellationToken,
     evaluator: Evaluator,
     origin: Origin,
-    /// The offset after the last record that was admitted.
+    /// The offset after the last record that was added to the commit tracker.
     position: u64,
 }
 
@@ -86,14 +87,16 @@ impl PartitionTask {
         let mut tracker = self.engine.tracker.lock();
         tracker.seek(&self.ticket, jump.to);
         if matches!(jump.cause, Cause::Truncated | Cause::Recreated) {
-            // With the old lineage, destinations would drop the new records as duplicates.
+            // Offsets will repeat, so drop the deduplication id (the lineage). With the old id, destinations would
+            // discard the new records as duplicates.
             self.origin.lineage.clear();
             tracker.set_lineage(&self.ticket, "");
             self.engine.commit_wanted.notify_one();
         }
     }
 
-    /// Asks the group for the position at every assignment, because another instance may have moved it.
+    /// Opens the partition at the group's committed offset. Fetches that offset on every assignment, because another
+    /// instance may have changed it.
     async fn open(&mut self) -> Outcome<Box<dyn Feed>> {
         let source = self.engine.endpoints.source.clone();
         let partitions = [self.origin.partition.clone()];
@@ -160,7 +163,7 @@ impl PartitionTask {
     async fn process(&mut self, batch: &[Record]) -> Outcome {
         let engine = self.engine.clone();
         let plan = &engine.plan;
-        // librdkafka goes back by itself when leader epochs show a truncation.
+        // librdkafka rewinds by itself when leader epochs show that the log was truncated.
         if let Some(first) = batch.first().filter(|first| first.offset < self.position) {
             self.follow(Jump {
                 cause: Cause::Truncated,
@@ -174,7 +177,8 @@ impl PartitionTask {
         let first = engine.tracker.lock().admit(&self.ticket, offsets, owed);
         counter!("felix_pipeline_records_in_total").increment(batch.len() as u64);
         if plan.delivery == Delivery::EffectivelyOnce && self.origin.lineage.is_empty() {
-            // The next owner must know the lineage before any record carries it.
+            // Commit the new deduplication id (the lineage) before any record carries it, so that the partition's next
+            // owner uses the same id.
             self.origin.lineage = format!("{LINEAGE_PREFIX}{}", crate::random_id());
             engine
                 .tracker
@@ -257,7 +261,8 @@ impl PartitionTask {
                 join_all(routes.map(|(route, outputs)| route.deliver(first, slice, outputs)));
             deliveries.await.into_iter().collect::<Outcome>()?;
             (first, rest) = (first + slice.len() as u64, after);
-            // Costly records and a feed that is always ready would starve the other tasks, and delay a shutdown.
+            // Yield, or expensive records from a source that is always ready would starve other tasks and delay
+            // shutdown.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -299,7 +304,7 @@ impl PartitionTask {
         }
     }
 
-    /// Waits until the group has this task's newest position.
+    /// Waits until this task's newest position is committed.
     async fn commit(&self) {
         let mut commits = self.engine.committed.subscribe();
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
@@ -344,7 +349,7 @@ impl<'a> Waiting<'a> {
         .await;
     }
 
-    /// Clears the alarm if a read goes on for a long time without an error. An idle partition gives no other sign of
+    /// Clears the blocked status if a read waits a long time without an error. An idle partition gives no other sign of
     /// recovery.
     async fn clear_if_slow<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);

@@ -12,7 +12,7 @@ pub(super) enum End<'a> {
     Failed(Failed<'a>),
 }
 
-/// For each split record in a queue, by its tracker number: the remaining parts and the worst outcome so far.
+/// Tracks each queued split record by its sequence number: the parts that remain, and the worst outcome so far.
 #[derive(Default)]
 pub(super) struct Parts<'a>(BTreeMap<u64, (usize, End<'a>)>);
 

@@ -14,7 +14,7 @@ use crate::now_ms;
 use crate::record::Partition;
 use crate::source::no_answer;
 
-/// These replace the destination's name when the source or the dead letters block a task.
+/// The names that the status shows instead of a destination when the source or the dead letter sink blocks a task.
 pub(super) const SOURCE: &str = "source";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 
@@ -60,7 +60,7 @@ pub(super) struct Board {
     ends: BTreeMap<Partition, u64>,
     /// The partitions whose end offset could not be fetched while the others answered.
     silent: BTreeMap<Partition, Blocked>,
-    /// By the number of the alarm.
+    /// The current blocks, keyed by the number of the [`Alarm`] that reported each one.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
     alarms: u64,
     source_down: Option<Blocked>,
@@ -130,7 +130,8 @@ impl Engine {
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
         if partitions.is_empty() {
-            // An outage revokes the partitions. Do not ask the group, because it does not answer during a join.
+            // An outage revokes the assigned partitions, so list the source's. Do not ask the group: it does not
+            // answer during a join.
             let mut all = source.partitions();
             let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
                 all
@@ -220,7 +221,7 @@ impl Engine {
 }
 
 impl Blocked {
-    /// Keeps the start time of `before`, if this continues an earlier block.
+    /// Describes a block. If it continues the earlier block `before`, it keeps that block's start time.
     fn new(
         offset: Option<u64>,
         destination: &str,
@@ -265,7 +266,7 @@ impl<'a> Alarm<'a> {
             .insert(self.number, (self.partition.clone(), blocked));
     }
 
-    /// Awaits a step, and raises the alarm if that takes long.
+    /// Awaits a step, and reports the task as blocked if the step takes too long.
     pub(super) async fn if_slow<T>(
         &self,
         offset: Option<u64>,

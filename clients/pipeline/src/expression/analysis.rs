@@ -25,7 +25,7 @@ const STANDARD: &str = "size contains startsWith endsWith matches int uint doubl
 
 #[derive(Default)]
 pub(super) struct Needs {
-    /// The variables that are used whole.
+    /// The variables that the expression reads in full, rather than by field.
     pub(super) variables: BTreeSet<String>,
     /// The top-level fields of `value` that are used. Only these are converted.
     pub(super) fields: BTreeSet<String>,
@@ -65,7 +65,7 @@ impl<'a> Walk<'a> {
     fn visit(&mut self, node: &'a IdedExpr) -> Result<(), String> {
         if self.depth == EXPRESSION_DEPTH_MAX {
             return Err(format!(
-                "an expression nests at most {EXPRESSION_DEPTH_MAX} operations"
+                "the expression is nested too deeply; the limit is {EXPRESSION_DEPTH_MAX} operations"
             ));
         }
         self.depth += 1;
@@ -171,7 +171,7 @@ impl<'a> Walk<'a> {
             && !self.names.secrets.contains(&secret)
         {
             return Err(format!(
-                "the first argument names an entry of `secrets`; {}",
+                "the first argument must name an entry of `secrets`; {}",
                 nearest(secret, self.names.secrets.iter().copied())
             ));
         }
@@ -221,7 +221,7 @@ fn is_optional(node: &IdedExpr) -> bool {
         }
 }
 
-/// The `math` of `math.abs(x)`.
+/// The namespace of a call, such as `math` in `math.abs(x)`.
 pub(super) fn namespace(call: &CallExpr) -> Option<&str> {
     match &call.target.as_ref()?.expr {
         Expr::Ident(name) if is_among(name, NAMESPACES) => Some(name),

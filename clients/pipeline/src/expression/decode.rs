@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> Outcome<Value> {
 }
 
 impl Decoder<'_> {
-    /// The parser has accepted the text up to the end of this number.
+    /// Reads the next number from the text. The parser has already validated the text up to the end of that number.
     fn next_number(&mut self) -> Value {
         let (mut is_quoted, mut is_escaped) = (false, false);
         let start = self.rest.bytes().position(|byte| {

@@ -23,7 +23,7 @@ use crate::failure::{Failure, Outcome};
 use crate::hex;
 use crate::sink::Table;
 
-/// Each function and its parameters. One in brackets is optional.
+/// Each function and its parameters. A parameter in brackets is optional.
 const FUNCTIONS: [(&str, &str); 18] = [
     ("hmac_sha256", "secret, value"),
     ("sha256", "value"),
@@ -237,7 +237,7 @@ fn failed(why: &str) -> Failure {
     Failure::rejected("function_failed", why)
 }
 
-/// Text and bytes as they are; anything else as JSON.
+/// Converts a value to bytes. Text and bytes stay as they are, and anything else becomes JSON.
 pub(super) fn bytes_of(value: &Value) -> Outcome<Vec<u8>> {
     let mut out = Vec::new();
     match required(value)? {
@@ -256,7 +256,7 @@ fn time_of(time: Timestamp) -> Option<Value> {
     time.to_string().parse().ok().map(Value::Timestamp)
 }
 
-/// Text that is no longer than `keep` is hidden entirely.
+/// Masks text except for its last `keep` characters. Text with at most `keep` characters is masked entirely.
 fn mask(text: &str, keep: usize) -> String {
     let length = text.chars().count();
     let hidden = if length > keep { length - keep } else { length };

@@ -17,25 +17,25 @@ use super::number::{self, LongNumber};
 use super::patterns::Patterns;
 use crate::failure::{Failure, Outcome};
 
-/// The cost of compiling a pattern that is not written in the file.
+/// The cost of compiling a regular expression that is computed at run time.
 const PATTERN_COST: usize = 2000;
 
 /// A hidden function. The variants up to `Estimate` return their last argument.
 #[derive(Clone, Copy)]
 pub(super) enum Guard {
-    /// Charges for a whole value.
+    /// Charges the cost of reading a whole value.
     Read,
     /// Charges for a list or a map only if it was just built.
     View,
     /// Charges for a computed regular expression.
     Pattern,
-    /// Turns a long number into its digits.
+    /// Converts a number that is too long for 64 bits to its digits as text.
     Digits,
-    /// Rounds a long number to a double.
+    /// Rounds a number that is too long for 64 bits to a double.
     Round,
     /// Refuses a number that has more digits than a double.
     Number,
-    /// Refuses such numbers in a list.
+    /// Refuses a list that holds a number with more digits than a double.
     Numbers,
     /// Charges for every step of a loop. It sorts the keys of a map, so that the result is the same every time.
     Loop,
@@ -51,7 +51,7 @@ pub(super) enum Guard {
     GreaterOrEqual,
 }
 
-/// In the order of their declaration. No expression can spell these names.
+/// The function name of each guard, in the enum's order. The names are invalid in CEL, so users cannot call them.
 const GUARDS: [(Guard, &str); 17] = [
     (Guard::Read, "@read"),
     (Guard::View, "@view"),
@@ -101,7 +101,7 @@ impl Guard {
         GUARDS.get(self as usize).map_or("", |(_, name)| name)
     }
 
-    /// The guard that takes the place of a comparison operator.
+    /// The hidden function that replaces a comparison operator.
     pub(super) fn comparison(operator: &str) -> Option<Self> {
         Some(match operator {
             operators::IN => Self::In,
@@ -249,7 +249,7 @@ fn estimate(meter: &Meter, method: &str, operands: &[Box<dyn Val + '_>]) -> Outc
         ),
         "join" => meter.charge(0, list.len().saturating_mul(part.len())),
         "split" => meter.charge(whole.matches(part).count(), 0),
-        // Each of these comparisons takes a small share of an operation.
+        // `distinct` compares items with each other, and each comparison costs a fraction of an operation.
         "distinct" => {
             let values: usize = list.iter().map(|item| size(item.as_ref()).0).sum();
             meter.charge(values.saturating_mul(list.len()) / 16, 0)
@@ -271,7 +271,7 @@ fn sorted_keys<'c, 'v>(range: &(dyn Val + 'v)) -> Option<CowVal<'c, 'v>> {
 
 fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<bool> {
     if let Some(list) = items(container) {
-        // Each comparison reads a long number again.
+        // Each comparison parses the digits of a number that is too long for 64 bits again, so charge for them.
         let digits = with_long(wanted, |long| long.text.len()).unwrap_or(0);
         meter.charge((digits / 16).saturating_mul(list.len()), 0)?;
         return Ok(list.iter().any(|item| equals(item.as_ref(), wanted)));
@@ -289,7 +289,7 @@ fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<boo
     })
 }
 
-/// CEL's equality, except that long numbers at any depth are compared as numbers.
+/// CEL's equality, except that numbers too long for 64 bits are compared by value, at any depth.
 fn equals(a: &dyn Val, b: &dyn Val) -> bool {
     if is_long(a) || is_long(b) {
         order(a, b) == Ok(Ordering::Equal)
@@ -326,7 +326,8 @@ fn order(a: &dyn Val, b: &dyn Val) -> Outcome<Ordering> {
     })
 }
 
-/// `None` unless the value is a long number.
+/// Converts a number that CEL cannot hold exactly to a double, and fails if it has too many digits. Returns `None` for
+/// any other value.
 fn short_double(value: &dyn Val) -> Outcome<Option<Box<dyn Val>>> {
     let converted = with_long(value, |long| {
         long.to_double_if_short().map(double).ok_or_else(|| {

@@ -6,11 +6,11 @@ use parking_lot::Mutex;
 
 use crate::failure::{Failure, Outcome};
 
-/// The code of a record that costs more than `limits.cost`.
+/// The error code for a record that costs more than `limits.cost`.
 const COST_LIMIT: &str = "cost_limit";
-/// The code of a record that needs a value larger than `limits.size`.
+/// The error code for a record that needs a value larger than `limits.size`.
 const SIZE_LIMIT: &str = "size_limit";
-/// The code of a record whose lookup has no answer yet.
+/// The error code for a record whose lookup has no answer yet.
 pub(crate) const LOOKUP_LIMIT: &str = "lookup_limit";
 /// Handling this many bytes costs as much as one operation.
 pub(crate) const BYTES_PER_OPERATION: u64 = 16;
@@ -27,10 +27,10 @@ pub(crate) struct Meter(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None` between records.
+    /// The limits for the current record, or `None` between records.
     limits: Option<Limits>,
     spent: u64,
-    /// Kept, because CEL's `||` and `&&` can discard an error.
+    /// The error for the exceeded limit. It is stored here because CEL's `||` and `&&` can discard an error.
     exceeded: Option<Failure>,
 }
 

@@ -55,13 +55,14 @@ pub(crate) struct Expression {
 
 /// An expression, or a value in its map literal.
 struct Part {
-    /// The syntax tree, with its guards inserted.
+    /// The syntax tree, with calls inserted that count the cost and check the precision of numbers.
     tree: IdedExpr,
     needs: Needs,
     form: Form,
 }
 
-/// Fields and map literals are written as text, so that they keep their bytes and their order.
+/// The shape of an expression. Plain fields and map literals are copied as JSON text, which keeps their bytes and
+/// order.
 enum Form {
     /// A variable, and the names that lead to one of its fields.
     Field(String, Vec<String>),
@@ -107,7 +108,7 @@ impl Expression {
     fn compile_with(text: &str, names: Names<'_>) -> Result<Self, String> {
         if text.len() > EXPRESSION_BYTES_MAX {
             return Err(format!(
-                "an expression has at most {EXPRESSION_BYTES_MAX} bytes"
+                "the expression is too long; the limit is {EXPRESSION_BYTES_MAX} bytes"
             ));
         }
         let compiled = std::thread::scope(|scope| {
@@ -173,7 +174,7 @@ impl Expression {
 
 impl Part {
     fn of(tree: &IdedExpr, names: Names<'_>) -> Result<Self, String> {
-        // This comes first, because it bounds the depth of the tree.
+        // Analyse the tree first, because the analysis refuses one that is too deep for the later recursive steps.
         let needs = Needs::of(tree, names)?;
         let form = if let Some((variable, path)) = analysis::path(tree) {
             Form::Field(variable.to_owned(), path)
@@ -378,12 +379,13 @@ fn wrong_type(value: &Value, wanted: &str) -> Failure {
     )
 }
 
-/// Carries one of our failures through the library, for [`explain`] to restore.
+/// Wraps a pipeline failure in the CEL library's error type. [`explain`] unwraps it again.
 fn raise(failure: Failure) -> ExecutionError {
     ExecutionError::function_error(&format!("@{}", failure.code), failure.message)
 }
 
-/// Converts the library's error. Its messages can quote record contents, so these name only types.
+/// Converts the CEL library's error to a failure. The library's messages can quote record contents, so they are
+/// replaced.
 fn explain(error: ExecutionError) -> Failure {
     let (code, message) = match error {
         ExecutionError::NoSuchKey(key) => ("no_such_key", format!("there is no field `{key}`")),

@@ -7,7 +7,7 @@ use cel::Value;
 use cel::objects::Opaque;
 
 pub(super) const TYPE_NAME: &str = "long_number";
-/// A double never needs more digits than this, though some programs print them all.
+/// The most digits needed to print a double exactly enough to read it back.
 const DOUBLE_DIGITS_MAX: usize = 17;
 /// A double keeps any number of this many digits.
 const DOUBLE_DIGITS_SAFE: usize = 15;
@@ -45,7 +45,7 @@ pub(super) fn read(text: &str) -> Value {
     })
 }
 
-/// Orders two numbers, of which at least one is long. `None` if either is something else.
+/// Compares two numbers, at least one of which is too long for CEL's 64-bit types. `None` if either is not a number.
 pub(super) fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     let as_double = |value: &Value| match value {
         Value::Float(double) => Some(*double),
@@ -108,7 +108,7 @@ impl Decimal {
         if digits.is_empty() {
             return Self::default();
         }
-        // The JSON parser refuses an exponent that is too large, so one that does not parse is negative.
+        // The JSON parser refuses huge positive exponents, so an exponent that overflows here must be negative.
         let exponent = exponent.parse().unwrap_or(i64::MIN);
         Self {
             sign: if text.starts_with('-') { -1 } else { 1 },

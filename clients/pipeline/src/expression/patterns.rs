@@ -9,7 +9,7 @@ use regex::Regex;
 use super::meter::Meter;
 use crate::failure::{Failure, Outcome};
 
-/// Compiled patterns kept by one task.
+/// The most compiled patterns that one task caches.
 const PATTERNS_MAX: usize = 64;
 
 pub(super) struct Patterns {

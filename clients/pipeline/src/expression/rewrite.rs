@@ -8,7 +8,8 @@ use cel::common::ast::{
 use super::analysis::{literal, namespace};
 use super::guard::Guard;
 
-/// The accumulator of CEL's macros. The library appends to it in place only if the step keeps its shape.
+/// The accumulator variable of CEL's macros. The library appends to it in place only if the loop step keeps its each
+/// loop step instead of appending in place.
 const ACCUMULATOR: &str = "@result";
 /// Holds the target and the arguments of a call while its cost is estimated.
 const OPERANDS: &str = "@operands";
@@ -22,7 +23,7 @@ const EXPENSIVE: [&str; 6] = [
     "lastIndexOf",
 ];
 
-/// The same expression with its guards.
+/// Returns the expression with calls inserted that count the cost and check the precision of numbers.
 pub(super) fn guarded(tree: &IdedExpr) -> IdedExpr {
     let mut tree = tree.clone();
     operand(&mut tree, Guard::Read);

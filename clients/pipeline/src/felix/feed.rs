@@ -14,7 +14,8 @@ use crate::once::Log;
 use crate::record::{Partition, Record};
 use crate::source::{Cause, Feed, Jump};
 
-/// An in-memory shard can lose its records and keep its incarnation, so its log id is checked at this interval.
+/// How often to check an in-memory shard's log id. Such a shard can lose its records while the stream's id (its
+/// incarnation) stays the same.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ShardFeed {
@@ -22,7 +23,7 @@ pub(super) struct ShardFeed {
     shard: Shard,
     mark: SharedMark,
     next: Option<u64>,
-    /// Cleared when the broker no longer knows this incarnation.
+    /// The stream, or `None` once the broker reports that it was deleted or recreated.
     stream: Option<Stream>,
     jump: Option<Jump>,
 }
@@ -105,7 +106,7 @@ impl ShardFeed {
             Err(failure) if failure.code == RawError::UnknownTopicId.word() => self.stream = None,
             Err(failure) if is_out_of_range(&failure) => match self.shard.bounds().await? {
                 (oldest, _) if from < oldest => self.restart(Cause::Removed, oldest),
-                // Starting again repeats records, but loses none.
+                // The log was truncated. Restarting from the oldest record repeats records, but loses none.
                 (oldest, end) if from > end => self.restart(Cause::Truncated, oldest),
                 _ => return Err(failure),
             },

@@ -106,7 +106,7 @@ impl Group {
                 self.member.lock().0 = "".into();
             } else if !is_orderly && !is(&ended, RawError::MemberIdRequired) {
                 if logged.replace(ended.code.clone()).as_ref() != Some(&ended.code) {
-                    tracing::warn!(failure = %ended, "not a member of the group");
+                    tracing::warn!(failure = %ended, "this instance is currently not a member of the group");
                 }
                 sleep(self.heartbeat).await;
             }
@@ -169,7 +169,7 @@ impl Group {
             .and_then(|share| share.split_once('/'));
         share
             .and_then(|(rank, count)| rank.parse().ok().zip(count.parse().ok()))
-            .ok_or_else(|| bad_call("the assignment is not a rank"))
+            .ok_or_else(|| bad_call("the group's assignment does not hold a valid member rank"))
     }
 
     /// Holds this member's shards until the generation ends, and returns the reason.
@@ -293,7 +293,7 @@ impl Group {
     }
 }
 
-/// Gives a new group an offset in the stream's first shard while `step` runs, and then deletes the group.
+/// Creates a temporary group with a committed offset in the stream's first shard, runs `step`, and deletes the group.
 pub(crate) async fn with_offset<T>(
     plan: &Plan,
     connection: &Connection,

@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::sink::{Lookup, Origin, Sink, Table};
 
 const KEY_BYTES_MAX: usize = 4096;
-/// Keys that are looked up at once.
+/// The most keys that are looked up concurrently.
 const LOOKUPS_MAX: usize = 256;
 
 pub(crate) struct CacheSink {

@@ -70,7 +70,8 @@ impl Connection {
             .await
             .map_err(unavailable)?;
         let found = described.streams.iter().next();
-        let found = found.ok_or_else(|| bad_call("the answer has no stream"))?;
+        let found = found
+            .ok_or_else(|| bad_call("the broker's answer does not include the requested stream"))?;
         check(found.error).map(|()| found)
     }
 }
@@ -82,7 +83,7 @@ fn inherited_namespace() -> Option<String> {
         return namespace.into_string().ok();
     }
     let path = variable("FELIX_CREDENTIALS").filter(|_| variable("FELIX_CONTEXT").is_none())?;
-    // Connecting reports a file that cannot be read.
+    // Ignore an unreadable file here. Connecting reports that error later.
     Some(CredentialsFile::read(path).ok()?.namespace)
 }
 

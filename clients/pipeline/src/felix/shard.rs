@@ -23,7 +23,8 @@ const WAIT_MS: u32 = 2000;
 pub(super) struct Shard {
     connection: Connection,
     pub(super) partition: Partition,
-    /// Cleared after any failure, so that the next call finds the new leader of a moved shard.
+    /// The connection to the shard's leader. It is cleared after any failure, so that the next call finds the new
+    /// leader.
     leader: Mutex<Option<Raw>>,
 }
 
@@ -35,7 +36,8 @@ pub(super) enum Page {
         /// The generation of the last batch.
         generation: Option<u64>,
     },
-    /// The reader's records differ from the shard's starting at `end`, where `generation` ended.
+    /// The log was truncated after a leader change: `generation` ended at offset `end`, and records read from there on
+    /// are no longer in the shard.
     Diverged { generation: u64, end: u64 },
 }
 
@@ -65,7 +67,8 @@ impl Shard {
         Ok(answer)
     }
 
-    /// Reads only from this incarnation, unless it is 0. `last_generation` is that of the record before `from`.
+    /// Fetches records. Unless the incarnation (the stream's id) is 0, it must match the stream. `last_generation` is
+    /// the leader generation of the record before `from`.
     pub(super) async fn page(
         &self,
         from: u64,
@@ -114,10 +117,9 @@ impl Shard {
                 ..
             },
             batches,
-        ) = fetched
-            .iter()
-            .next()
-            .ok_or_else(|| bad_call("the fetch has no shard"))?;
+        ) = fetched.iter().next().ok_or_else(|| {
+            bad_call("the broker's fetch response does not include the requested shard")
+        })?;
         check(error)?;
         if let Some(generation) = diverging {
             return Ok(Page::Diverged {
@@ -128,7 +130,7 @@ impl Shard {
         let mut generation = None;
         let (mut batches, mut records, mut bytes, mut next) =
             (batches.joined(), Vec::new(), 0, from);
-        // Compressed batches grow when they are unpacked, so the bound applies again.
+        // Compressed batches grow when they are unpacked, so check the size limit again here.
         while !batches.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
             let batch = Records::new(&batches).map_err(bad_call)?;
             let (size, is_control) = (batch.header().total_bytes(), batch.header().is_control());
@@ -195,7 +197,7 @@ impl Shard {
         let (oldest, end) = offsets
             .next()
             .zip(offsets.next())
-            .ok_or_else(|| bad_call("an offset is missing"))?;
+            .ok_or_else(|| bad_call("the broker's answer lacks a requested offset"))?;
         Ok((oldest?, end?))
     }
 }
@@ -211,7 +213,7 @@ impl Log for Shard {
             match self.page(from, 0, None).await {
                 Ok(Page::Records { records, next, .. }) => Ok((records, next)),
                 Ok(Page::Diverged { .. }) => Err(bad_call(
-                    "the broker compared a generation that was not sent",
+                    "the broker reported a diverged log, although the fetch gave no generation to compare",
                 )),
                 Err(failure) if is_out_of_range(&failure) => match self.bounds().await? {
                     (oldest, _) if from < oldest => Ok((Vec::new(), oldest)),
@@ -222,7 +224,8 @@ impl Log for Shard {
         })
     }
 
-    /// Finds the tail with a conditional publish that must fail, because the refusal reports the next offset.
+    /// Finds the leader's next offset. It sends a conditional publish that is certain to fail, because the refusal
+    /// reports that offset.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>> {
         Box::pin(async move {
             let (Partition { topic, index }, probe) =
@@ -235,7 +238,9 @@ impl Log for Shard {
             {
                 Err(PublishFailed::OffsetMismatch { next, .. }) => Ok(next),
                 Err(error) => Err(unavailable(error)),
-                Ok(_) => Err(bad_call("the broker ignored a condition")),
+                Ok(_) => Err(bad_call(
+                    "the broker accepted a conditional publish that it should have refused",
+                )),
             }
         })
     }
@@ -279,8 +284,8 @@ impl Log for Shard {
     }
 }
 
-/// Builds a batch. Producer ids are 63 random bits, and a hash of `producer` is as random because it contains the
-/// lineage.
+/// Builds a batch. The producer id must be 63 random bits. A hash of `producer` serves, because that name contains a
+/// random id (the lineage).
 fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
     let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
     let producer = Some(ProducerStamp {

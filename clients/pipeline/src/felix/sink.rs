@@ -25,7 +25,7 @@ pub(crate) struct StreamSink {
     publisher: Publisher,
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
-    /// The tasks of an `effectively_once` pipeline take turns at each shard.
+    /// One writer for each shard, which the tasks of an `effectively_once` pipeline use one at a time.
     writers: Mutex<BTreeMap<u32, SharedWriter>>,
 }
 
@@ -54,7 +54,7 @@ impl StreamSink {
         })
     }
 
-    /// The stream's width. With a lineage it is never refreshed, because a repeated record must reach the same shard as
+    /// The stream's shard count. `effectively_once` never refreshes it, because a repeat must reach the same shard as
     /// its first copy.
     async fn width(&self, origin: &Origin) -> Width {
         let (width, counted) = *self.width.lock();

@@ -31,7 +31,7 @@ impl StreamSource {
         }
     }
 
-    /// The starts of the shards, and their ends.
+    /// The oldest offset of each shard, and the end offset of each shard.
     async fn bounds(&self, partitions: &[Partition]) -> Outcome<(Vec<u64>, Vec<u64>)> {
         let shards: Vec<Shard> = partitions
             .iter()

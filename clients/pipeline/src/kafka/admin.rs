@@ -49,7 +49,7 @@ impl Admin {
         })
     }
 
-    /// Every setting of a topic, with its source.
+    /// Every setting of a topic, and where its value comes from.
     pub(super) async fn settings(&self, topic: &str) -> Outcome<Vec<ConfigEntry>> {
         let resource = ResourceSpecifier::Topic(topic);
         let described = self.client.describe_configs([&resource], &self.options);
@@ -57,12 +57,13 @@ impl Admin {
             Some(Ok(found)) if !found.entries.is_empty() => Ok(found.entries),
             Some(Err(code)) => Err(unavailable(code)),
             Some(Ok(_)) | None => Err(unavailable(
-                "the broker gave no settings; the login may lack the right to describe them",
+                "the broker gave no settings; the login may lack permission to describe them",
             )),
         }
     }
 
-    /// The topic's cleanup policy, and those of the other copied settings that are set on it.
+    /// The settings to give a copy: the topic's cleanup policy, and any other setting in `COPIED` that the topic
+    /// overrides.
     pub(super) async fn settings_to_copy(&self, topic: &str) -> Outcome<BTreeMap<String, String>> {
         let entries = self.settings(topic).await?.into_iter().filter(|entry| {
             COPIED.contains(&entry.name.as_str())
@@ -73,7 +74,7 @@ impl Admin {
             .collect())
     }
 
-    /// Without a layout, the broker's defaults apply. A topic that exists is left as it is.
+    /// Creates a topic, unless it exists. Without `layout`, it gets the broker's default partition count and settings.
     pub(super) async fn create(&self, topic: &str, layout: Option<&Layout>) -> Outcome {
         let partitions = layout.map_or(-1, |layout| layout.partitions.cast_signed());
         let new = layout.iter().flat_map(|layout| &layout.settings).fold(

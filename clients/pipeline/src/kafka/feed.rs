@@ -33,9 +33,10 @@ pub(super) struct QueueFeed {
     next: Option<u64>,
     /// Set when the position is lost, and cleared once the consumer has been moved.
     lost: Option<Lost>,
-    /// The offset that the consumer was last moved from. A fetch that was in flight may report one more reset at it.
+    /// The offset that the consumer last had to seek away from. A fetch that was in flight may report one more offset
+    /// reset there, which is ignored.
     handled: Option<u64>,
-    /// Records taken from the queue but not yet checked against the notices.
+    /// Records taken from the queue, held until librdkafka's log is checked for an offset reset or a recreated topic.
     held: Vec<Record>,
     has_read: bool,
     is_validated: bool,
@@ -76,7 +77,8 @@ impl Feed for QueueFeed {
                 }
                 self.keep_until_lost(&mut records);
                 if let Some(last) = records.last() {
-                    // After a move back, the consumer will reach that offset again.
+                    // After a rewind, the consumer reaches the handled offset again, so stop ignoring offset resets
+                    // there.
                     self.handled = self.handled.filter(|at| Some(*at) < self.next);
                     self.next = Some(last.offset + 1);
                     return Ok(records);

@@ -36,7 +36,7 @@ const FATAL: [(Code, &str); 6] = [
     ),
     (
         Code::GroupAuthorizationFailed,
-        "give the login the right to read as this group",
+        "give the login permission to read as this group",
     ),
     (
         Code::InconsistentGroupProtocol,
@@ -54,7 +54,8 @@ pub(super) struct Group {
     config: ClientConfig,
     /// Names of topics, and patterns.
     pub(super) names: Vec<String>,
-    /// Replaced when a topic is recreated, because librdkafka would wait for the old topic's leader epoch.
+    /// The consumer. It is replaced when a topic is recreated, because librdkafka would wait for the old topic's leader
+    /// epoch.
     consumer: Mutex<Arc<BaseConsumer<Member>>>,
     /// The topics that matched `names` at the last lookup.
     topics: Mutex<Vec<String>>,
@@ -74,7 +75,8 @@ pub(super) struct Member {
     poller: OnceLock<Thread>,
     /// Senders that are dropped once the poller finds its queue empty, which wakes `await_notices`.
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
-    /// A poll returns nothing both for an empty queue and for an event that a callback took. This tells them apart.
+    /// Whether a callback ran during the poll. A poll returns nothing both when the queue is empty and when a callback
+    /// handled an event, so this flag tells the two apart.
     was_called: AtomicBool,
 }
 
@@ -94,7 +96,7 @@ impl Group {
         self.consumer.lock().clone()
     }
 
-    /// Returns the thread that stays in the group until [`leave`](Self::leave).
+    /// Joins the group. Returns the thread that keeps the membership alive until [`leave`](Self::leave).
     pub(super) fn join(
         self: Arc<Self>,
         changes: mpsc::UnboundedSender<Change>,
@@ -118,7 +120,8 @@ impl Group {
         self.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// Matches patterns here, because librdkafka and brokers each have their own syntax for them.
+    /// Keeps the subscription up to date with the topic patterns. The pipeline matches them itself, because librdkafka
+    /// and brokers each have their own pattern syntax.
     async fn follow_patterns(self: Arc<Self>) {
         let interval = self.config.get("topic.metadata.refresh.interval.ms");
         let interval = interval.and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
@@ -170,7 +173,7 @@ impl Group {
                 }
             }
             if self.is_leaving() {
-                // Dropping it would close it again, and log that as an error.
+                // Leak the consumer. Dropping it would close it a second time, which logs an error.
                 std::mem::forget(consumer);
                 return Ok(());
             }
@@ -238,7 +241,7 @@ fn new_consumer(config: &ClientConfig) -> Outcome<Arc<BaseConsumer<Member>>> {
 }
 
 impl Member {
-    /// Waits until `notices` has every line that was logged before this call.
+    /// Waits until every line that librdkafka logged before this call has been parsed into `notices`.
     pub(super) async fn await_notices(&self) {
         let (waiter, emptied) = oneshot::channel();
         self.waiting.lock().push(waiter);
@@ -288,7 +291,7 @@ impl ConsumerContext for Member {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         self.note_call();
         match rebalance {
-            // A queue that is split before fetching begins gets all of the partition's records.
+            // Give each partition its own queue before fetching begins, so that the queue gets all of its records.
             Rebalance::Assign(list) => {
                 let Some(consumer) = self.consumer.get().and_then(Weak::upgrade) else {
                     return;

@@ -53,7 +53,7 @@ pub(crate) async fn is_same_cluster(a: &Cluster, b: &Cluster, directory: &Path) 
     }
     let names = format!("{} and {}", a.name, b.name);
     let (a, b) = tokio::try_join!(Identity::of(a, directory), Identity::of(b, directory))?;
-    // An id alone proves nothing: every cluster that runs the apache/kafka image has the same one by default.
+    // Equal cluster ids are not enough: every cluster that runs the apache/kafka image has the same id by default.
     let shares_broker = !a.brokers.is_disjoint(&b.brokers);
     if a.id == b.id && a.id.is_some() && !a.is_felix() && !shares_broker {
         tracing::warn!(

@@ -108,7 +108,7 @@ pub(super) fn consumer<C: ConsumerContext>(
 ) -> Outcome<BaseConsumer<C>> {
     let consumer: BaseConsumer<C> = config.create_with_context(context).map_err(unavailable)?;
     if config.get("sasl.mechanism") == Some("OAUTHBEARER") {
-        // librdkafka has put its request for a token at the front of the queue.
+        // Poll once to fetch the token: librdkafka has put its request for one at the front of the queue.
         consumer.poll(Duration::ZERO);
     }
     Ok(consumer)
@@ -125,12 +125,12 @@ pub(crate) fn try_login(cluster: &Cluster, directory: &Path) -> Outcome {
 
 fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
     let consumer: BaseConsumer<Probe> = client_config(cluster, directory, &[])?
-        // Tries every listed broker, so that one faulty broker does not decide.
+        // Connect to every listed broker, so that one faulty broker does not decide the result.
         .set("enable.sparse.connections", "false")
         .create_with_context(Probe::default())
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
     let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
-    // A broker may close the connection before its reason arrives, and give it at the next attempt.
+    // A broker may close the connection before the client reads why. The reason can then arrive on the next attempt.
     let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && probe.cause.lock().is_some();
     while !is_refused() && Instant::now() < deadline {
         consumer.poll(PROBE_INTERVAL);

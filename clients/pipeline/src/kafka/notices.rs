@@ -11,7 +11,7 @@ use crate::record::Partition;
 /// The id of a topic that librdkafka has not looked up, or whose broker is older than Kafka 2.8.
 const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 
-/// The notices that one consumer has logged.
+/// The topic ids and offset resets that librdkafka has logged for one consumer.
 #[derive(Default)]
 pub(super) struct Notices {
     topic_ids: BTreeMap<String, String>,
@@ -21,7 +21,7 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    /// Returns whether the line was a notice.
+    /// Parses a log line. Returns whether it reported a topic id or an offset reset.
     pub(super) fn read(&mut self, facility: &str, line: &str) -> bool {
         match facility {
             "METADATA" => self.read_topic_id(line).is_some(),

@@ -15,7 +15,7 @@ use crate::limits::{FILE_BYTES_MAX, LOGIN_TIMEOUT};
 
 /// librdkafka asks for a new token after 80 % of this time, so the file is read again every four seconds.
 const FILE_LIFETIME: Duration = Duration::from_secs(5);
-/// Assumed if the endpoint does not say when its token expires.
+/// The token lifetime to assume if the endpoint does not give one.
 const DEFAULT_LIFETIME_SECONDS: u64 = 60;
 const LIFETIME_SECONDS_MAX: u64 = 86_400;
 /// The errors of RFC 6749, section 5.2. No other text of an answer is shown, because it could repeat the secret.
@@ -81,7 +81,7 @@ pub(super) fn token(source: Option<&str>) -> Outcome<OAuthToken> {
     })
 }
 
-/// The client's secret must not cross a network unencrypted.
+/// Checks that `token_url` is safe to use: the client's secret must not cross a network unencrypted.
 pub(super) fn check_url(url: &str) -> Result<(), String> {
     let url = Url::parse(url).map_err(|error| format!("`token_url` is not a URL: {error}"))?;
     if !url.username().is_empty() || url.password().is_some() {
@@ -94,7 +94,7 @@ pub(super) fn check_url(url: &str) -> Result<(), String> {
 }
 
 impl Endpoint {
-    /// Uses a thread of its own, because the callback may run inside a runtime or outside one.
+    /// Requests a token on a separate thread, because the callback may run inside or outside an async runtime.
     fn request_blocking(self) -> Outcome<(String, Duration)> {
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -166,7 +166,7 @@ fn no_token(why: impl std::fmt::Display) -> Failure {
     Failure::unavailable("no_token", why)
 }
 
-/// RFC 6749 asks for this encoding in the `Authorization` header too.
+/// Form-encodes text. RFC 6749 also requires this for the credentials in the `Authorization` header.
 fn form_encoded(text: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

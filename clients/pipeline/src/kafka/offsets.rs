@@ -55,7 +55,7 @@ impl GroupOffsets {
         partitions.iter().map(answer).collect()
     }
 
-    /// Brokers refuse this while the group has members.
+    /// Commits the group's offsets. Brokers refuse the commit while the group has members.
     pub(super) fn commit(&self, offsets: &[(&Partition, u64)]) -> Outcome {
         let offsets = list(offsets.iter().copied());
         self.0.commit(&offsets, CommitMode::Sync).map_err(|error| {

@@ -71,14 +71,15 @@ pub(crate) async fn is_compacted(
         .settings_to_copy(topic)
         .await?;
     let policy = settings.remove("cleanup.policy");
-    let policy = policy.ok_or_else(|| unavailable("the broker does not show cleanup.policy"))?;
+    let policy = policy
+        .ok_or_else(|| unavailable("the broker did not return the topic's cleanup.policy"))?;
     Ok(policy.contains("compact"))
 }
 
 fn consumer(cluster: &Cluster, directory: &Path) -> Outcome<BaseConsumer<Quiet>> {
     let mut config = client_config(cluster, directory, &[("fetch.wait.max.ms", "50")])?;
     config
-        // Required for an assignment, but never joined or committed to.
+        // librdkafka needs a group id to assign partitions. The scan never joins this group or commits to it.
         .set("group.id", "felix-pipeline-dlq")
         .set("enable.auto.commit", "false")
         .set("auto.offset.reset", "earliest")

@@ -59,7 +59,7 @@ async fn compare(
 
 fn settings_unknown(cause: &Failure) -> Failure {
     let why = format!(
-        "the topic settings cannot be read, so compare them yourself: {}",
+        "the topic settings cannot be read; check by hand that the source and the copy have the same settings: {}",
         cause.message
     );
     Failure::unavailable("settings_unknown", why)

@@ -31,7 +31,7 @@ pub(crate) struct TopicSink {
     may_repeat: bool,
     /// The template for new topics. Dead letters have none.
     model: Option<Model>,
-    /// The source's patterns, if a topic that appears later could be copied to one that they match.
+    /// The source's topic patterns, used to detect loops. Set if the copy of a future topic could match one of them.
     read_too: Vec<String>,
     /// The topics that are known to exist.
     prepared: Mutex<BTreeSet<String>>,
@@ -44,7 +44,8 @@ pub(crate) struct TopicSink {
 
 struct Model {
     source: Arc<dyn Source>,
-    /// Whether a key means in the copy what it means in the source. Otherwise compaction would delete records.
+    /// Whether the copy keeps the source's keys. If not, it must not inherit compaction, which could delete unrelated
+    /// records.
     keeps_keys: bool,
 }
 
@@ -62,7 +63,7 @@ impl TopicSink {
             ("message.max.bytes", "1000000000"),
             // librdkafka's own default, which fits Kafka's default limit.
             ("batch.size", "1000000"),
-            // The tasks bound what is queued.
+            // Turn off the producer's queue limit, because the tasks already limit what they queue.
             ("queue.buffering.max.messages", "0"),
             ("queue.buffering.max.kbytes", "2147483647"),
         ];
@@ -142,7 +143,7 @@ impl TopicSink {
         if self.batches.partitions(name).await?.is_none() {
             self.create(name, source).await?;
         }
-        // The login may lack the right to read settings.
+        // The login may lack permission to read settings.
         let settings = async {
             Admin::new(&self.topic.cluster, &self.directory)?
                 .settings(name)
@@ -335,7 +336,7 @@ impl Sink for TopicSink {
         true
     }
 
-    /// Other tasks lose their queued records too, and send them again.
+    /// Discards all queued records. That includes the records of other tasks, which send them again.
     fn cancel(&self) {
         self.batches.purge();
         self.singles.purge();

@@ -170,7 +170,7 @@ impl Source for TopicSource {
         Ok(changes)
     }
 
-    /// librdkafka reads the committed offset for itself.
+    /// Opens a partition. librdkafka fetches the committed offset itself.
     fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>> {
         let mark = self.marks.open(partition);
         Ok(Box::new(QueueFeed::open(
@@ -191,7 +191,7 @@ impl Source for TopicSource {
         Box::pin(blocking(move || {
             // Only this list carries leader epochs, which let the next owner notice a truncated log.
             let mut list = consumer.position().map_err(unavailable)?;
-            // librdkafka leaves these out of the commit.
+            // Mark every offset as invalid first. librdkafka does not commit partitions whose offset stays invalid.
             list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;
             for (partition, offset, metadata) in &entries {
                 let index = partition.index.cast_signed();
@@ -226,7 +226,8 @@ fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
     let session = millis(plan.session_timeout);
     let heartbeat =
         millis((plan.session_timeout / 6).clamp(Duration::from_millis(1), Duration::from_secs(3)));
-    // The group is not polled while tasks drain, and librdkafka refuses a gap shorter than the session.
+    // The poll interval must cover the time that tasks take to drain, when the group is not polled. librdkafka also
+    // requires it to be at least the session timeout.
     let poll_gap =
         millis((plan.session_timeout + plan.drain_timeout).clamp(POLL_GAP_MIN, POLL_GAP_MAX));
     let mut defaults = vec![
@@ -235,7 +236,7 @@ fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
         ("fetch.wait.max.ms", "100"),
         ("max.poll.interval.ms", poll_gap.as_str()),
     ];
-    // The newer group protocol takes these from the broker, and refuses them here.
+    // With the newer group protocol, the broker decides these settings, and librdkafka refuses them from the client.
     if cluster
         .settings
         .properties
@@ -249,7 +250,7 @@ fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
         ]);
     }
     let mut config = client_config(cluster, &plan.directory, &defaults)?;
-    // `notices` reads these lines of the log.
+    // Turn on the debug log lines from which `notices` learns topic ids and offset resets.
     let debug = config
         .get("debug")
         .map_or_else(|| "topic".to_owned(), |own| format!("{own},topic"));

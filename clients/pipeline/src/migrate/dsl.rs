@@ -9,7 +9,8 @@ const OPERATORS: [&str; 6] = ["==", "!=", ">=", "<=", ">", "<"];
 /// How deeply calls may nest.
 const DEPTH_MAX: usize = 32;
 
-/// A function, its number of arguments, and its CEL. `#n` is an argument as a field, and `@n` is one as it is.
+/// Each function's name, argument count and CEL template. In a template, `#n` is argument n read as a field, and `@n`
+/// is argument n as an ordinary expression.
 const FUNCTIONS: [(&str, usize, &str); 34] = [
     ("field", 1, "#0"),
     ("extract", 1, "#0"),
@@ -59,7 +60,8 @@ const TESTS: [(&str, Kind); 8] = [
     ("array_contains", Kind::List),
 ];
 
-/// Markers in an old expression, and how the translation may behave differently from StreamForge.
+/// Substrings to look for in a StreamForge expression, each with a warning about how its translation behaves
+/// differently.
 const DIFFERENCES: [(&[&str], &str); 4] = [
     (
         &["ARITHMETIC:", "add(", "sub(", "mul(", "div("],
@@ -144,7 +146,7 @@ fn digest(kind: &str, from: &str) -> Option<String> {
     Some(format!("{}({from})", kind.to_lowercase()))
 }
 
-/// `HASH:SHA256,/from,to` as the field to set and its expression.
+/// Translates `HASH:SHA256,/from,to`. Returns the field to set and its expression.
 pub(super) fn hash(text: &str) -> Option<(String, String)> {
     match *text
         .trim()
@@ -287,7 +289,7 @@ fn operands(text: &str) -> Option<Vec<String>> {
     open.is_empty().then_some(operands)
 }
 
-/// `test` is `OPERATOR,VALUE`.
+/// Translates a comparison of `left`. `test` has the form `OPERATOR,VALUE`.
 fn comparison(left: &str, test: &str) -> Option<String> {
     let (operator, right) = test
         .split_once(',')

@@ -19,22 +19,22 @@ pub(super) enum Kind {
     Sized,
 }
 
-/// Fails when the field is missing.
+/// CEL that reads the field, and fails if it is missing.
 pub(super) fn field(root: &str, pointer: &str) -> Option<String> {
     select(root, pointer, "")
 }
 
-/// An optional value, which is empty when the field is missing.
+/// CEL that reads the field as an optional value, which is empty if the field is missing.
 pub(super) fn optional(root: &str, pointer: &str) -> Option<String> {
     select(root, pointer, "?")
 }
 
-/// Null when the field is missing.
+/// CEL that reads the field, and gives null if it is missing.
 pub(super) fn or_null(root: &str, pointer: &str) -> Option<String> {
     Some(format!("{}.orValue(null)", optional(root, pointer)?))
 }
 
-/// Whether the field holds this kind of value. It never fails.
+/// CEL that tests whether the field holds this kind of value. The test never fails.
 pub(super) fn holds(root: &str, pointer: &str, kind: Kind) -> Option<String> {
     let value = or_null(root, pointer)?;
     Some(match kind {

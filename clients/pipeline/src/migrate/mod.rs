@@ -229,7 +229,7 @@ impl Migration {
         }
     }
 
-    /// A password in the old file is never printed.
+    /// Converts the security settings. A password in the old file is never printed.
     fn security(&mut self, at: &str) {
         let protocol = self
             .choice(

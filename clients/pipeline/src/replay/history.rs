@@ -8,15 +8,16 @@ use crate::failure::{Failure, Outcome};
 use crate::record::{Partition, Record};
 use crate::source::Seek;
 
-/// The dead letters of a destination that holds one value for each key, and what followed them in the source.
+/// The dead letters of a destination that keeps one value for each key, and the later source records that wrote their
+/// keys.
 #[derive(Default)]
 pub(super) struct History {
     letters: BTreeMap<Partition, BTreeMap<u64, Letter>>,
     /// The oldest timestamp among the letters of each partition.
     oldest_ms: BTreeMap<Partition, Option<i64>>,
-    /// Later writes, by the keys that the letters would write.
+    /// Later writes to the destination keys that the dead letters would overwrite.
     by_key: BTreeMap<Bytes, Writes>,
-    /// Later writes, by the letters' source keys. It holds the records whose key at the destination is unknown.
+    /// Later writes whose destination key is unknown, indexed by their key in the source.
     by_source_key: BTreeMap<Bytes, Writes>,
 }
 
@@ -53,7 +54,8 @@ impl History {
         self.by_key.keys()
     }
 
-    /// The places to read a partition from: its first letter, and the time of the oldest letter in other partitions.
+    /// Where to start reading a partition: at its first dead letter, and at the time of the oldest dead letter of any
+    /// other partition.
     pub(super) fn seeks(&self, partition: &Partition) -> Vec<Seek> {
         let own = self.letters.get(partition);
         let own = own.and_then(|letters| letters.keys().next().copied());
@@ -70,7 +72,7 @@ impl History {
         }
     }
 
-    /// Notes a record that was read from the source. A letter's own record counts as a write only once it is replayed.
+    /// Adds a record that was read from the source. A dead letter's own record counts as a write only after its replay.
     pub(super) fn add_read(
         &mut self,
         partition: &Partition,
@@ -121,7 +123,9 @@ impl History {
         } else {
             Err(Failure::rejected(
                 "may_be_superseded",
-                format!("the source cannot show whether its key has newer data; {ADVICE}"),
+                format!(
+                    "cannot tell from the source whether the dead letter's key has newer data; {ADVICE}"
+                ),
             ))
         }
     }

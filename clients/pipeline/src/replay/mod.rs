@@ -32,7 +32,8 @@ pub(crate) struct Replay<'a> {
     connector: &'a Connector<'a>,
     evaluator: &'a Evaluator,
     sinks: BTreeMap<String, Arc<dyn Sink>>,
-    /// `None` for a destination that only appends.
+    /// The state that protects each destination's newer data from being overwritten. `None` if the destination only
+    /// appends.
     guards: BTreeMap<GuardName, Option<Guard>>,
 }
 
@@ -80,7 +81,7 @@ impl<'a> Replay<'a> {
             let keys = keys_of(&outputs);
             guard.history.add_letter(&letter.partition, &record, &keys);
             if letter.stage == "send" && outputs.len() > 1 {
-                // Its other parts were delivered.
+                // The record was split and only some parts failed, so count its keys as written.
                 guard.history.add_written(&letter.partition, &record, &keys);
             }
         }
@@ -99,7 +100,7 @@ impl<'a> Replay<'a> {
                 ..Guard::default()
             }));
         }
-        // A login may lack the right to read a topic's settings, and the topic may be compacted all the same.
+        // A login may lack permission to read a topic's settings, even though the topic is compacted.
         let is_compacted = self
             .connector
             .is_compacted(&destination.target, partition)
@@ -107,7 +108,7 @@ impl<'a> Replay<'a> {
         Ok(is_compacted.unwrap_or(true).then(Guard::default))
     }
 
-    /// Reads the source records that follow the guarded letters.
+    /// Reads the source records that came after the dead letters passed to [`guard`](Self::guard), to find newer data.
     pub(crate) async fn read_source(&mut self) -> Outcome {
         // Standard input cannot be read again.
         if run_of(self.plan).is_some() {
@@ -136,7 +137,8 @@ impl<'a> Replay<'a> {
                 let mut feed = self.connector.scan_source(partition, seek).await?;
                 while let records @ [_, ..] = feed.next().await?.as_slice() {
                     let schemas = self.plan.schemas(records).await?;
-                    // A record that cannot be decoded now may have been delivered.
+                    // Fail if the registry is down: a record that cannot be decoded now may have been delivered
+                    // earlier.
                     schemas.check_answered()?;
                     let outputs = self
                         .transform(destination, partition, records, &schemas)
@@ -248,7 +250,7 @@ impl<'a> Replay<'a> {
         Ok((record, outputs))
     }
 
-    /// Reads the record that a shortened letter points to.
+    /// Reads the source record of a dead letter that was too large to include it.
     async fn fetch(&self, letter: &DeadLetter, digest: &str) -> Outcome<Record> {
         let offset = letter.record.offset;
         let mut found = None;
@@ -292,7 +294,7 @@ impl<'a> Replay<'a> {
             partition,
         };
         let mut outputs = Vec::with_capacity(records.len());
-        // Each call stops early at costly records.
+        // `transform` stops early after expensive records, so call it until every record has an output.
         while let Some(rest @ [_, ..]) = records.get(outputs.len()..) {
             outputs.extend(transformer.transform(rest).await?.into_iter().flatten());
         }

@@ -149,7 +149,7 @@ impl<'a> Schemas<'a> {
                 .and_then(|(_, schema, data)| schema.decode_fields(data, fields, decoder.size_max))
                 .map_err(|failure| failure.during(part.word()))?;
             if *part == KeyOrValue::Key && json == b"null" {
-                let why = "key: it holds null, which cannot be told from the text `null`";
+                let why = "key: it holds null, which cannot be distinguished from the text `null`";
                 return Err(Failure::rejected("invalid_data", why));
             }
             let text =
@@ -177,7 +177,9 @@ impl<'a> Schemas<'a> {
                 (_, None) => match part.of(source) {
                     Some(same) if part.of(decoded) == Some(json) => Ok(same.clone()),
                     Some(framed) => self.writer_of(framed)?.write(*part, json),
-                    None => Err(mismatch("the source record has none, so it has no schema")),
+                    None => Err(mismatch(
+                        "the source record lacks this part, so there is no source schema to encode it with",
+                    )),
                 },
             };
             let place = format_args!("encode.{}", part.word());

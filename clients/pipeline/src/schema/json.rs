@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Output, Reference, invalid_data, invalid_schema, mismatch};
 use crate::failure::Outcome;
 
-/// Relative references start here. Nothing is fetched from it.
+/// The base URL for relative references. Nothing is fetched from it.
 const BASE: &str = "schema://registry/schema.json";
 
 /// Reading does not need the compiled schema, so only writing fails if the schema cannot be compiled.

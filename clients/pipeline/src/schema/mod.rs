@@ -24,7 +24,7 @@ use crate::limits::DATA_DEPTH_MAX;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Language {
-    /// Apache Avro. A registry leaves this type out.
+    /// Apache Avro. This is the default, because a registry omits the type of an Avro schema.
     #[default]
     Avro,
     /// Protocol Buffers.
@@ -106,7 +106,8 @@ impl Schema {
         }
     }
 
-    /// The indexes of a Protobuf message, or of the first one.
+    /// The index path that identifies the named Protobuf message in the schema. Without a name, that of the first
+    /// message.
     pub fn message_named(&self, name: Option<&str>) -> Outcome<Vec<usize>> {
         match (&self.0, name) {
             (Parsed::Protobuf(protobuf), _) => protobuf.indexes_of(name),

@@ -36,7 +36,7 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// Follows no redirect and uses no proxy, because either could lead to a private address. `secret` may hold several
+    /// The client uses no redirects or proxies, because either could reach a private address. `secret` may hold several
     /// keys, one on each line, and every request is signed with all of them.
     pub fn new(url: &str, secret: Option<&str>, targets: Targets) -> Outcome<Self> {
         let client = http::client()

@@ -12,7 +12,7 @@ use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 use crate::sink::{Origin, Sink};
 
-/// These frame or sign the request, so a pipeline file cannot set them.
+/// The headers that frame or sign the request. A pipeline file cannot set them.
 const RESERVED: [&str; 5] = [
     "connection",
     "content-length",
@@ -130,7 +130,8 @@ fn header_value(bytes: &[u8]) -> Outcome<HeaderValue> {
     })
 }
 
-/// A dot separates the id from the rest of the signed text, and receivers trim white space.
+/// Checks a user-chosen `webhook-id`. It may have no dots, which separate the fields of the signed text, and no spaces,
+/// which receivers trim.
 fn chosen_id(header: &HeaderValue) -> Outcome<String> {
     match header.to_str() {
         Ok(id) if !id.is_empty() && !id.contains(['.', ' ', '\t']) => Ok(id.to_owned()),

@@ -23,7 +23,7 @@ const LONG_DIGITS: usize = 19;
 struct Reader<'n, 'a> {
     names: &'n Names<'a>,
     depth: usize,
-    /// Defaults can make a value much larger than its JSON.
+    /// How many more values may be built. This is limited because defaults can make a value much larger than its JSON.
     values_left: usize,
 }
 

@@ -33,7 +33,7 @@ impl SchemaNamespaceValidator for AnyName {
 
 /// The text to give to the library.
 pub(super) fn adapt(text: &str) -> Outcome<String> {
-    // Only the first call in a process sets them.
+    // Only the first call in a process installs the validators, so ignore the error from later calls.
     let _ = validator::set_schema_name_validator(Box::new(AnyName));
     let _ = validator::set_schema_namespace_validator(Box::new(AnyName));
     let mut schema: Value = serde_json::from_str(text).map_err(invalid_schema)?;

@@ -1,4 +1,4 @@
-//! Converts Avro to JSON and back. The library reads and writes the bytes; the JSON forms are ours.
+//! Converts Avro to JSON and back. The Avro library reads and writes the bytes, and this module defines the JSON form.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -116,7 +116,7 @@ impl Avro {
             }
         }
         if !data.is_empty() {
-            return Err(invalid_data("bytes are left over"));
+            return Err(invalid_data("extra bytes follow the value"));
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ fn prepare((root, references): &Schemas) -> AvroResult<Prepared<'_>> {
             .build()
     };
     let reader = match root {
-        // Each reader has its own table of the names.
+        // Each field's reader copies the table of named types, so read field by field only if those copies stay small.
         Schema::Record(record)
             if record.fields.len() * names.get_names().len() <= AVRO_NAME_COPIES_MAX =>
         {

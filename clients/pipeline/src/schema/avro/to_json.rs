@@ -82,7 +82,9 @@ pub(super) fn write<'a>(
             let fields = fields.map(|((name, value), field)| (name.as_str(), value, &field.schema));
             write_object(fields, names, out)
         }
-        _ => Err(invalid_data("a type that it names is missing")),
+        _ => Err(invalid_data(
+            "the schema refers to a named type that is not defined",
+        )),
     }
 }
 

@@ -29,7 +29,7 @@ const DOUBLE_EXACT_MAX: u64 = 1 << 53;
 
 pub(super) struct Protobuf {
     file: FileDescriptor,
-    /// The text spells maps as `map<K, V>`. Java's serializer then leaves their entry types out of the indexes, and
+    /// Whether the schema writes maps as `map<K, V>`. Java's serializer then omits their entry types from indexes, but
     /// Python's counts them.
     has_implicit_entries: bool,
 }
@@ -39,7 +39,7 @@ impl Protobuf {
         let own = (FILE.to_owned(), text.to_owned());
         let files = [own].into_iter().chain(references.iter().cloned());
         let mut compiler = Compiler::with_file_resolver(Imports(files.collect()));
-        // Only the debug form has the line.
+        // Use the error's debug format, because only that includes the line number.
         let explain = |error| invalid_schema(format!("{error:?}").replace(FILE, "line"));
         compiler.open_file(FILE).map_err(explain)?;
         let file = compiler.descriptor_pool().get_file_by_name(FILE);
@@ -104,13 +104,14 @@ impl Protobuf {
 
     fn message(&self, indexes: &[usize]) -> Outcome<MessageDescriptor> {
         let (first, rest) = indexes.split_first().unwrap_or((&0, &[]));
-        let missing = || invalid_data("it names a message that the schema lacks");
+        let missing =
+            || invalid_data("the record's Protobuf message type is not defined in the schema");
         let top = self.file.messages().nth(*first).ok_or_else(missing)?;
         rest.iter().try_fold(top, |parent, index| {
             let mut earlier = parent.child_messages().take(index.saturating_add(1));
             if self.has_implicit_entries && earlier.any(|child| child.is_map_entry()) {
                 return Err(invalid_schema(format_args!(
-                    "serializers disagree on the messages that follow a map in {}; declare them before it",
+                    "serializers disagree on how to number the messages that follow a map in {}; declare them before it",
                     parent.full_name()
                 )));
             }

@@ -26,7 +26,7 @@ pub(crate) struct Client {
     settings: file::Registry,
     /// Relative paths in `settings` start here.
     directory: PathBuf,
-    /// Built on first use, so that `check` needs no certificates.
+    /// The HTTP client. It is built on first use, so that `check` needs no certificates.
     http: OnceLock<reqwest::Client>,
 }
 

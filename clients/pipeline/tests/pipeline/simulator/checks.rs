@@ -70,7 +70,7 @@ impl History {
                 .count() as u64;
             let bound = self.breaks * u64::from(PARTITIONS) * self.in_flight() * 2;
             return require(lost <= bound, || {
-                format!("{lost} records were lost, and {bound} may be")
+                format!("{lost} records were lost, but at most {bound} are allowed")
             });
         }
         let mut highest = BTreeMap::new();
@@ -84,7 +84,9 @@ impl History {
                 .filter(|(_, (own, offset), _)| own == partition && offset < committed)
             {
                 require(finished_at(owed).is_some_and(|at| at < written), || {
-                    format!("the commit of {committed} passed {owed:?}")
+                    format!(
+                        "the commit of offset {committed} passed the unfinished record {owed:?}"
+                    )
                 })?;
             }
         }
@@ -107,7 +109,9 @@ impl History {
                 (self.breaks * u64::from(PARTITIONS) + self.state.lost_answers) * self.in_flight()
             };
             require(repeats <= bound, || {
-                format!("{repeats} records were repeated in the {place:?}, and {bound} may be")
+                format!(
+                    "{repeats} records were repeated in the {place:?}, but at most {bound} are allowed"
+                )
             })?;
         }
         Ok(())
@@ -155,7 +159,8 @@ impl History {
         Ok(())
     }
 
-    /// Each record that was read ends in one way for each destination. A killed instance cannot count its last ones.
+    /// Each record that was read has exactly one outcome for each destination. A killed instance cannot count its last
+    /// records.
     fn conservation(&self) -> Verdict {
         let total = |name: &str| -> u64 {
             let name = format!("felix_pipeline_{name}_total");
@@ -213,7 +218,7 @@ fn is_filtered(record: &Record) -> bool {
         .starts_with(b"{\"keep\":false")
 }
 
-/// The parts that a source record owes a destination. `None` is the whole record.
+/// The parts of a source record that a destination must receive. `None` is the whole record.
 fn parts(record: &Record) -> Vec<Option<u32>> {
     let value: serde_json::Value =
         serde_json::from_slice(record.value.as_ref().unwrap()).unwrap_or_default();

@@ -39,7 +39,8 @@ enum Fault {
     KillInCommit,
     Join,
     Leave,
-    /// Twice the session timeout. The instance wakes up stale, writes and commits.
+    /// An instance pauses for twice the session timeout. It then writes and commits as if it still owned its
+    /// partitions.
     Pause,
     DestinationDown,
     DeadLettersDown,

@@ -24,7 +24,7 @@ pub(super) type Id = (u32, u64);
 pub(super) enum Place {
     /// Keeps order, and takes every record.
     Stream,
-    /// Takes a filtered share, in any order.
+    /// Takes the records that pass the filter, in any order.
     Cache,
     DeadLetters,
 }
@@ -47,7 +47,7 @@ pub(super) struct State {
     pub(super) fault: Option<(Fault, u32)>,
     /// How often a write landed and its answer was lost.
     pub(super) lost_answers: u64,
-    /// A broken twin: the cache claims to keep order.
+    /// Makes the cache falsely claim to keep order, to test that the checks catch it.
     pub(super) cache_lies: bool,
     /// Each value has a list, and the destinations split it.
     pub(super) splits: bool,
@@ -95,7 +95,7 @@ impl Link {
         self.state.lock().unwrap()
     }
 
-    /// One trip over the network. A dead instance never arrives, and a paused one arrives late.
+    /// Simulates one network trip. A dead instance's call never arrives, and a paused instance's call arrives late.
     async fn travel(&self, kill_point: Option<Fault>) {
         let delay = self.state().below(20);
         sleep(Duration::from_millis(delay)).await;
