@@ -8,8 +8,8 @@ use cel::common::ast::{
 use super::analysis::{literal, namespace};
 use super::guard::Guard;
 
-/// The accumulator variable of CEL's macros. The library appends to it in place only if the loop step keeps its each
-/// loop step instead of appending in place.
+/// The accumulator variable of CEL's macros. The library appends to it in place only if the loop step keeps its
+/// shape, so the step's operands are not wrapped in hidden functions.
 const ACCUMULATOR: &str = "@result";
 /// Holds the target and the arguments of a call while its cost is estimated.
 const OPERANDS: &str = "@operands";
