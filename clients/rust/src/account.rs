@@ -1,4 +1,4 @@
-//! Exchanges a service account's key for tokens, at whichever member of the control plane answers.
+//! Exchanges a service account's key for tokens, using the first control plane instance that answers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::identity::ClientIdentity;
 use crate::trust::Trust;
 use crate::{text, tls};
 
-/// The pause before the next address is asked beside one that has not answered.
+/// How long to wait for an answer from one address before also trying the next.
 const STAGGER: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pauses between attempts while the control plane is unavailable. Together they outlast an election.
@@ -41,7 +41,7 @@ pub(crate) struct Account {
     pub(crate) known: Mutex<Known>,
 }
 
-/// The control plane's addresses, as learned from it.
+/// The addresses that the control plane has reported for its members.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     last_good: Option<String>,
@@ -91,7 +91,8 @@ impl Account {
         }
     }
 
-    /// Asks for the addresses of all members. Older control planes refuse, which counts as an answer.
+    /// Fetches the addresses of all control plane members. Older control planes refuse this request, which is not
+    /// treated as an error.
     pub(crate) async fn learn(&self, token: &str) -> Result<(), String> {
         let build = |client: &Client, url: &str| {
             client.get(format!("{url}/v1/addresses")).bearer_auth(token)
@@ -137,7 +138,8 @@ impl Account {
         urls
     }
 
-    /// Sends a request to each address in turn, without waiting long for any, and returns the first answer.
+    /// Sends a request to each control plane address and returns the first answer. A slow address delays the next only
+    /// briefly.
     async fn ask(
         &self,
         build: &(dyn Fn(&Client, &str) -> RequestBuilder + Sync),
@@ -175,7 +177,7 @@ impl Account {
         }
     }
 
-    /// Each request gets a new client, which trusts the certificates that are on disk now.
+    /// Builds a new HTTP client for each request, so that it trusts the certificates that are on disk now.
     fn client(&self, urls: &[String]) -> Result<Client, String> {
         let roots = match urls.iter().any(|url| url.starts_with("https://")) {
             true => self.trust.roots().map_err(|error| error.to_string())?,

@@ -13,7 +13,7 @@ pub struct ReconnectPolicy {
     pub first: Duration,
     /// Upper bound of every wait.
     pub longest: Duration,
-    /// Attempts end once this much time has passed since the first of them failed.
+    /// The client stops retrying once this much time has passed since the first failure.
     pub give_up_after: Duration,
 }
 
@@ -28,7 +28,7 @@ impl Default for ReconnectPolicy {
 }
 
 impl ReconnectPolicy {
-    /// Tries once and reports what happened.
+    /// A policy that makes one attempt and never retries.
     #[must_use]
     pub fn never() -> Self {
         Self {
@@ -59,7 +59,7 @@ impl ReconnectPolicy {
     }
 }
 
-/// The waits of one series of attempts.
+/// Computes the delays between the attempts of one retry loop.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     policy: ReconnectPolicy,

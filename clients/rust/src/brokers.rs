@@ -36,10 +36,10 @@ use crate::session::{Granted, Opened, RequestFailed, is_about_token, open, with_
 use crate::token::TokenUsed;
 use crate::transport::{Connection, Dialer, SILENCE_CAUSES};
 
-/// Pause before the next address is dialled beside one that has not answered.
+/// How long to wait for one broker to answer before also dialling the next.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Opens and holds a client's connections, by broker and slot.
+/// Opens and holds a client's connections. There may be several to each broker, and a `slot` is the index of one.
 #[derive(Debug)]
 pub(crate) struct Brokers {
     pub(crate) config: Config,
@@ -56,9 +56,9 @@ type ConnectFuture<'a> = Pin<Box<dyn Future<Output = ConnectResult> + Send + 'a>
 #[derive(Debug, Default)]
 struct State {
     candidates: Candidates,
-    /// Every live connection, by broker and slot.
+    /// Every live connection, by broker address and connection index (slot).
     links: BTreeMap<(Address, usize), Arc<Link>>,
-    /// The connections to the entry broker, by slot.
+    /// The connections to the default (entry) broker, by connection index (slot).
     entry: BTreeMap<usize, Arc<Link>>,
     seeking: BTreeMap<usize, Flight<ConnectResult>>,
     dialling: BTreeMap<(Address, usize), Flight<ConnectResult>>,
@@ -95,7 +95,7 @@ impl Brokers {
         })
     }
 
-    /// Returns a connection to the entry broker, retrying as long as the reconnect policy allows.
+    /// Returns a connection to the default (entry) broker, retrying as long as the reconnect policy allows.
     pub(crate) async fn entry(self: &Arc<Self>, slot: usize) -> ConnectResult {
         let flight = {
             let mut state = self.lock();
@@ -120,7 +120,7 @@ impl Brokers {
             }))
     }
 
-    /// The live connection to a broker, or else to the entry broker, if there is one.
+    /// Returns an existing live connection to the broker `at`, or to the default (entry) broker if `at` is `None`.
     pub(crate) fn open_link(&self, at: Option<&Address>, slot: usize) -> Option<Arc<Link>> {
         let state = self.lock();
         match at {
@@ -129,7 +129,8 @@ impl Brokers {
         }
     }
 
-    /// Connects to `at` for a request. Falls back to the entry broker, which may know the new leader.
+    /// Connects to the broker `at` for a request. If that fails, uses the default (entry) broker, which may know the
+    /// new leader.
     pub(crate) async fn reach(
         self: &Arc<Self>,
         at: Option<Address>,
@@ -154,7 +155,7 @@ impl Brokers {
         })??)
     }
 
-    /// The features and extensions that the entry broker grants.
+    /// The protocol features and extensions that the default (entry) broker has enabled for this client.
     pub(crate) async fn granted(self: &Arc<Self>, slot: usize) -> Result<Granted, CallFailed> {
         let deadline = Instant::now() + self.config.request_timeout;
         Ok(self.reach(None, slot, deadline).await?.granted)
@@ -192,7 +193,7 @@ impl Brokers {
         Ok(())
     }
 
-    /// Whether requests are routed to their leaders. It is decided once, because a change could reorder writes.
+    /// Whether requests go directly to shard leaders. This is decided once, because a change could reorder writes.
     pub(crate) fn is_direct(&self) -> bool {
         self.is_direct.load(Ordering::Relaxed)
     }
@@ -206,7 +207,8 @@ impl Brokers {
         self.to_candidate(candidate, slot).await
     }
 
-    /// Like [`Self::to`]. Boxed because it is recursive: a client that borrows connections calls it on their owner.
+    /// Like [`Self::to`]. The future is boxed because it is recursive: a client that borrows connections calls this
+    /// method on the client that owns them.
     fn to_candidate(self: &Arc<Self>, candidate: Candidate, slot: usize) -> ConnectFuture<'_> {
         Box::pin(async move {
             let key = (candidate.address.clone(), slot);
@@ -232,7 +234,8 @@ impl Brokers {
         let key = (candidate.address.clone(), slot);
         let _landed = Finally(|| drop(self.lock().dialling.remove(&key)));
         let address = &candidate.address;
-        // For a moment after a leader has died, the others still redirect to it.
+        // Stop dialling if the cluster marks the broker down. Other brokers still redirect to a dead leader for a
+        // moment.
         let dialled = tokio::select! {
             dialled = self.dial(&candidate, slot) => dialled,
             () = self.until_marked_down(address, slot) => {
@@ -249,7 +252,7 @@ impl Brokers {
         Ok(link)
     }
 
-    /// The publish stream to the entry broker.
+    /// The publish stream to the default (entry) broker.
     pub(crate) async fn pipe(self: &Arc<Self>, slot: usize) -> Result<Pipe, ConnectFailed> {
         let started = Instant::now();
         let mut backoff = Backoff::new(self.config.reconnect);
@@ -343,7 +346,7 @@ impl Brokers {
                     self.lock().candidates.put_last(&address);
                     attempts.push(attempt);
                 }
-                Err(error) => tracing::error!(%error, "a dial panicked"),
+                Err(error) => tracing::error!(%error, "a connection attempt panicked"),
             }
         }
     }
@@ -369,7 +372,8 @@ impl Brokers {
         if state.closed {
             return Err(DialFailed::Final(ConnectFailed::Closed));
         }
-        // Replacing a connection would close it, and leave the writes on it in doubt.
+        // Keep an existing live connection. Replacing it would close it, and its writes in flight would have an unknown
+        // outcome.
         if let Some(earlier) = state.live_link(&candidate.address, slot) {
             return Ok(earlier);
         }
@@ -489,7 +493,7 @@ impl Brokers {
         Some(self.open_link(None, 0)?.broker.clone())
     }
 
-    /// The id of the current connection to the entry broker. It changes with every reconnection.
+    /// The id of the current connection to the default (entry) broker. It changes with every reconnection.
     pub(crate) fn current_connection(&self) -> Option<usize> {
         Some(self.open_link(None, 0)?.connection.id())
     }

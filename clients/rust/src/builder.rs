@@ -34,7 +34,7 @@ pub struct Builder {
     tenant: String,
     namespace: Option<String>,
     token: Option<TokenSource>,
-    /// Used when there is no `token`.
+    /// The service account key, used when there is no `token`.
     key: Option<Key>,
     controlplane_urls: Vec<String>,
     controlplane_ca_file: Option<PathBuf>,
@@ -264,8 +264,8 @@ impl Builder {
         self
     }
 
-    /// Sends publishes and cache calls through the entry broker, which forwards them. By default they go to the leader
-    /// of their shard, and are forwarded only while it cannot be reached.
+    /// Sends all publishes and cache calls to the broker that the client first connected to, which forwards them. By
+    /// default they go to the leader of their shard, and are forwarded only while that leader is unreachable.
     #[must_use]
     pub fn forward(mut self, always: bool) -> Self {
         self.forward = always;
@@ -332,7 +332,8 @@ impl Builder {
         let key = self.key.clone().filter(|_| self.token.is_none())?;
         let trust = match (&self.controlplane_ca_file, self.trust.clone()) {
             (Some(file), _) => Trust::File(file.clone()),
-            // A control plane may have a public certificate while its brokers do not.
+            // Trust the system's authorities too: the control plane may have a public certificate even if the brokers
+            // do not.
             (None, brokers @ (Trust::File(_) | Trust::Pem(_))) => Trust::WithSystem(brokers.into()),
             (None, trust) => trust,
         };

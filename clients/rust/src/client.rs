@@ -90,7 +90,7 @@ impl Client {
         })
     }
 
-    /// The entry broker at this moment, `host:port`; `None` while there is no connection.
+    /// The `host:port` of the broker that requests go to by default, or `None` while there is no connection.
     #[must_use]
     pub fn broker(&self) -> Option<String> {
         self.inner

@@ -35,7 +35,7 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// How long to try a leader or a second broker before falling back to the entry broker.
+    /// How long to try a shard leader or another broker before falling back to the default (entry) broker.
     pub(crate) fn detour_timeout(&self) -> Duration {
         (self.request_timeout / 8).min(Duration::from_secs(2))
     }
@@ -65,7 +65,7 @@ pub enum BadConfig {
         why: String,
     },
     /// Neither a token nor a provider was given.
-    #[error("pass a token, or a provider to fetch one")]
+    #[error("no token was given; pass a token or a token provider")]
     NoToken,
     /// The certificates to trust could not be read.
     #[error("cannot load certificates from {source_name}: {why}")]

@@ -126,7 +126,7 @@ impl CredentialsFile {
         if self.certificates.trim().is_empty() {
             return self.system_roots;
         }
-        // A PEM parser skips a certificate whose first line is damaged.
+        // Count the certificates, because the PEM parser silently skips one whose first line is damaged.
         let count = self.certificates.matches("END CERTIFICATE").count();
         tls::roots_from_pem(self.certificates.as_bytes(), "").is_ok_and(|it| it.len() == count)
     }
@@ -143,14 +143,15 @@ impl fmt::Debug for CredentialsFile {
     }
 }
 
-/// `fsk_TENANT.ID.SECRET`, with an id of 16 bytes in hex and a secret of 32 bytes in base64url.
+/// Whether the text has the form of a key: `fsk_TENANT.ID.SECRET`, with a 16-byte id in hex and a 32-byte secret in
+/// base64url.
 fn is_key(text: &str) -> bool {
     let parts: Vec<&str> = text.rsplitn(3, '.').collect();
     matches!(parts[..], [secret, id, head] if secret.len() == 43 && id.len() == 32 && head.starts_with("fsk_"))
         && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// The fields that have not been taken yet.
+/// The fields of the file that have not been parsed yet.
 struct Fields(Table);
 
 impl Fields {
@@ -165,7 +166,7 @@ impl Fields {
             };
             return Err(kind.to_owned());
         }
-        // The parser's own message quotes the line, which may hold the key.
+        // Hide the TOML parser's error message, because it quotes the line, which may hold the key.
         let mut table = text.parse::<Table>().map_err(|error| {
             let before = text.bytes().take(error.span().map_or(0, |it| it.start));
             let line = before.filter(|byte| *byte == b'\n').count() + 1;
@@ -201,7 +202,7 @@ impl Fields {
 
     fn refuse_unknown(self) -> Result<(), String> {
         match self.0.keys().next() {
-            // A longer name could be a misplaced secret.
+            // Show only short field names, because a longer one could be a misplaced secret.
             Some(name) if name.len() <= 20 => Err(format!("the field {name:?} is unknown")),
             Some(_) => Err("it has an unknown field".to_owned()),
             None => Ok(()),
@@ -230,7 +231,9 @@ impl WatchedFile {
     pub(crate) fn current(&self) -> CredentialsFile {
         match CredentialsFile::read(&self.path) {
             Ok(file) => *self.last_valid.lock() = file,
-            Err(error) => tracing::warn!(%error, "using the credentials that were read before"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot reload the credentials; using the previous ones")
+            }
         }
         self.last_valid.lock().clone()
     }

@@ -24,7 +24,7 @@ pub enum Retry {
     RetryAfter(Duration),
     /// Nothing was applied; another broker is responsible.
     Redirect,
-    /// It may have been applied: trying again may do it twice.
+    /// The request may have been applied, so a retry may apply it twice.
     OutcomeUnknown,
     /// Retrying the same request will not help.
     Fatal,
@@ -186,7 +186,7 @@ pub enum CallFailed {
     /// The broker refused the request.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// It was sent, and then the connection was lost or time ran out.
+    /// The request was sent, but the connection was lost or timed out before the answer came.
     #[error("sent, but the answer never came: {why}")]
     Unanswered {
         /// A human-readable explanation.
@@ -220,7 +220,7 @@ pub enum PublishFailed {
         /// Largest frame the protocol allows.
         limit: usize,
     },
-    /// A name, key or header that cannot be written on the wire. Nothing was sent.
+    /// A name, key or header cannot be encoded. Nothing was sent.
     #[error("{what} cannot be sent: {why}")]
     Malformed {
         /// The invalid part.
@@ -229,7 +229,7 @@ pub enum PublishFailed {
         why: String,
     },
     /// The shard's next offset is not the one that a conditional publish expected. Nothing was appended.
-    #[error("the shard's next offset is {next}, not {expected}")]
+    #[error("offset mismatch: the shard's next offset is {next}, not {expected}")]
     OffsetMismatch {
         /// The shard's next offset (exclusive end) at that moment.
         next: u64,
@@ -268,7 +268,7 @@ pub enum ReadFailed {
         /// The offset the next record will get.
         next: u64,
     },
-    /// The position is not part of the log any more. Only with
+    /// The log was truncated or recreated, so the position is no longer valid. Returned only with
     /// [`stop_on_reset`](crate::Subscribe::stop_on_reset).
     #[error("the log was {cause}, so offset {from} is no longer valid; resume at offset {at}")]
     Reset {
@@ -291,25 +291,25 @@ pub enum ReadFailed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// From connecting.
+    /// Connecting failed.
     #[error(transparent)]
     Connect(#[from] ConnectFailed),
-    /// From publishing.
+    /// Publishing failed.
     #[error(transparent)]
     Publish(#[from] PublishFailed),
-    /// From subscribing or reading.
+    /// Subscribing or reading failed.
     #[error(transparent)]
     Read(#[from] ReadFailed),
-    /// From caches and counters.
+    /// A cache or counter operation failed.
     #[error(transparent)]
     Cache(#[from] CacheFailed),
-    /// From commits.
+    /// A commit failed.
     #[error(transparent)]
     Commit(#[from] CommitFailed),
-    /// From settling records of a group.
+    /// Settling a consumer group's record failed.
     #[error(transparent)]
     Settle(#[from] SettleFailed),
-    /// From any other request.
+    /// Any other request failed.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }

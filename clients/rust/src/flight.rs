@@ -33,7 +33,8 @@ impl<T: Clone + Send + Sync + 'static> Flight<T> {
     }
 }
 
-/// Runs a closure on drop, even after a panic. Owners use it to remove a flight, so later callers start a new one.
+/// Runs a closure on drop, even after a panic. It is used to clear a finished [`Flight`], so that later callers start a
+/// new one.
 pub(crate) struct Finally<F: FnMut()>(pub(crate) F);
 
 impl<F: FnMut()> Drop for Finally<F> {

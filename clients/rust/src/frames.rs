@@ -38,7 +38,7 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// `extensions` says whether extension frames are allowed.
+    /// Creates a frame reader. `extensions` says whether extension frames are allowed.
     pub(crate) fn new(stream: RecvStream, extensions: bool) -> Self {
         Self {
             stream,

@@ -53,7 +53,7 @@ enum Ended {
     Lost,
     /// The broker ended it because of its token.
     Refused,
-    /// The broker lacks the `reauth` extension.
+    /// The broker does not support token renewal (the `reauth` extension).
     Unknown,
 }
 
@@ -109,7 +109,8 @@ impl Keeper {
                 // A late answer to an abandoned renewal.
                 Some(Notice::Renewed | Notice::Refused(_)) => {}
                 Some(Notice::Over(failure)) if is_about_token(&failure) => {
-                    // Asking the token source again reveals a revocation now, not at the next request.
+                    // Drop the cached token, so that the source is asked again and a revocation shows up now instead of
+                    // at the next request.
                     self.source.invalidate(&token);
                     return Ended::Refused;
                 }
@@ -118,14 +119,15 @@ impl Keeper {
         }
     }
 
-    /// Sends a new token for an identity. Returns `None` if the stream is lost.
+    /// Sends a new token for the streams that were opened under `identity`. Returns `None` if the renewal stream is
+    /// lost.
     async fn renew(&self, identity: u64, send: &mut SendStream, frames: &mut Frames) -> Option<()> {
         let mut also: Vec<u64> = vec![identity];
         let mut refused: Option<Arc<str>> = None;
         while let Some(identity) = also.pop() {
             let token = match self.source.token().await {
                 Ok(token) if refused.as_ref() != Some(&token) => token,
-                // Without a token the identity expires. Its streams are reopened once there is a new token.
+                // There is no new token, so let the old one expire. Its streams are reopened once there is a new token.
                 Ok(_) | Err(_) => continue,
             };
             let renew = Renew {
@@ -165,7 +167,7 @@ enum Notice {
     Over(Failure),
 }
 
-/// Reads the next notice, or `None` at the end of the stream.
+/// Reads the broker's next message on the renewal stream, or `None` at the end of the stream.
 async fn read_notice(frames: &mut Frames) -> Option<Notice> {
     let granted: Extensions = [Extension::Reauth].into_iter().collect();
     loop {

@@ -36,7 +36,7 @@ pub(crate) enum Line {
 #[derive(Debug)]
 pub(crate) struct InProcessLine {
     calls: mpsc::Sender<NearCall>,
-    /// The token expired, or the client was closed.
+    /// Set when the token has expired or the client was closed.
     over: AtomicBool,
     key: TokenUsed,
 }
@@ -44,9 +44,9 @@ pub(crate) struct InProcessLine {
 #[derive(Debug)]
 pub(crate) struct Shared {
     state: Mutex<State>,
-    /// There is something to write, or the stream is lost.
+    /// Notified when there is something to write, or the stream is lost.
     wake: Notify,
-    /// `next_deadline` moved forward, or the stream is lost.
+    /// Notified when `next_deadline` becomes earlier, or the stream is lost.
     wake_timer: Notify,
     /// Limit the number of unanswered calls (`window`) and their total bytes (`room`).
     window: Arc<Semaphore>,
@@ -64,7 +64,7 @@ struct State {
     lost: Option<String>,
 }
 
-/// This client chooses the numbers, so the hash needs no secret.
+/// A cheap hasher for correlation ids. The client chooses the ids itself, so the hash need not resist attacks.
 #[derive(Default)]
 struct CorrelationHasher(u64);
 
@@ -210,7 +210,7 @@ impl Line {
         }
     }
 
-    /// Sends a call as soon as there is room, behind those that were sent before. `deadline` is for its answer.
+    /// Sends a call after the earlier ones, as soon as there is capacity. `deadline` limits the wait for its answer.
     pub(crate) async fn send(&self, call: &Call, deadline: Instant) -> Result<Sent, RequestFailed> {
         match self {
             Self::Stream(shared) => Shared::send(shared, call, deadline).await,
@@ -280,7 +280,7 @@ fn encode(call: &Call) -> Result<(BytesMut, Bytes), PublishTooLong> {
         let head = append.head(&call.names, 0)?;
         return Ok((head, append.batch.clone()));
     }
-    // Enough for most calls.
+    // This capacity is enough for most calls.
     let mut frame = BytesMut::with_capacity(512);
     call.encode_into(0, &mut frame)?;
     Ok((frame, Bytes::new()))
@@ -291,14 +291,15 @@ impl Shared {
         let mut state = self.lock();
         tracing::debug!(%why, "call stream ended");
         state.lost.get_or_insert(why);
-        // Waiting callers see their senders dropped.
+        // Dropping the senders tells the waiting callers that the stream is lost.
         state.pending.clear();
         drop(state);
         self.wake.notify_one();
         self.wake_timer.notify_one();
     }
 
-    /// Handles an expired token: new calls use another stream, and calls sent after the refused one are refused too.
+    /// Handles an expired token. New calls will use another stream, and the calls sent after the refused one are
+    /// refused too.
     fn handle_expiry(&self, correlation: u64, refused: &Refused) {
         let behind: Vec<_> = {
             let mut state = self.lock();
@@ -329,7 +330,7 @@ async fn write(shared: Arc<Shared>, mut send: SendStream) {
             std::mem::swap(&mut outbox, &mut state.outbox);
         }
         if let Err(error) = send.write_all(outbox.chunks()).await {
-            // A broker that stops reading sends its reason, and the read task reports that.
+            // If the broker only stopped reading, it will send its reason, so let the read task report the failure.
             if !error.is_stopped {
                 shared.lose(error.to_string());
             }
@@ -386,8 +387,9 @@ async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key:
         if let Some(waiting) = waiting {
             let _ = waiting.answer.send(outcome);
         }
-        // Callers often reply with their next call. If all were answered at once, the client and the broker would take
-        // turns to be idle. So half of them run first, and the broker has their calls while the others run.
+        // Yield after half of the answers. Callers often send their next call as soon as they get an answer, so the
+        // broker can work on those calls while the other half runs. Otherwise the client and the broker would
+        // alternately sit idle.
         answered += 1;
         if !frames.is_buffered() {
             answered = 0;

@@ -46,7 +46,7 @@ pub(crate) struct Carrier {
 pub(crate) struct Place {
     pub(crate) connection: Connection,
     pub(crate) broker: Address,
-    /// `None` for a connection of our own.
+    /// Set if the connection is borrowed from another client.
     pub(crate) carrier: Option<Carrier>,
 }
 
@@ -66,7 +66,7 @@ impl PipeLimits {
 #[derive(Debug)]
 struct PipeSlot {
     state: Mutex<PipeState>,
-    /// The broker is about to exit, and every publish is answered.
+    /// Set once the broker has announced its shutdown and has answered every publish.
     is_retired: AtomicBool,
 }
 
@@ -79,7 +79,7 @@ enum PipeState {
 }
 
 impl Link {
-    /// The stream on which the token was accepted becomes the first publish stream.
+    /// Wraps a new connection. The stream that authenticated it becomes the first publish stream.
     pub(crate) fn new(place: Place, opened: Opened, key: TokenUsed, limits: PipeLimits) -> Self {
         let Place {
             connection,
@@ -87,7 +87,8 @@ impl Link {
             carrier,
         } = place;
         let granted = opened.granted;
-        // The connection's owner accepts all streams that the broker opens, so a borrower shares its router.
+        // The client that owns a connection accepts all streams that the broker opens, so a borrowing client uses the
+        // owner's router.
         let router = match &carrier {
             None => Router::start(connection.clone()),
             Some(carrier) => Arc::clone(&carrier.link.router),
@@ -132,7 +133,7 @@ impl Link {
         flight.landed().await.unwrap_or_else(|| {
             Err(RequestFailed::Lost {
                 sent: false,
-                why: "the stream was not opened".to_owned(),
+                why: "cannot open the publish stream".to_owned(),
             })
         })
     }
@@ -184,7 +185,7 @@ pub(crate) const PUBLISHES: Wants = Wants {
     records: true,
     publishers: false,
     timestamps: false,
-    // Not used on this stream. The broker's answer shows which extensions other streams can use.
+    // Publishes do not use this extension. It is requested here only to learn whether the broker supports it.
     requests: true,
     raw: true,
     reauth: true,
@@ -201,7 +202,8 @@ impl PipeSlot {
         }
     }
 
-    /// On `goaway`, sends later requests to another broker. Waits for publishes in flight first, so none is overtaken.
+    /// When the broker announces its shutdown (`goaway`), sends later requests to another broker. Waits for publishes
+    /// in flight first, to keep their order.
     async fn retire_on(self: Arc<Self>, mut goaway: watch::Receiver<bool>) {
         if goaway.wait_for(|told| *told).await.is_err() {
             return;

@@ -47,7 +47,7 @@ pub struct Subscriptions {
 }
 
 impl Client {
-    /// The brokers that accept new clients, according to the entry broker.
+    /// The brokers that accept new clients, according to the broker that this client is connected to.
     pub async fn topology(&self) -> Result<Vec<BrokerAddress>, CallFailed> {
         let answer = self
             .query(Message::Topology, Features::TOPOLOGY, "topology")
@@ -138,7 +138,8 @@ impl Client {
         })
     }
 
-    /// The entry broker's internal view of one shard. Needs the permission to view nodes.
+    /// The internal state of one shard on the broker that this client sends requests to by default. Needs the
+    /// permission to view nodes.
     pub async fn inspect_shard(&self, stream: &str, shard: u32) -> Result<ShardView, CallFailed> {
         let (tenant_id, namespace, name) = owned(&self.named(stream)?);
         let request_id = next_request_id();

@@ -55,7 +55,7 @@ struct OfShard {
     unanswered: u32,
     /// How many appends have started since the shard was last idle.
     begun: u64,
-    /// Closed once the redirected append is answered.
+    /// Set while an append is being redirected. The channel closes once that append is answered.
     redirected: Option<watch::Receiver<()>>,
 }
 
@@ -81,8 +81,8 @@ impl Client {
 }
 
 impl Raw {
-    /// A handle whose calls go to the broker at `host:port` first. They still follow redirects, and go to the entry
-    /// broker when that one cannot be reached.
+    /// Returns a handle whose calls go to the broker at `host:port` first. They still follow redirects, and fall back
+    /// to the client's default broker if that address is unreachable.
     ///
     /// # Errors
     /// When the address is not `host:port`.
@@ -203,7 +203,7 @@ impl RawStream {
         self.ask(ask).await
     }
 
-    /// Looks up the end offsets of generations.
+    /// Looks up the offset at which each given generation (Kafka's leader epoch) ends.
     ///
     /// # Errors
     /// [`CallFailed`]; errors of individual shards are in the reply.
@@ -238,7 +238,8 @@ impl Appending {
         let Some((leader, gate)) = leader.and_then(|to| Some((to, self.flight.redirect()?))) else {
             return Err(failed);
         };
-        // Nothing was written. Later appends wait for this task, even if its caller stops waiting.
+        // The redirect means that nothing was written, so resend to the leader. Use a task, so that the resend finishes
+        // and unblocks later appends even if the caller stops waiting.
         let (stream, append, flight) = (self.stream, self.append, self.flight);
         let redirected = tokio::spawn(async move {
             let _until_answered = (gate, flight);
@@ -278,7 +279,8 @@ impl Underway {
 }
 
 impl Flight {
-    /// Blocks later appends until the result is dropped. Returns `None` if another append overlapped with this one.
+    /// Blocks later appends to the shard until the returned sender is dropped. Returns `None` if another append
+    /// overlapped with this one.
     fn redirect(&self) -> Option<watch::Sender<()>> {
         let mut shards = self.underway.0.lock();
         let of_shard = shards.get_mut(&self.shard)?;
@@ -303,8 +305,7 @@ impl Drop for Flight {
 }
 
 impl CallFailed {
-    /// The matching Kafka error code. If the batch may be in the log, the code never tells the producer that it was
-    /// lost.
+    /// The matching Kafka error code. If the batch may have been appended, the code never implies that it was not.
     #[must_use]
     pub fn raw_error(&self) -> RawError {
         match self {

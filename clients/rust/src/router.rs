@@ -71,8 +71,8 @@ impl Router {
             Claim::Here(frames) => Ok(frames),
             Claim::Later(later) => timeout(limit, later)
                 .await
-                .map_err(|_| lost("the event stream did not come in time"))?
-                .map_err(|_| lost("the connection was lost before the event stream came")),
+                .map_err(|_| lost("timed out waiting for the event stream"))?
+                .map_err(|_| lost("the connection was lost before the event stream opened")),
         }
     }
 
@@ -96,14 +96,16 @@ impl Router {
                 self.goaway.send_replace(true);
             }
             // Dropping the stream tells the broker to stop sending on it.
-            Ok(Ok(_)) => tracing::debug!("a stream of the broker did not begin with a hello"),
-            Ok(Err(error)) => tracing::debug!(%error, "a stream of the broker ended early"),
-            Err(_) => tracing::debug!("a stream of the broker sent no hello"),
+            Ok(Ok(_)) => tracing::debug!("an event stream did not begin with a hello frame"),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "an event stream ended before its hello frame")
+            }
+            Err(_) => tracing::debug!("an event stream sent no hello frame in time"),
         }
     }
 }
 
-/// A stream that stays unclaimed for this long belongs to a cancelled subscribe request.
+/// An event stream that no subscription takes within this time belongs to a cancelled subscribe request.
 const UNCLAIMED_TTL: Duration = Duration::from_secs(60);
 
 impl<T> Routes<T> {

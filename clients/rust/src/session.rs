@@ -28,11 +28,11 @@ pub(crate) struct Wants {
     pub(crate) requests: bool,
     /// Batches as stored in the log, and the related calls.
     pub(crate) raw: bool,
-    /// Notices before a token expires.
+    /// A warning before the token expires, and renewal on the open connection.
     pub(crate) reauth: bool,
     /// The id of the log that an offset belongs to.
     pub(crate) positions: bool,
-    /// A notice before the broker exits.
+    /// A warning before the broker shuts down.
     pub(crate) goaway: bool,
     /// Acknowledgements that do not wait for those of other shards.
     pub(crate) early_acks: bool,
@@ -65,7 +65,8 @@ pub(crate) const TOKEN_RENEWALS: Wants = Wants {
 };
 
 impl Wants {
-    /// Asks for acknowledgements that come after the write and name the offset, whatever the broker's default is.
+    /// Builds the list of requested features. It always asks for acknowledgements that follow the write and include the
+    /// offset, whatever the broker's default is.
     fn offer(self) -> Offer {
         let flags = Flags::ALL.without(Flags::EVENT_PUBLISHER | Flags::EVENT_TIMESTAMPS);
         Offer {
@@ -208,7 +209,7 @@ pub(crate) async fn ask(
     request: Message,
 ) -> Result<Message, RequestFailed> {
     let (mut send, mut frames) = begin(connection, &[auth.into(), request]).await?;
-    // A stream the broker has stopped reading still delivers its answer.
+    // End the request. Even if the broker has already stopped reading, it still sends its answer.
     send.finish();
     welcome(&mut frames).await?;
     frames.message().await?.ok_or_else(ended_early)

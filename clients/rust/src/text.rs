@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// The largest file of contexts that `felixctl` accepts.
+/// The size limit for a configuration file. It matches `felixctl`'s limit for its contexts file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The prefix of a service account's key. Error messages must never show a key.

@@ -21,11 +21,11 @@ use crate::config::BadConfig;
 /// The likely reasons why a broker never answers.
 pub(crate) const SILENCE_CAUSES: &str = "it is down, or a firewall drops UDP and TCP to its port";
 
-/// How long the preferred transport is tried before the other one starts too.
+/// How long the preferred transport (QUIC or TCP) is tried alone before the other one starts too.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// How long TCP is preferred after it beat QUIC. The preference expires, because the broker may only have been
-/// starting.
+/// How long TCP stays preferred after it connected before QUIC did. The preference expires, because QUIC may have
+/// failed only while the broker was starting.
 const TCP_PREFERENCE: Duration = Duration::from_secs(300);
 
 /// How a client reaches brokers. Both transports use the same port number, and have the same features.
@@ -109,7 +109,8 @@ impl Dialer {
         })
     }
 
-    /// Connects to a broker. If that fails or is slow, it also asks `via`, a connection over TCP, to relay.
+    /// Connects to a broker. If that fails or is slow, also tries to relay through `via`, a TCP connection to another
+    /// broker.
     pub(crate) async fn dial(
         &self,
         address: &Address,
@@ -118,7 +119,7 @@ impl Dialer {
     ) -> Result<Connection, DialFailed> {
         let direct = Box::pin(async {
             let mut outcome = Err(DialFailed::Name(io::Error::other(
-                "the name has no address",
+                "the host name resolves to no address",
             )));
             for remote in address.resolve().await.map_err(DialFailed::Name)? {
                 outcome = self.dial_directly(remote, server_name).await;

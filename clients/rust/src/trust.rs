@@ -1,4 +1,4 @@
-//! Checks a broker's certificate against the authorities that are trusted now, and the address that was dialled.
+//! Verifies a broker's certificate against the currently trusted certificate authorities and the dialled address.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ pub(crate) struct Aliases {
     is_explicit: bool,
 }
 
-/// The common name in a certificate of `felix-host`.
+/// The common name in the certificates that the `felix-host` tool issues.
 const HOST_SUBJECT: &[u8] = b"Felix host";
 
 impl Aliases {
@@ -88,8 +88,9 @@ impl Aliases {
         }
     }
 
-    /// Whether aliases apply. A `felix-host` certificate names its own address, and an alias would let one host
-    /// impersonate another. Loopback is safe, because it leads to this machine or through the user's tunnel.
+    /// Whether the certificate may match an alias instead of the dialled address. By default, a `felix-host`
+    /// certificate may not, because one host could then impersonate another. Loopback is exempt, because it leads to
+    /// this machine or through the user's tunnel.
     fn apply(&self, leaf: &CertificateDer<'_>, dialled: &ServerName<'_>) -> bool {
         let is_loopback =
             matches!(dialled, ServerName::IpAddress(ip) if IpAddr::from(*ip).is_loopback());
@@ -128,7 +129,7 @@ impl Verifier {
             match load(&self.trust) {
                 Ok(verifier) => *self.last_valid.lock() = verifier,
                 Err(error) => {
-                    tracing::warn!(%error, "trusting the authorities that were read before")
+                    tracing::warn!(%error, "cannot reload the CA certificates; using the previous ones")
                 }
             }
         }

@@ -13,8 +13,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Brokers {
-    /// Refreshes the list of live brokers until the client is closed, which also keeps the token renewed. When a new
-    /// broker appears, refreshes the control plane's members too, because its host may run one.
+    /// Refreshes the list of live brokers until the client is closed. These requests also keep the token renewed. When
+    /// a new broker appears, refreshes the control plane's addresses too, because the new host may run a control plane
+    /// instance.
     pub(crate) async fn discover(brokers: Weak<Self>) {
         let mut last_asked = None;
         while let Some(this) = brokers.upgrade().filter(|this| !this.lock().closed) {
@@ -29,7 +30,8 @@ impl Brokers {
         }
     }
 
-    /// `last_asked` holds when the members were last learned, and how many brokers had been seen by then.
+    /// Refreshes the control plane's addresses if that is due. `last_asked` holds the time of the last refresh, and how
+    /// many brokers had been seen by then.
     async fn learn_members(&self, last_asked: &mut Option<(Instant, usize)>) {
         let brokers = self.advertised.borrow().len();
         if let Some(account) = &self.config.account

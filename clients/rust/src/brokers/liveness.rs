@@ -1,8 +1,8 @@
-//! Gives up on a dead broker sooner than the idle timeout does.
+//! Detects a dead broker sooner than the idle timeout does.
 //!
-//! Silence alone proves nothing on a busy machine, and closing a connection leaves its writes in doubt. So silence only
-//! makes the client ask another broker, and it gives up once the cluster has marked the silent one down. A broker that
-//! acknowledges packets causes no extra traffic, however long its answers take.
+//! A broker on a busy machine may be silent but alive, and closing its connection leaves the outcome of writes unknown.
+//! So when a broker is silent, the client asks another broker about it, and disconnects only once the cluster has
+//! marked it down. A slow broker that still acknowledges packets triggers no such checks.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -18,10 +18,11 @@ use crate::link::Link;
 use crate::session::{Wants, ask};
 use crate::transport::{Connection, Traffic};
 
-/// How often a connection is checked. During a silence, a second broker is asked just as often.
+/// How often a connection is checked. While its broker is silent, the client asks another broker about it at the same
+/// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The next broker is asked when one has not answered after this long.
+/// How long to wait for another broker to say whether a silent one is down, before asking the next.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Brokers {
@@ -52,7 +53,7 @@ impl Brokers {
         if live.len() < 2 || !live.contains(&name) {
             return (first, live);
         }
-        // The brokers before it in the list did not answer.
+        // Try only the brokers listed after `first`, because those before it did not answer.
         let given = self.config.brokers.iter();
         let later = given.skip_while(|it| **it != first.broker).skip(1);
         let later = Candidates::given(&later.cloned().collect::<Vec<_>>());
@@ -78,7 +79,8 @@ impl Brokers {
         }
     }
 
-    /// Closes the connection when its broker is silent and marked down. Sleeps while only one broker is known.
+    /// Closes the connection when its broker is silent and the cluster has marked it down. Does nothing while only one
+    /// broker is known.
     pub(super) fn monitor(self: &Arc<Self>, link: &Link, slot: usize) {
         let (brokers, mut advertised) = (Arc::downgrade(self), self.advertised.subscribe());
         let (connection, broker) = (link.connection.clone(), link.broker.clone());
@@ -90,7 +92,7 @@ impl Brokers {
             tokio::select! {
                 () = connection.closed() => {}
                 Some(()) = monitor => {
-                    tracing::info!(%broker, "the broker is silent and marked down; leaving it");
+                    tracing::info!(%broker, "the broker is silent and marked down; disconnecting");
                     connection.close("marked down");
                 }
             }
@@ -108,7 +110,8 @@ impl Brokers {
         }
     }
 
-    /// Asks one other broker. `unanswered` counts the brokers that did not answer, and selects the next one to ask.
+    /// Asks another broker whether the cluster has marked `broker` down. `unanswered` counts the brokers that did not
+    /// answer, and selects the next one to ask.
     async fn is_marked_down(
         self: &Arc<Self>,
         broker: &Address,
@@ -116,7 +119,7 @@ impl Brokers {
         unanswered: &mut usize,
     ) -> bool {
         let mut others: BTreeSet<Address> = self.advertised.borrow().clone();
-        // The cluster says nothing about an address that it never listed, such as a load balancer's.
+        // An address that the cluster never listed, such as a load balancer's, cannot be marked down.
         if !others.remove(broker) {
             return false;
         }
@@ -168,7 +171,7 @@ async fn until_dead(
     }
 }
 
-/// Detects that something was sent and nothing came back for a whole check interval. Pure.
+/// Detects that the client sent packets and received none for a whole check interval. Does no I/O.
 #[derive(Debug, Default)]
 struct Silence {
     last_heard: Traffic,

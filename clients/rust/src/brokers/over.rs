@@ -1,4 +1,4 @@
-//! Connections that several clients share, each with streams under its own token.
+//! Lets several clients share connections. Each client opens its own streams with its own token.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) enum Way {
 /// A connection on which the token was accepted.
 pub(super) struct Connected {
     pub(super) connection: Connection,
-    /// The owner's link, if the connection is borrowed.
+    /// If the connection is borrowed, the link of the client that owns it.
     pub(super) carrier: Option<Arc<Link>>,
     pub(super) opened: Opened,
     pub(super) key: TokenUsed,
@@ -45,7 +45,8 @@ impl Brokers {
         Arc::new(Self {
             config: Config {
                 token,
-                // Each user would otherwise keep routes, and streams to every broker.
+                // Always forward. Otherwise each borrowing client would keep its own routes, and streams to every
+                // broker.
                 forward: true,
                 ..carrier.config.clone()
             },

@@ -16,7 +16,7 @@ use crate::text;
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
-/// Each key of a context, and the variable that overrides it.
+/// Each setting of a `felixctl` context, and the environment variable that overrides it.
 const VARIABLES: [(&str, &str); 12] = [
     ("brokers", "FELIX_BROKERS"),
     ("tenant", "FELIX_AUTH_TENANT"),
@@ -85,7 +85,7 @@ impl Builder {
             .map_err(|why| BadConfig::Environment { why })
     }
 
-    /// As [`with_env`](Self::with_env), with the context of this name.
+    /// Like [`with_env`](Self::with_env), but uses the `felixctl` context with this name.
     ///
     /// # Errors
     /// Also when there is no such context.
@@ -110,7 +110,7 @@ impl Builder {
             self = self.with_credentials(path).map_err(|bad| bad.to_string())?;
         }
         if matches!(self.key, Some(Key::File(_))) && self.controlplane_urls.is_empty() {
-            // The control plane's address may be in a context that only `felixctl` uses.
+            // No control plane URL is set, so get tokens from `felixctl`, whose context may have one.
             self.token.get_or_insert_with(|| from_felixctl(context));
         }
         let (missing, name) = if self.brokers.is_empty() {
@@ -162,7 +162,7 @@ impl Builder {
     }
 }
 
-/// The settings of one source: the environment or a context.
+/// The settings from one source: the environment or a `felixctl` context.
 struct Settings {
     values: Table,
     /// The directory against which relative paths are resolved.
@@ -189,7 +189,7 @@ impl Settings {
         } else {
             String::new()
         };
-        // The parser's own message quotes the line, which may hold a token.
+        // Hide the TOML parser's error message, because it quotes the line, which may hold a token.
         let all: Table = toml::from_str(&text).map_err(|_| {
             format!(
                 "{} is invalid; `felixctl context ls` shows where",
@@ -302,7 +302,7 @@ fn from_felixctl(context: Option<&str>) -> TokenSource {
     provider(move || ask_felixctl(context.as_deref()))
 }
 
-/// A refresh token works only once, so only `felixctl` uses it, while holding its lock.
+/// Gets a token by running `felixctl`. A refresh token works only once, so only `felixctl` uses it, under a lock.
 fn ask_felixctl(context: Option<&str>) -> Result<String, String> {
     let output = Command::new("felixctl")
         .args(["token", "show"])

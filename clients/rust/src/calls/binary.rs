@@ -1,6 +1,7 @@
 //! Sends the calls of the `requests` and `raw` extensions, many at once on one stream.
 //!
-//! Rare paths are boxed. Every call moves its future several times, and they would make it many times larger.
+//! The futures of rarely taken branches are boxed. Unboxed, they would make each call's future many times larger, and
+//! that future is moved several times.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;
@@ -38,7 +39,7 @@ impl Inner {
         self.ask_at(None, names, ask, how)
     }
 
-    /// As [`Self::ask`], beginning at the broker `at` if there is one.
+    /// Like [`Self::ask`], but tries the broker `at` first, if one is given.
     pub(crate) async fn ask_at<A: Asks>(
         &self,
         at: Option<Address>,
@@ -145,7 +146,8 @@ impl Request for BinaryCall<'_> {
         }
     }
 
-    /// On a retry, a record that is already finished counts as set aside by the earlier attempt.
+    /// Adjusts the reply to a retried request to dead-letter records. If a record is already finished, assume that the
+    /// earlier attempt dead-lettered it.
     fn after_lost_answer(reply: Reply) -> Reply {
         let Reply::GroupSetAside(settled) = reply else {
             return reply;
@@ -181,7 +183,7 @@ impl<'a> BinaryCall<'a> {
         }
     }
 
-    /// Queues the call as soon as there is a stream for calls, and room on it.
+    /// Queues the call once the call stream is open and has capacity for it.
     async fn send(&self, via: &Via, deadline: Instant) -> Result<Sent, CallFailed> {
         let sent = async { self.line(via).await?.send(&self.call, deadline).await };
         match within(deadline, pin!(sent)).await {
@@ -216,7 +218,7 @@ async fn within<F: Future + Unpin>(deadline: Instant, mut future: F) -> Result<F
     }
 }
 
-/// The key of a call that concerns one shard of a cache.
+/// Returns the cache key, if the call concerns a single shard of a cache.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "other calls are redirected, or concern several shards"
@@ -271,7 +273,8 @@ pub(crate) struct Dispatched<A> {
 }
 
 impl<A: Asks> Dispatched<A> {
-    /// Waits for the answer. A redirect returns the leader's address, if known, and means that nothing was applied.
+    /// Waits for the answer. If the broker redirects the call, nothing was applied, and the error includes the leader's
+    /// address if known.
     pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
         match receive(self.sent, Repeat::Never, false).await {
             Ok(Attempt::Answered(reply)) => reply_to::<A>(reply).map_err(|failed| (failed, None)),

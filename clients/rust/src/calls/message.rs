@@ -1,4 +1,4 @@
-//! Sends a message of the published protocol on its own stream, and reads the single answer.
+//! Sends one JSON request of the base Felix protocol on a new stream, and reads its answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,12 +23,12 @@ pub(crate) struct MessageCall<'a> {
     /// The features that the broker must have, with their name for the error.
     needs: (Features, &'static str),
     pub(crate) wants: Wants,
-    /// The broker to ask first, in place of the entry broker.
+    /// The broker to try first, instead of the default (entry) broker.
     pub(crate) at: Option<Address>,
     pub(crate) how: How,
 }
 
-/// An answer and its connection.
+/// An answer, and the connection that it arrived on.
 #[derive(Debug)]
 pub(crate) struct Answered {
     pub(crate) link: Arc<Link>,
@@ -36,7 +36,7 @@ pub(crate) struct Answered {
 }
 
 impl<'a> MessageCall<'a> {
-    /// A request that may be repeated, unless `how` is changed.
+    /// Creates a request that is retried after failures. Change `how` to restrict that.
     pub(crate) fn new(brokers: &'a Arc<Brokers>, request: impl Into<Message>) -> Self {
         Self {
             brokers,
@@ -53,7 +53,7 @@ impl<'a> MessageCall<'a> {
         self
     }
 
-    /// An `error` from the broker is a failure. The caller reads any other answer.
+    /// Sends the request. An `error` message from the broker becomes an `Err`, and any other answer is returned.
     pub(crate) async fn send(mut self) -> Result<Answered, CallFailed> {
         let (brokers, at, how) = (self.brokers, self.at.take(), self.how);
         retry::send(&brokers.config, &mut self, at, how).await
@@ -87,7 +87,7 @@ impl Request for MessageCall<'_> {
         let asked = asked.unwrap_or_else(|_| Err(timed_out()));
         #[expect(
             clippy::wildcard_enum_match_arm,
-            reason = "every other answer is the caller's"
+            reason = "the caller handles every other answer"
         )]
         match asked.map_err(|failed| failed.into_failure(!self.is_read()))? {
             Message::NotLeader(leader) => {
@@ -142,6 +142,9 @@ pub(crate) use answer;
 /// The error for an answer with the wrong type or request id.
 pub(crate) fn unexpected(answer: &Message) -> CallFailed {
     CallFailed::Protocol {
-        what: format!("{} is not the answer to this request", answer.type_name()),
+        what: format!(
+            "unexpected {} in answer to this request",
+            answer.type_name()
+        ),
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the entry broker how many shards a stream has, and which brokers lead them.
+//! Asks the default (entry) broker how many shards a stream has, and which brokers lead them.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<W
     let routing = view.routing.as_deref();
     let routing = routing.map_or(Ok(Routing::Modulo), str::parse);
     let routing = routing.map_err(|_| CallFailed::Unsupported {
-        feature: "this stream's routing of keys",
+        feature: "this stream's key routing method",
     })?;
     Ok(Width { shards, routing })
 }
@@ -62,7 +62,7 @@ pub(crate) async fn ask_owners(
         request_id,
     };
     let mut call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
-    // The answer includes the addresses of a cache's leaders only with this extension.
+    // Request the `requests` extension: without it, the answer omits the addresses of a cache's leaders.
     call.wants.requests = true;
     answer!(call.answer().await?, ShardOwnersView, request_id).map(|view| view.owners)
 }

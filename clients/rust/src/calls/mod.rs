@@ -1,5 +1,5 @@
-//! The path of a request: `routes` picks the broker, `binary` or `message` sends one attempt, and `retry` follows
-//! redirects and repeats it. `published` translates binary calls for brokers that only take messages.
+//! Sends requests to brokers. `routes` picks the broker, `binary` or `message` sends one attempt, and `retry` follows
+//! redirects and retries. `published` translates binary calls for brokers that only accept JSON messages.
 
 mod binary;
 mod message;

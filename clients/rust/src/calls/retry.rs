@@ -1,4 +1,4 @@
-//! The loop that follows redirects and repeats a request where that cannot apply it twice.
+//! Follows redirects, and retries a request when that cannot apply it twice.
 
 use std::time::Duration;
 
@@ -21,16 +21,17 @@ pub(crate) enum Repeat {
     Unapplied,
     /// Never retries, because later calls would overtake it. Redirects are still followed.
     Never,
-    /// Like [`Always`](Self::Always), but a condition that fails on a retry gives an unknown outcome: an unanswered
-    /// attempt may have been applied. Records that are already finished on a retry count as set aside.
+    /// Like [`Always`](Self::Always), but if the call's condition fails on a retry, the outcome is reported as unknown,
+    /// because the unanswered attempt may have been applied. When dead-lettering, a record that is already finished on
+    /// a retry counts as a success.
     Conditional,
 }
 
-/// How a call is sent.
+/// The options for sending and retrying a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct How {
     pub(crate) repeat: Repeat,
-    /// How long the broker may take beyond the request's timeout, for calls that wait.
+    /// Extra time added to the request timeout, for calls that wait on the broker, such as polls.
     pub(crate) patience: Duration,
     pub(crate) slot: usize,
 }
@@ -56,7 +57,7 @@ pub(super) enum Attempt<T> {
 pub(super) trait Request {
     type Answer;
 
-    /// Sends it once, to `at` if a broker was named.
+    /// Makes one attempt, at the broker `at` if one is given.
     fn attempt(
         &self,
         at: Option<Address>,
@@ -87,7 +88,7 @@ pub(super) async fn send<R: Request>(
     let deadline = started + how.patience + config.request_timeout;
     let rest = match request.attempt(at, how, deadline).await {
         Ok(Attempt::Answered(answer)) => return Ok(answer),
-        // Boxed, because every call would otherwise carry and copy the state of the loop.
+        // Box the retry loop, so that its state does not enlarge the future of every call.
         first => Box::pin(repeat(config, request, first, how, started)),
     };
     rest.await
@@ -158,7 +159,8 @@ async fn repeat<R: Request>(
     }
 }
 
-/// Brokers hold requests while a shard has no leader, so an outage often shows as a timeout.
+/// The error for a request that timed out. Brokers hold requests while a shard has no leader, so the cause is often an
+/// outage.
 pub(super) fn timed_out() -> RequestFailed {
     let why = "no answer in time; `felixctl doctor` shows whether the shard is served".to_owned();
     RequestFailed::Lost { sent: true, why }

@@ -1,4 +1,5 @@
-//! Sends publishes and cache calls to the leader of their shard, or else to the entry broker, which forwards them.
+//! Sends publishes and cache calls to the leader of their shard, or else to the default (entry) broker, which forwards
+//! them.
 //!
 //! Every broker forwards, so an outdated route only costs a hop. A change of route could reorder writes, though. So
 //! each request holds a read lock on its shard's path until it is answered, and changing the path takes the write lock.
@@ -28,7 +29,7 @@ use crate::publish::Pipe;
 #[derive(Debug)]
 pub(crate) struct Routes {
     brokers: Arc<Brokers>,
-    /// By name, connection slot, and whether it is a cache.
+    /// The routes, keyed by name, connection index, and whether the name is a cache's.
     routes: Mutex<HashMap<(Names, usize, bool), Arc<Route>>>,
     /// Leaders that could not be reached, and when to dial each again.
     unreachable: Mutex<HashMap<Address, Instant>>,
@@ -41,7 +42,7 @@ pub(crate) enum ShardChoice<'a> {
     Key(Option<&'a [u8]>),
 }
 
-/// Keeps a shard's path unchanged. Drop it when the request is answered.
+/// Prevents a shard's route from changing while a request is in flight. Drop it when the request is answered.
 #[derive(Debug)]
 pub(crate) struct Lease {
     route: Arc<Route>,
@@ -53,11 +54,13 @@ pub(crate) struct Lease {
 #[derive(Debug)]
 struct Route {
     table: tokio::sync::Mutex<Table>,
-    /// A change of width moves keys between shards, so it waits for the requests to all of them.
+    /// The path to each shard. Changing the shard count moves keys between shards, so it takes the write lock and waits
+    /// for all requests in flight.
     paths: Arc<RwLock<Paths>>,
     /// Makes the next request wait for a new lookup.
     is_stale: AtomicBool,
-    /// Set once the route carries a publish without an ack. Paths then stay fixed while their connections last.
+    /// Set once an unacknowledged publish (`Ack::None`) uses this route. After that, a shard's path changes only when
+    /// its connection is lost.
     is_pinned: AtomicBool,
 }
 
@@ -130,8 +133,8 @@ impl Routes {
         route.is_stale.store(true, Relaxed);
     }
 
-    /// Must run [`unconstrained`]. Otherwise tokio may suspend a call between two free locks, and the next call
-    /// overtakes it.
+    /// Picks the shard's path and locks it for one request. Must run [`unconstrained`]: otherwise tokio may suspend a
+    /// call between two uncontended locks, and the next call would overtake it.
     async fn lease(
         &self,
         kind: ObjectKind,
@@ -178,7 +181,8 @@ impl Routes {
         Arc::clone(routes.entry(key).or_insert_with(Route::new))
     }
 
-    /// The known leaders. They are refreshed in the background, and only a stale route waits for that.
+    /// Returns the known shard leaders. They are refreshed in the background, and the caller waits for that only if the
+    /// route is stale.
     async fn leaders(&self, route: &Route, kind: ObjectKind, names: &Names) -> Arc<Leaders> {
         let mut table = route.table.lock().await;
         if table.lookup.as_ref().is_some_and(JoinHandle::is_finished) {
@@ -224,7 +228,7 @@ impl Routes {
     }
 
     fn mark_unreachable(&self, leader: &Address) {
-        tracing::info!(%leader, "a leader cannot be reached; the entry broker forwards to it");
+        tracing::info!(%leader, "cannot reach a shard leader; sending through another broker");
         let again = Instant::now() + METADATA_TTL;
         self.unreachable.lock().insert(leader.clone(), again);
     }
@@ -250,7 +254,7 @@ impl Routes {
 }
 
 impl Lease {
-    /// The connection to the leader, or `None` if the entry broker forwards.
+    /// The connection to the shard's leader, or `None` if the default (entry) broker forwards the request.
     pub(super) fn leader(&self) -> Option<&Arc<Link>> {
         match &*self.path {
             Path::Direct(link) => Some(link),
@@ -265,14 +269,14 @@ impl Lease {
         }
     }
 
-    /// Stops following leaders, because no answer will say when a change of path is safe.
+    /// Freezes the route. Without acknowledgements, the client cannot tell when switching to a new leader is safe.
     pub(crate) fn pin(&self) {
         self.route.is_pinned.store(true, Relaxed);
     }
 }
 
 impl Route {
-    /// Until the first lookup ends, all keys share one forwarded path.
+    /// Creates a route. Until the first leader lookup ends, all requests go to the default (entry) broker.
     fn new() -> Arc<Self> {
         let (shards, routing) = (1, Routing::Modulo);
         let (width, by_shard) = (Width { shards, routing }, Vec::new());
@@ -309,7 +313,7 @@ impl Route {
 }
 
 impl Table {
-    /// A lookup that failed leaves the leaders as they were. Cancel-safe.
+    /// Waits for the running leader lookup and applies its result. A failed lookup changes nothing. Cancel-safe.
     async fn finish_lookup(&mut self) {
         if let Some(lookup) = &mut self.lookup
             && let Ok(Some(leaders)) = lookup.await

@@ -32,7 +32,7 @@ pub enum CommitFailed {
         message: String,
     },
     /// The shard's next offset is not the expected one. Nothing was written.
-    #[error("the shard's next offset is {next}")]
+    #[error("offset mismatch: the shard's next offset is {next}")]
     OffsetMismatch {
         /// The shard's next offset (exclusive end) at that moment.
         next: u64,
@@ -42,7 +42,7 @@ pub enum CommitFailed {
     Call(CallFailed),
 }
 
-/// Why a record was not settled.
+/// Why acknowledging, rejecting or otherwise settling a record failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettleFailed {
@@ -68,8 +68,11 @@ struct Mismatch(Option<u64>);
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(version) => write!(f, "the key's current version is {version}"),
-            None => write!(f, "the key does not exist"),
+            Some(version) => write!(
+                f,
+                "version mismatch: the key's current version is {version}"
+            ),
+            None => write!(f, "version mismatch: the key does not exist"),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Tracks which shards a worker may claim from, and keeps its membership alive.
 //!
-//! A revoked shard goes to the next worker when its job has ended, which keeps jobs in order. A job that outlasts one
-//! claim is *slow* and no longer holds its shard. A worker that is stuck in a slow job leaves the group until it asks
-//! for work again, so that a job that hangs holds up no others.
+//! A revoked shard passes to the next worker only after its running job ends, which keeps jobs in order. A job that
+//! runs longer than the claim duration is *slow*, and no longer holds its shard. A worker that is stuck in a slow job
+//! leaves the group until it asks for work again, so that a hung job does not block others.
 //!
 //! In a shared group, a worker claims from every shard, and the broker keeps the order of each key.
 
@@ -19,10 +19,10 @@ use super::membership::Membership;
 use super::worker::PAUSE;
 use crate::error::{CallFailed, Retry};
 
-/// How often a worker checks whether its group is shared.
+/// How often a worker checks whether its group is shared, meaning that all workers claim from all shards.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Shared by a worker, its jobs and its heartbeat task.
+/// A worker's assigned shards and running jobs. The worker, its jobs and its heartbeat task all use it.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
     state: Mutex<State>,
@@ -33,21 +33,21 @@ pub(super) struct Assignment {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The stream's shard count, if the group is shared.
+    /// The stream's shard count, if the group is shared (all workers claim from all shards).
     shared: Option<u32>,
     /// The coordinator refused the last heartbeat with a fatal error.
     expelled: bool,
     assigned: BTreeSet<u32>,
     /// When the assignment expires unless a heartbeat renews it. Another worker may then get the shards.
     expires: Option<Instant>,
-    /// The shard of each running job, and when the job turns slow.
+    /// The shard of each running job, and the time after which the job no longer holds that shard.
     jobs: Vec<(u32, Instant)>,
-    /// The application waits for a job.
+    /// Whether the application is waiting for a job.
     wants_job: bool,
     error: Option<CallFailed>,
 }
 
-/// Keeps a shard with its worker while a job runs.
+/// Prevents a shard from being reassigned to another worker while a job runs.
 #[derive(Debug)]
 pub(super) struct ShardGuard {
     assignment: Arc<Assignment>,
@@ -89,7 +89,8 @@ impl Assignment {
         }
     }
 
-    /// `None` when the shard is no longer assigned.
+    /// Keeps the shard assigned to this worker while a job runs, for at most `claim`. Returns `None` if the shard is no
+    /// longer assigned.
     pub(super) fn hold(self: &Arc<Self>, shard: u32, claim: Duration) -> Option<ShardGuard> {
         let mut state = self.lock();
         state.may_claim(shard).then(|| {
@@ -139,7 +140,7 @@ impl Assignment {
         member.leave().await;
     }
 
-    /// Joins, stays or leaves. Returns the pause before the next heartbeat.
+    /// Joins the group, renews the membership or leaves, as needed. Returns the pause before the next heartbeat.
     pub(super) async fn heartbeat(&self, member: &mut Membership) -> Result<Duration, CallFailed> {
         let now = Instant::now();
         if self.lock().give_up_if_stuck(now) {
@@ -157,7 +158,7 @@ impl Assignment {
         Ok(if freed { Duration::ZERO } else { answer.again })
     }
 
-    /// The state, without shards whose assignment has expired.
+    /// Locks the state, first dropping the shards whose assignment has expired.
     fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if state.expires.is_some_and(|at| at <= Instant::now()) {

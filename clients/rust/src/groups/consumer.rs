@@ -31,8 +31,8 @@ pub struct ConsumerOptions {
 }
 
 impl Group {
-    /// Returns the options for a new consumer. A consumer that restarts under the same name gets its old claims back
-    /// first.
+    /// Returns the options for a new consumer. A consumer that restarts under the same name first receives the records
+    /// that it had claimed before.
     pub fn consumer(&self, name: &str) -> ConsumerOptions {
         ConsumerOptions {
             group: self.clone(),
@@ -53,7 +53,7 @@ impl ConsumerOptions {
         self
     }
 
-    /// How long one poll waits for records; 5 s by default. A shard is given back only between polls.
+    /// How long one poll waits for records; 5 s by default. A shard can move to another consumer only between polls.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
@@ -71,8 +71,8 @@ impl ConsumerOptions {
         self
     }
 
-    /// How many records may wait for [`next`](Consumer::next) in this process; 32 by default. They are
-    /// claimed already, and a lapsed claim counts as an attempt: for slow work use [`Group::worker`].
+    /// How many records may wait for [`next`](Consumer::next) in this process; 32 by default. Their claims are already
+    /// running, and an expired claim counts as a failed attempt. For slow work, use [`Group::worker`].
     pub fn prefetch(mut self, prefetch: usize) -> Self {
         self.prefetch = prefetch.max(1);
         self
@@ -270,7 +270,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Removes a poller that ended or panicked, and renews at once so that another member can take its shard.
+    /// Removes a poller that ended or panicked, and sends a heartbeat at once so that another member can take its
+    /// shard.
     fn given_back(&mut self, task: Id) {
         self.pollers.retain(|_, held| held.task != task);
         self.renew_at = Instant::now();
@@ -286,7 +287,8 @@ impl Supervisor {
         if failed.retry() == Retry::Fatal {
             // Another member may have the shards, so finish the delivered records and release the shards.
             self.stop_all();
-            // If the queue is full, the consumer has records to work on and gets the error on a later renewal.
+            // If the queue is full, drop the error. The consumer still has records to process, and a later heartbeat
+            // reports the error again.
             let _ = self.out.try_send(Err(failed));
         }
     }

@@ -51,7 +51,7 @@ impl Delivery {
         Instant::now() >= self.lapses
     }
 
-    /// Finishes the record.
+    /// Acknowledges the record, so that it is not delivered again.
     pub fn ack(self) -> Settled {
         self.settle(Settle::Ack)
     }
@@ -61,7 +61,7 @@ impl Delivery {
         self.settle(Settle::Nack(delay))
     }
 
-    /// Gives the record back untouched. The attempt does not count.
+    /// Returns the record unprocessed for redelivery. This delivery does not count towards the attempt limit.
     pub fn release(self) -> Settled {
         self.settle(Settle::Release)
     }
@@ -105,7 +105,8 @@ impl Delivery {
     }
 }
 
-/// Acknowledges a worker's jobs of one shard in batches. After a drop, its task ends once pending acks are answered.
+/// Acknowledges a worker's jobs for one shard in batches. When this is dropped, its task ends once the pending acks are
+/// answered.
 #[derive(Debug)]
 pub(super) struct Acks {
     settler: Arc<Settler>,

@@ -14,7 +14,8 @@ use super::worker::{PAUSE, WorkerOptions};
 use super::{Claim, GroupRecord};
 use crate::error::{Retry, SettleFailed};
 
-/// The longest time between renewals. After a failover, a shared group keeps unrenewed claims for only 15 s.
+/// The longest time between renewals of a claim. After a failover, a group whose workers share shards keeps unrenewed
+/// claims for only 15 s.
 const RENEWAL_MAX: Duration = Duration::from_secs(5);
 
 /// One attempt at one record. If it is dropped unsettled, the record is redelivered when its claim lapses.
@@ -51,7 +52,7 @@ impl Job {
         }
     }
 
-    /// Finishes the record. Concurrent acknowledgements share a request.
+    /// Acknowledges the record, so that it is not delivered again. Concurrent acknowledgements share a request.
     pub async fn ack(self) -> Result<(), SettleFailed> {
         self.settle(|| self.acks.ack(self.claim)).await
     }
@@ -72,7 +73,7 @@ impl Job {
             .await
     }
 
-    /// Gives the record back at once. The attempt does not count.
+    /// Returns the record for immediate redelivery. This delivery does not count towards the attempt limit.
     pub async fn release(self) -> Result<(), SettleFailed> {
         let WorkerOptions { group, name, .. } = &*self.worker;
         self.settle(|| async {
@@ -81,7 +82,7 @@ impl Job {
         .await
     }
 
-    /// Makes the record a dead letter now, because no retry can help.
+    /// Makes the record a dead letter at once. Use this when retrying cannot help.
     pub async fn set_aside(self, reason: &str) -> Result<(), SettleFailed> {
         let WorkerOptions { group, name, .. } = &*self.worker;
         self.settle(|| async {
@@ -98,7 +99,8 @@ impl Job {
     where
         F: Future<Output = Result<T, SettleFailed>>,
     {
-        // A renewal that arrived after a failure would claim the record again.
+        // Stop renewing first. A renewal that reached the broker after the job was reported as failed would claim the
+        // record again.
         self.renewal.abort();
         let deadline = Instant::now() + self.worker.visibility;
         loop {
@@ -112,7 +114,7 @@ impl Job {
     }
 }
 
-/// Renews a claim at least three times within its length, so that one lost renewal does no harm.
+/// Renews a claim at least three times per claim duration, so that one lost renewal does not let it expire.
 async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
     let WorkerOptions {
         group,

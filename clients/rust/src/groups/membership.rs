@@ -62,7 +62,7 @@ pub(super) struct Membership {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Out,
-    /// Joined. `connection` carried the last answer.
+    /// The member has joined. `connection` is the connection on which the last answer arrived.
     In {
         generation: u64,
         connection: Option<usize>,
@@ -122,7 +122,7 @@ impl Membership {
                 {
                     self.state = State::Out;
                 }
-                // Calls wait for a token until their time is up. A member that still has none cannot work.
+                // The call may have timed out waiting for a token. If there is still none, report that error instead.
                 Err(failed @ CallFailed::NotSent { .. }) => {
                     return Err(self.check_token().await.err().unwrap_or(failed));
                 }
@@ -197,7 +197,7 @@ impl Membership {
             member: self.member.clone(),
         };
         if let Err(failed) = self.group.ask(ask).await {
-            tracing::debug!(%failed, "leaving the group failed; the session ends by itself");
+            tracing::debug!(%failed, "cannot leave the group; the membership will time out");
         }
     }
 }

@@ -305,7 +305,7 @@ impl Group {
             Start::Latest => message::Start::Latest,
             Start::Earliest => message::Start::Earliest,
             Start::Offset(offset) => message::Start::Offset(offset),
-            // The broker checks a position when a subscription begins at it.
+            // Validate the position by subscribing at it, which makes the broker check it.
             Start::Position(position) => {
                 let checked = match self
                     .client
@@ -359,7 +359,8 @@ impl Group {
     }
 }
 
-/// Moving listed offsets is idempotent. Moving all dead letters is not, because there may be new ones on a retry.
+/// Chooses the retry rule for redriving or discarding dead letters. With listed offsets, a retry is safe. Without them,
+/// a retry could also affect newer dead letters.
 fn repeat_move(offsets: Option<&[u64]>) -> Repeat {
     match offsets {
         Some(_) => Repeat::Always,

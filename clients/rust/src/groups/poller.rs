@@ -108,7 +108,7 @@ impl Poller {
     }
 }
 
-/// The same policy, but it never gives up.
+/// Returns `policy` without its time limit, so that it never gives up.
 fn forever(policy: ReconnectPolicy) -> ReconnectPolicy {
     policy.give_up_after(Duration::MAX)
 }

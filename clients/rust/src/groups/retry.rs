@@ -10,10 +10,10 @@ use felix_wire::extension::requests::{
 use super::{Claim, Group, Unsettled, claim_list, millis, unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
-/// Reasons are cut to this length, which is more than a broker stores but still fits in a call.
+/// Failure reasons are truncated to this length, which is more than a broker stores but still fits in a call.
 const REASON_CHARS_MAX: usize = 4_096;
 
-/// The fate of a record after a failed attempt.
+/// The next step for a record after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
     /// The record is delivered again after this delay.
@@ -48,7 +48,8 @@ impl Group {
         .map(drop)
     }
 
-    /// Gives records back at once, without counting their attempts. A broker without retry policies does count them.
+    /// Returns records for immediate redelivery, without counting this delivery as an attempt. A broker that does not
+    /// support retry policies counts it anyway.
     pub async fn release(
         &self,
         shard: u32,
@@ -105,7 +106,7 @@ impl Group {
                 settled(self.nack(shard, &[claim], delay, consumer).await?)?;
                 Ok(AfterFailure::Retry(delay))
             }
-            // These concern the one record: its claim is gone, or there is no room for another dead letter.
+            // These errors concern only this record: its claim has ended, or the dead letter limit is reached.
             Err(failed) if matches!(failed.code(), "stale_claim" | "limit_exceeded") => {
                 let code = failed.code().to_owned();
                 Err(SettleFailed::Stale {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{GroupRecord, Job, KeyOrder, WorkerOptions};
 use crate::error::CallFailed;
 
-/// How long a stopping worker waits for the broker. Claims that it cannot settle lapse by themselves.
+/// How long a stopping worker waits for the broker to settle its jobs. Any remaining claims simply expire.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl WorkerOptions {
@@ -92,10 +92,11 @@ impl WorkerOptions {
                 });
                 running.jobs.insert(task.id(), job);
             }
-            // Lets quick handlers end, so that the next claim is a large one.
+            // Yield so that quick handlers can finish, and the next poll can claim more jobs at once.
             yield_now().await;
         };
-        // A shard that is not shared stays with this worker until its jobs have ended.
+        // Wait for the running jobs. Unless the group shares its shards, this worker keeps each shard until its jobs
+        // end.
         let _ = timeout(grace, running.drain()).await;
         running.handlers.abort_all();
         let closing = async {
@@ -107,7 +108,8 @@ impl WorkerOptions {
         outcome
     }
 
-    /// Handlers of one batch run side by side, so a batch must not repeat a key.
+    /// Adjusts the options for concurrent handlers. Jobs of one batch run at the same time, so a batch must not contain
+    /// a key twice.
     fn for_concurrent_jobs(self) -> Self {
         if self.key_order == KeyOrder::WithinBatch {
             self.key_order(KeyOrder::OneAtATime)
@@ -126,7 +128,7 @@ struct Running {
 }
 
 impl Running {
-    /// Settles a job in the background, so that its slot is free at once.
+    /// Reports a job's result to the broker in the background, so that another handler can start at once.
     fn settle(&mut self, ended: Result<(Id, Result<(), String>), JoinError>) {
         let (id, outcome) = match ended {
             Ok((id, outcome)) => (id, Some(outcome)),
@@ -144,7 +146,7 @@ impl Running {
                 None => Box::pin(job.release()).await,
             };
             if let Err(failed) = settled {
-                tracing::warn!(%failed, "a job was not settled and may run again");
+                tracing::warn!(%failed, "cannot report a job's result; the job may run again");
             }
         });
     }

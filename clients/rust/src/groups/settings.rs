@@ -7,7 +7,8 @@ use super::{Group, is_unsupported};
 use crate::error::CallFailed;
 
 impl Group {
-    /// The group's settings. An unused group has [`GroupSettings::SHARED`], which its first worker would give it.
+    /// The group's settings. For a group that was never used, returns [`GroupSettings::SHARED`], the settings that its
+    /// first worker would create it with.
     pub async fn settings(&self) -> Result<GroupSettings, CallFailed> {
         Ok(self.find_settings().await?.0)
     }

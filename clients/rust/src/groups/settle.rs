@@ -1,4 +1,5 @@
-//! Settles claims in batches. Operations that queue up during one request go in the next.
+//! Acknowledges, rejects or otherwise settles claims in batches. Operations that queue up during one request are sent
+//! in the next.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Claim, Group, Unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
-/// Claims settled in one request.
+/// The most claims to settle in one request.
 const CLAIMS_PER_REQUEST: usize = 1_000;
 
 /// The ways to settle a delivery.
@@ -144,8 +145,8 @@ impl Settler {
         }
     }
 
-    /// Returns `None` once closed. Otherwise returns when to check again: at that time, if any, or when `quieter`
-    /// fires.
+    /// Closes the settler if its work is done, and then returns `None`. Otherwise returns `Some(deadline)`: check again
+    /// at the deadline, if there is one, or when `quieter` is notified.
     fn close_if_finished(&self) -> Option<Option<Instant>> {
         let mut state = self.lock();
         let lapses = state.lapses.filter(|lapses| *lapses > Instant::now());
@@ -237,7 +238,7 @@ impl Settler {
     }
 }
 
-/// Groups operations by the request that carries them, in order of first appearance.
+/// Groups together the operations that can share a request, in order of first appearance.
 fn by_kind(ops: Vec<Op>) -> Vec<(Settle, Vec<Op>)> {
     let mut kinds: Vec<(Settle, Vec<Op>)> = Vec::new();
     for op in ops {

@@ -44,7 +44,7 @@ pub struct GroupRecord {
     pub offset: u64,
     /// The delivery attempt, starting at 1.
     pub attempts: u32,
-    /// The number of offsets directly before this one that hold no event.
+    /// The number of offsets directly before this one that hold no deliverable record.
     pub skipped_before: u64,
     /// When it was appended, Unix milliseconds; 0 if the broker does not report it.
     pub timestamp_ms: i64,
@@ -56,7 +56,7 @@ pub struct GroupRecord {
     pub value: Option<Bytes>,
 }
 
-/// One delivery of one record.
+/// Identifies one delivery of one record, for acknowledging or otherwise settling it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The record's offset.
@@ -65,7 +65,7 @@ pub struct Claim {
     pub attempts: u32,
 }
 
-/// A delivery that was not settled.
+/// A delivery that the broker refused to settle, for example because its claim had expired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unsettled {
@@ -75,7 +75,7 @@ pub struct Unsettled {
     pub code: String,
 }
 
-/// A record that was set aside.
+/// A record that the group no longer delivers, because it failed too often or a worker set it aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
@@ -121,7 +121,7 @@ pub struct GroupStanding {
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
-    /// Records set aside.
+    /// The number of dead letters.
     pub dead_letters: u64,
 }
 

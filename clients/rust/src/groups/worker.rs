@@ -1,5 +1,5 @@
-//! Runs the jobs of a work queue. It claims a record only when the application asks for one, so an attempt counts
-//! when work begins, and a worker that dies costs no other record an attempt.
+//! Runs the jobs of a work queue. The worker claims a record only when the application asks for one. So if the worker
+//! dies, only the records that it had started use up a delivery attempt.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -26,7 +26,7 @@ const WAIT: Duration = Duration::from_secs(5);
 
 const VISIBILITY: Duration = Duration::from_secs(30);
 
-/// How a worker of a shared group keeps the order of each key.
+/// How a worker keeps the jobs of each key in order, in a group whose workers share all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyOrder {
@@ -35,7 +35,8 @@ pub enum KeyOrder {
     OneAtATime,
     /// A batch may hold several jobs of a key, and the application processes it in order.
     WithinBatch,
-    /// Jobs do not wait for each other. Such a worker does not make a new group shared.
+    /// Jobs do not wait for earlier jobs of their key. If such a worker creates the group, each shard is assigned to a
+    /// single worker.
     Ignore,
 }
 
@@ -72,8 +73,8 @@ impl WorkerOptions {
     /// The longest claim that a broker grants: twelve hours.
     pub const VISIBILITY_MAX: Duration = Duration::from_secs(12 * 3_600);
 
-    /// The length of the renewed claim, and so how long the job of a dead worker stays hidden. Zero means the default
-    /// of 30 s; at most [`Self::VISIBILITY_MAX`] is used.
+    /// How long a claim lasts after each renewal, which is also how long a dead worker's job waits for redelivery. Zero
+    /// means the default of 30 s. The value is capped at [`Self::VISIBILITY_MAX`].
     pub fn visibility(mut self, visibility: Duration) -> Self {
         self.visibility = match visibility.as_millis() {
             0 => VISIBILITY,
@@ -164,17 +165,17 @@ pub struct Worker {
     /// Shards that may have a record.
     ready: VecDeque<u32>,
     waiting: JoinSet<u32>,
-    /// At most one poll. It is a task so that cancelling [`Self::next`] loses no claim.
+    /// The poll in progress, if any. It runs as a task, so that cancelling [`Self::next`] does not lose claimed jobs.
     claiming: JoinSet<(u32, Result<Vec<Job>, CallFailed>)>,
     /// Jobs that the application has not taken yet.
     claimed: VecDeque<Job>,
     acks: BTreeMap<u32, Arc<Acks>>,
-    /// Shards on which the claims of an earlier process of this name were taken over.
+    /// The shards on which this worker has taken over the claims of an earlier process with the same name.
     reclaimed: BTreeSet<u32>,
 }
 
 impl Worker {
-    /// Waits for the next job, also while the broker is unreachable. Cancel-safe.
+    /// Waits for the next job, and keeps waiting while the broker is unreachable. Cancel-safe.
     ///
     /// # Errors
     /// [`CallFailed`] when waiting will not help, for example without the permission. It may be called again.
@@ -198,7 +199,7 @@ impl Worker {
         self.assignment.is_shared()
     }
 
-    /// Claims up to `max` jobs, unless some are left over, and returns the first.
+    /// Returns the next job that is already claimed. If there is none, first claims up to `max` jobs.
     async fn first_of(&mut self, max: u32) -> Result<Job, CallFailed> {
         if let Some(job) = self.claimed.pop_front() {
             return Ok(job);
@@ -247,7 +248,7 @@ impl Worker {
         }
         let releases: JoinSet<_> = self.claimed.into_iter().map(Job::release).collect();
         if let Some(failed) = releases.join_all().await.into_iter().find_map(Result::err) {
-            tracing::warn!(%failed, "a record was not released; it returns when its claim lapses");
+            tracing::warn!(%failed, "cannot release a record; it will be redelivered when its claim expires");
         }
         drop(self.close);
         let _ = self.heartbeats.await;
@@ -291,7 +292,7 @@ impl Worker {
         });
     }
 
-    /// Removes a shard from the rotation until it has records. An unreachable shard stays out and delays no others.
+    /// Stops polling a shard until it has records. An unreachable shard stays paused, so it does not delay the others.
     fn wait(&mut self, shard: u32, pause: Duration) {
         let group = self.options.group.clone();
         let wait = GroupWait {
@@ -304,7 +305,7 @@ impl Worker {
             ..How::new(Repeat::Always)
         };
         self.waiting.spawn(async move {
-            // Even a sleep of zero waits for the next tick of the timer.
+            // Skip a zero pause, because even that would wait for the timer's next tick.
             if !pause.is_zero() {
                 sleep(pause).await;
             }
@@ -316,7 +317,8 @@ impl Worker {
             {
                 tracing::debug!(%failed, shard, "waiting for records failed");
                 sleep(PAUSE).await;
-                // The poll reports a lasting error. A broker that lacks this call is polled after each pause.
+                // On a fatal error, go back to polling, which reports the error if it persists. This also covers
+                // brokers that do not support waiting.
                 if failed.retry() == Retry::Fatal {
                     break;
                 }

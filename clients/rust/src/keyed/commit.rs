@@ -197,8 +197,8 @@ impl State {
         Ok(self.read(key).await?.entry)
     }
 
-    /// Reads a key and the offset of the last commit that it reflects. A reader that continues from there misses no
-    /// change.
+    /// Reads a key, and the offset of the last commit that the result reflects. Subscribe after that offset to see
+    /// every later change.
     pub async fn read(&self, key: &str) -> Result<StateRead, CallFailed> {
         let ask = StateGet {
             entity: self.entity.clone(),

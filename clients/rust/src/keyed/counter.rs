@@ -1,4 +1,4 @@
-//! Counters: sums by key, beside the entries of a cache.
+//! Counters: 64-bit sums that a cache stores by key, separately from its entries.
 
 use bytes::Bytes;
 use felix_wire::extension::requests::{CounterAdd, CounterDelete, CounterGet, CounterList, Text};

@@ -31,7 +31,7 @@ pub struct Schedule {
 pub struct ScheduledRecord {
     /// The name to pass to [`Schedule::cancel`].
     pub id: String,
-    /// The shard it will be on.
+    /// The shard that the record will be appended to.
     pub shard: u32,
     /// When it is due, Unix milliseconds on the broker's clock.
     pub due_ms: u64,
@@ -45,7 +45,7 @@ pub struct ScheduledRecord {
 pub struct Waiting {
     /// Its name.
     pub id: String,
-    /// The shard it will be on.
+    /// The shard that the record will be appended to.
     pub shard: u32,
     /// When it is due, Unix milliseconds on the broker's clock.
     pub due_ms: u64,
@@ -128,7 +128,7 @@ impl Schedule {
             value: record.payload,
         };
         let scheduled = self.ask(add, Repeat::Always).await?;
-        // Under an earlier key, the schedule may be on another shard.
+        // Cancel this name on all other shards. An earlier call with a different key may have scheduled it there.
         for shard in (0..shards).filter(|shard| *shard != scheduled.shard) {
             self.ask(
                 ScheduleCancel {
@@ -220,7 +220,7 @@ impl From<Scheduled> for ScheduledRecord {
     }
 }
 
-/// The headers of a record, if it can be scheduled.
+/// Checks that a record can be scheduled, and returns its headers.
 fn checked_headers(record: &Record) -> Result<List<Header>, CallFailed> {
     if record.is_tombstone {
         return Err(CallFailed::Unsupported {

@@ -24,12 +24,12 @@ mod shard;
 /// The starting point of a watch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchFrom {
-    /// With the first change from now on.
+    /// Starts with the next change.
     #[default]
     Now,
-    /// With the current values, and every change after them.
+    /// Starts with the current values, followed by every later change.
     Retained,
-    /// With the change at this offset. Only for one key, or a cache with one shard.
+    /// Starts with the change at this offset. Works only for one key, or for a cache with one shard.
     Offset(u64),
 }
 
@@ -74,8 +74,8 @@ pub struct Change {
 pub enum WatchSignal {
     /// A live change or a current value.
     Change(Change),
-    /// All shards have delivered their current values, and only changes follow. Comes once, for watches that begin with
-    /// current values.
+    /// All shards have delivered their current values, and only changes follow. Sent once, and only for watches that
+    /// begin with current values.
     CaughtUp {
         /// The number of current values.
         values: u64,
@@ -105,7 +105,7 @@ pub struct WatchStart {
     pub retained_count: Option<u64>,
     /// The offset of the first live change; the highest one if there are several shards.
     pub resume_offset: u64,
-    /// Whether current values replace a history that was compacted.
+    /// Whether the requested changes were compacted away, so that the current values are sent instead.
     pub resnapshot: bool,
 }
 
@@ -123,12 +123,13 @@ pub struct Watched {
     positions: BTreeMap<u32, LogPosition>,
     /// How many shards are followed.
     shards: u32,
-    /// Kept to follow the additional shards of a recreated cache.
+    /// The watch's options, kept in case the cache is recreated with more shards.
     watch: Box<Watch>,
     tell: mpsc::WeakSender<ShardEvent>,
 }
 
-// Callers may rely on these. `watch` only starts tasks, so a caller's panic cannot leave it half changed.
+// Callers may rely on these traits. The `watch` field is only used to start tasks, so a panic cannot leave it half
+// changed.
 impl std::panic::UnwindSafe for Watched {}
 impl std::panic::RefUnwindSafe for Watched {}
 
@@ -155,7 +156,7 @@ impl Watch {
         }
     }
 
-    /// Begins here instead of with the first change from now on.
+    /// Sets where the watch starts. By default it starts with the next change.
     pub fn from(mut self, from: WatchFrom) -> Self {
         self.from = from;
         self
@@ -174,7 +175,7 @@ impl Watch {
 
     async fn begin(mut self) -> Result<Watched, ReadFailed> {
         let shards = match self.what {
-            // The broker finds the shard of a key.
+            // A single key needs only one watch, because the broker finds the key's shard.
             WatchedKeys::Key(_) => 1,
             WatchedKeys::Prefix(_) => shards(&self.cache).await?,
         };

@@ -20,13 +20,13 @@ pub(crate) type Outcome = Result<Option<u64>, NotPublished>;
 pub(crate) enum NotPublished {
     /// The broker refused it with a code.
     Refused(Failure),
-    /// The log's state rules it out, for example because of a sequence gap.
+    /// The broker rejected it because of the log's state, for example a gap in the producer's sequence.
     OutOfPlace(RefusedReason, String),
-    /// The stream ended first.
+    /// The stream ended before the answer arrived.
     Lost(Lost),
 }
 
-/// The stream ended.
+/// Describes how a publish stream ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Lost {
     /// Whether any byte of the publish may have been sent. If not, nothing was applied.
@@ -40,7 +40,7 @@ pub(crate) struct Lost {
 pub(crate) enum Waiting {
     /// A caller that awaits the outcome.
     Caller(oneshot::Sender<Outcome>),
-    /// Called without any lock of the pipe held.
+    /// A callback. It is called without holding any of the publish stream's locks.
     Callback(Box<dyn FnOnce(Outcome) + Send>),
 }
 

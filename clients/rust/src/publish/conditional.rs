@@ -27,7 +27,7 @@ impl Client {
         self.publish_if_to(stream, None, expected, records).await
     }
 
-    /// As [`publish_if`](Self::publish_if), to a shard that is named instead of chosen by the key.
+    /// Like [`publish_if`](Self::publish_if), but writes to the given shard instead of routing by key.
     pub async fn publish_if_on_shard<I>(
         &self,
         stream: &str,

@@ -18,7 +18,7 @@ use crate::error::{CallFailed, PublishFailed, Refused, Retry};
 pub(crate) struct Lane<T> {
     /// The sequence the next batch gets.
     next: u64,
-    /// In order of their sequences, which are contiguous up to `next`.
+    /// The unacknowledged batches in sequence order, with no gaps up to `next`.
     unanswered: VecDeque<Entry<T>>,
     phase: Phase,
     epoch: u32,
@@ -27,7 +27,7 @@ pub(crate) struct Lane<T> {
 #[derive(Debug)]
 struct Entry<T> {
     sequence: u64,
-    /// `None` once acknowledged out of order.
+    /// The batch, or `None` if it was acknowledged before an earlier one.
     item: Option<T>,
 }
 
@@ -51,21 +51,21 @@ pub(crate) enum Accepted {
         sequence: u64,
         epoch: u32,
     },
-    /// The current round of resending will send it.
+    /// Do not send the batch now. Earlier batches are being resent, and it will follow them.
     Hold,
 }
 
 /// The action to take after a failure.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step<T> {
-    /// The failure belongs to an earlier round, or the lane has ended.
+    /// The failure is from before the latest resend, or the producer has already ended for this shard.
     Ignore,
-    /// Start a round of resending after this delay, at `leader` if the broker named one.
+    /// Resend all unacknowledged batches after this delay, to `leader` if the broker named one.
     Recover {
         after: Duration,
         leader: Option<String>,
     },
-    /// The lane has ended. `first` fails with `refused`, and the others with `ProducerEnded`.
+    /// The producer has ended for this shard. `first` fails with `refused`, and the other batches with `ProducerEnded`.
     End {
         refused: PublishFailed,
         first: Option<T>,
@@ -122,7 +122,7 @@ impl<T> Lane<T> {
         item
     }
 
-    /// The batch with this sequence, sent in `epoch`, failed.
+    /// Handles the failure of the batch with this sequence, which was sent in `epoch`, and returns what to do next.
     pub(crate) fn failed(&mut self, epoch: u32, sequence: u64, why: NotPublished) -> Step<T> {
         if epoch != self.epoch || matches!(self.phase, Phase::Ended { .. }) {
             return Step::Ignore;
@@ -132,7 +132,7 @@ impl<T> Lane<T> {
                 self.recover();
                 Step::Recover { after, leader }
             }
-            // An earlier batch was refused. The lane still holds the one that the broker expects, so resend.
+            // The broker refused an earlier batch and still expects it. That batch is still queued here, so resend.
             Judged::Gap { expected, .. }
                 if self
                     .unanswered
@@ -152,7 +152,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Starts a new round of resending, after a lost connection or a failed round.
+    /// Starts resending from the oldest unacknowledged batch, after a lost connection or a failed resend.
     pub(crate) fn recover(&mut self) {
         if matches!(self.phase, Phase::Ended { .. }) {
             return;
@@ -165,7 +165,8 @@ impl<T> Lane<T> {
         self.epoch = self.epoch.wrapping_add(1);
     }
 
-    /// The next batch to resend, with its sequence and epoch. Once all are sent, returns `None` and ends the round.
+    /// The next batch to resend, with its sequence and epoch. Once all are sent, returns `None` and resumes normal
+    /// sending.
     pub(crate) fn resend(&mut self) -> Option<(u64, u32, &T)> {
         let Phase::Recovering { resend } = &mut self.phase else {
             return None;
@@ -185,7 +186,7 @@ impl<T> Lane<T> {
         Some((sequence, self.epoch, item))
     }
 
-    /// Records that the current round has resent this sequence.
+    /// Records that the batch with this sequence was resent.
     pub(crate) fn resent(&mut self, sequence: u64) {
         if let Phase::Recovering { resend } = &mut self.phase
             && *resend == sequence
@@ -422,7 +423,7 @@ mod tests {
             ..
         } = lane.failed(0, 1, gap(0))
         else {
-            panic!("the broker lost what it had acknowledged");
+            panic!("the broker lost batches that it had acknowledged");
         };
         assert_eq!((first, others), (Some(1), vec![2]));
         assert_eq!(refused.code(), "producer_ended");

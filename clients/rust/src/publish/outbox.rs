@@ -8,7 +8,7 @@ use crate::limits::{COPY_BYTES_MAX, SCRATCH_BYTES};
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     chunks: Vec<Bytes>,
-    /// Comes after `chunks`.
+    /// The buffer for headers and short payloads. Its bytes are written after `chunks`.
     scratch: BytesMut,
     bytes: usize,
 }
@@ -56,8 +56,8 @@ impl Outbox {
         &mut self.chunks
     }
 
-    /// Records that the transport wrote `chunks` whole chunks and `bytes` bytes in total. It trims a partial chunk
-    /// itself.
+    /// Records that the transport wrote `chunks` whole chunks and `bytes` bytes in total. The transport itself trims a
+    /// partly written chunk.
     pub(crate) fn took(&mut self, chunks: usize, bytes: usize) {
         self.chunks.drain(..chunks.min(self.chunks.len()));
         self.bytes = self.bytes.saturating_sub(bytes);

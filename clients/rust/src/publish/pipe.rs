@@ -31,10 +31,10 @@ pub(crate) struct Pipe {
 
 struct Shared {
     state: Mutex<State>,
-    /// Publishes that may still be sent before an answer comes.
+    /// Limits the number of unanswered publishes.
     window: Semaphore,
     window_size: u32,
-    /// Bytes that may still be sent before an answer comes.
+    /// Limits the total bytes of unanswered publishes.
     room: Semaphore,
     room_size: u32,
     deadline_ticks: u32,
@@ -43,12 +43,13 @@ struct Shared {
 struct State {
     send: SendStream,
     outbox: Outbox,
-    /// The byte budget held by publishes without an ack in `outbox`. It is freed once they are written.
+    /// The permits of `room` that `Ack::None` publishes in `outbox` hold. They are released once those publishes are
+    /// written.
     unanswered_room: u32,
     /// Publishes that wait for an answer, by consecutive ids from `first_id`.
     pending: VecDeque<Pending>,
     first_id: u64,
-    /// No byte of this publish or a later one was handed to the transport.
+    /// The id of the first publish of which nothing was handed to the transport yet.
     unsent_from: u64,
     /// Set while publishes without an ack arrive back to back, so that they are written together.
     busy: bool,
@@ -61,13 +62,13 @@ struct State {
 }
 
 struct Pending {
-    /// `None` once answered out of order.
+    /// The receiver of the answer, or `None` if this publish was answered before an earlier one.
     waiting: Option<Waiting>,
     room: u32,
     tick: u32,
 }
 
-/// A place in the window and in the byte budget. Given back when dropped unused.
+/// Capacity reserved for one publish and its bytes. It is released if this is dropped unused.
 pub(crate) struct Reserved<'a> {
     window: Option<SemaphorePermit<'a>>,
     room: SemaphorePermit<'a>,
@@ -118,12 +119,13 @@ impl Pipe {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    /// Whether the stream ended: a new one is needed.
+    /// Whether the stream has ended, so that a new one is needed.
     pub(crate) fn is_lost(&self) -> bool {
         self.shared.lock().lost.is_some()
     }
 
-    /// Waits for a slot in the window and for `bytes` of the budget, first come first served. Cancel-safe.
+    /// Waits until the limits on unanswered publishes and bytes allow one more publish. First come, first served.
+    /// Cancel-safe.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved<'_>, Lost> {
         let window = match self.shared.window.try_acquire() {
             Ok(permit) => permit,
@@ -263,7 +265,7 @@ impl Pipe {
         };
         tokio::select! {
             () = arrived => {}
-            // Fails when the broker has ended its side.
+            // This `acquire` returns an error once the broker has ended its side of the stream.
             _ = self.shared.window.acquire() => {}
         }
     }

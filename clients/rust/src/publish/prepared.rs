@@ -31,11 +31,11 @@ pub(crate) struct Prepared {
 
 #[derive(Clone, Debug)]
 enum Form {
-    /// Binary, one payload: the common case needs no list.
+    /// One payload in a binary frame. This common case needs no list.
     One(Bytes),
-    /// Binary.
+    /// Several payloads in a binary frame.
     Many(Vec<Bytes>),
-    /// JSON: the published protocol's only way to name a shard.
+    /// Payloads in a JSON message. Without extensions, this is the only way to publish to a specific shard.
     Json(Payloads),
     /// A record batch of the `records` extension.
     Rich(Bytes),
@@ -236,7 +236,7 @@ impl Prepared {
             Form::One(payload) => PREFIXES + self.body_bytes(target, std::slice::from_ref(payload)),
             Form::Many(payloads) => PREFIXES + self.body_bytes(target, payloads),
             Form::Json(payloads) => {
-                // Base64 with quotes and comma, and the names and numbers around it.
+                // Allow for base64, each payload's quotes and comma, and the message's other fields.
                 let text = payloads.bytes.len().div_ceil(3) * 4 + 8 * payloads.count as usize;
                 text + 2 * self.key.as_ref().map_or(0, Bytes::len) + target.raw().len() + 256
             }

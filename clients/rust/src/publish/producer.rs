@@ -43,12 +43,12 @@ struct Shared {
     target: Names,
     id: u64,
     slot: usize,
-    /// The stream's width, and when it was asked for.
+    /// The stream's shard count and routing, and when they were fetched.
     width: Mutex<Option<(Instant, Width)>>,
     lanes: Mutex<BTreeMap<u32, Arc<Shard>>>,
 }
 
-/// One shard's lane, its publish stream and its retry state.
+/// One shard's unacknowledged batches, its publish stream and its retry state.
 struct Shard {
     index: u32,
     window: Semaphore,
@@ -57,15 +57,15 @@ struct Shard {
 
 struct State {
     lane: Lane<Item>,
-    /// The current publish stream. While batches are unanswered, only a round of resending replaces it.
+    /// The current publish stream. While batches are unanswered, only the resend task replaces it.
     pipe: Option<Pipe>,
-    /// Set while a round of resending runs.
+    /// Set while the resend task is running.
     round: bool,
-    /// The delay and redirect that the round must apply before it continues.
+    /// The delay and redirect that the resend task must apply before it continues.
     due: Option<Due>,
     /// When the current run of failures began, and its backoff.
     trouble: Option<(Instant, Backoff)>,
-    /// The refusal that began the latest round, such as a full disk.
+    /// The broker's error that caused the latest resend, such as a full disk.
     refusal: Option<String>,
 }
 
@@ -87,7 +87,7 @@ impl Client {
         stream: &str,
     ) -> Result<IdempotentProducer, PublishFailed> {
         let (target, request_id) = (self.target(stream)?, next_request_id());
-        // An id whose answer was lost is never used, so asking again does no harm.
+        // Retrying this request is safe: if an answer is lost, that producer id is simply never used.
         let (ask, needs) = (ProducerInit { request_id }, Features::IDEMPOTENT_PRODUCER);
         let answer = self.query(ask, needs, "producer_init").await?;
         let shared = Arc::new(Shared {
@@ -227,7 +227,7 @@ impl Shared {
         if !brokers.is_direct() {
             return brokers.pipe(self.slot).await;
         }
-        // Sequences keep the order across a change of route, so the lease is not held.
+        // Do not keep the route locked. Sequence numbers preserve the order even if the route changes.
         let routed = routes.to_stream(&self.target, self.slot, ShardChoice::Index(shard));
         Ok(Box::pin(routed).await?.0)
     }
@@ -239,9 +239,9 @@ impl Shard {
         shared: &Arc<Shared>,
         prepared: Arc<Prepared>,
     ) -> Result<Receipt, PublishFailed> {
-        // If the window is closed, the lane has ended, and `accept` below returns the reason.
+        // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
         let permit = self.window.acquire().await.ok();
-        // An idle shard takes up the current route. A busy one keeps its stream until a batch fails.
+        // An idle shard switches to the current route. A busy one keeps its stream until a batch fails.
         let may_change = |state: &State| {
             shared.inner.brokers.is_direct() && !state.round && state.lane.is_empty()
         };
@@ -311,7 +311,7 @@ impl Shard {
         }
     }
 
-    /// Resends unacknowledged batches until the lane has caught up or gives up.
+    /// Resends unacknowledged batches until all are sent or the reconnect policy gives up.
     async fn run_round(self: Arc<Self>, shared: &Arc<Shared>) {
         loop {
             let due = self.lock().due.take();

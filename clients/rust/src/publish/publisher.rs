@@ -35,7 +35,7 @@ pub struct Publisher {
     slot: usize,
     ack: Ack,
     shard: Option<u32>,
-    /// The cached stream to the entry broker, which saves a lookup for each publish.
+    /// The cached publish stream to the default (entry) broker, which saves a lookup for each publish.
     pipe: Arc<Mutex<Option<Pipe>>>,
 }
 
@@ -89,7 +89,7 @@ impl Client {
 }
 
 impl Publisher {
-    /// When publishes count as done.
+    /// Sets when a publish counts as done.
     #[must_use]
     pub fn ack(mut self, ack: Ack) -> Self {
         self.ack = ack;
@@ -111,8 +111,8 @@ impl Publisher {
         self.send(record).await?.await
     }
 
-    /// Publishes records as one batch: contiguous offsets, one answer. They go to one shard, so they have one
-    /// key, unless [`shard`](Self::shard) names it.
+    /// Publishes records as one batch, with contiguous offsets and one answer. A batch goes to one shard, so its
+    /// records must have the same key unless [`shard`](Self::shard) is set.
     ///
     /// # Errors
     /// As [`publish`](Self::publish); all of it is appended or nothing.
@@ -198,7 +198,7 @@ impl Publisher {
         let (told, outcome) = oneshot::channel();
         let waiting = match lease {
             None => Waiting::Caller(told),
-            // The lease lasts until the answer, even if the receipt is dropped.
+            // Keep the route locked until the answer arrives, even if the receipt is dropped.
             Some(lease) => Waiting::Callback(Box::new(move |outcome| {
                 if let Err(why) = &outcome {
                     let failed = PublishFailed::from(why.clone());

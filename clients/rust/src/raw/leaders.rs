@@ -62,7 +62,7 @@ fn is_complete(stream: &DescribedStream) -> bool {
     stream.shards.iter().all(|shard| shard.error == 0)
 }
 
-/// Copies the shards that another broker serves into `ours`, and merges the flags about commits.
+/// Merges another broker's description of a stream into `ours`: the shards that it serves, and its flags about commits.
 fn merge(ours: &mut DescribedStream, theirs: &DescribedStream) -> Result<(), CallFailed> {
     let mut served = theirs.shards.iter().map(|it| (it.error == 0).then_some(it));
     let shards = ours.shards.iter();

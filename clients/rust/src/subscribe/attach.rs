@@ -24,14 +24,14 @@ const NOT_FOUND_PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
-    /// With the first record appended from now on.
+    /// Starts with the next record to be appended.
     #[default]
     Latest,
-    /// With the oldest record retained.
+    /// Starts with the oldest retained record.
     Earliest,
-    /// With this offset.
+    /// Starts at this offset.
     Offset(u64),
-    /// With the first record appended at or after this time.
+    /// Starts with the first record appended at or after this time.
     Time(SystemTime),
     /// At a stored [position](Subscription::log_position). Unlike a bare offset, it lets the broker detect that the
     /// log was truncated or recreated: see [`Signal::Reset`](crate::Signal::Reset).
@@ -71,7 +71,7 @@ impl Subscribe {
         }
     }
 
-    /// Begins here instead of with the newest records.
+    /// Sets where the subscription starts. By default it reads only new records.
     pub fn from(mut self, start: Start) -> Self {
         self.start = start;
         self
@@ -97,7 +97,8 @@ impl Subscribe {
         self.from(Start::Position(position))
     }
 
-    /// Fails with [`ReadFailed::Reset`] when the log was truncated or recreated, instead of continuing at the cut.
+    /// Fails with [`ReadFailed::Reset`] when the log was truncated or recreated, instead of continuing from the first
+    /// offset that changed.
     pub fn stop_on_reset(mut self) -> Self {
         self.stops_on_reset = true;
         self
@@ -160,7 +161,7 @@ impl IntoFuture for Subscribe {
     }
 }
 
-/// The shard and options that a subscription uses each time it attaches.
+/// The shard and options that a subscription sends each time it subscribes or resubscribes.
 #[derive(Clone, Debug)]
 pub(super) struct SubscribeRequest {
     pub(super) client: Client,
@@ -180,9 +181,9 @@ pub(super) struct Attached {
     pub(super) start: Option<u64>,
     /// The log's end offset at the time of attaching; `None` on in-memory streams.
     pub(super) live: Option<u64>,
-    /// `None` from a broker without the `positions` extension.
+    /// The id of the shard's log. `None` from a broker without the `positions` extension.
     pub(super) log: Option<LogId>,
-    /// The offset that was asked for, and why reading begins elsewhere.
+    /// Set if the log was truncated or recreated: the offset that was requested, and the details of the reset.
     pub(super) reset: Option<(u64, LogReset)>,
 }
 
@@ -203,8 +204,8 @@ impl SubscribeRequest {
         }
     }
 
-    /// If no record is that recent yet, subscribes at the end and then looks up the time again. This catches a record
-    /// that was appended in between.
+    /// Subscribes from a point in time. If no record is that recent yet, subscribes at the end and then looks up the
+    /// time again, to catch a record that was appended in between.
     async fn attach_at_time(&self, time: SystemTime) -> Result<Attached, ReadFailed> {
         let stream = self.target.stream();
         let ask = || self.client.offset_for_time(stream, self.shard, time);
@@ -278,7 +279,7 @@ impl SubscribeRequest {
         })
     }
 
-    /// Attaches again, retrying as long as the reconnect policy allows.
+    /// Resubscribes, retrying as long as the reconnect policy allows.
     pub(super) async fn attach_again(
         &self,
         start: message::Start,

@@ -23,9 +23,9 @@ pub struct Event {
     pub offset: Option<u64>,
     /// The record's value. Empty for a tombstone.
     pub payload: Bytes,
-    /// Only with [`records`](crate::Subscribe::records).
+    /// The record's key. Set only with [`records`](crate::Subscribe::records).
     pub key: Option<Bytes>,
-    /// Only with [`records`](crate::Subscribe::records).
+    /// The record's headers. Set only with [`records`](crate::Subscribe::records).
     pub headers: Headers,
     /// Whether the record says that its key is deleted. Only with [`records`](crate::Subscribe::records).
     pub is_tombstone: bool,
@@ -91,7 +91,7 @@ pub enum Signal {
         cause: ResetCause,
         /// The offset at which reading would have continued.
         from: u64,
-        /// The next event's offset: the cut, or the start of a recreated stream.
+        /// The next event's offset: the truncation point, or the start of a recreated stream.
         at: u64,
     },
 }

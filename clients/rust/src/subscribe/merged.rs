@@ -51,7 +51,7 @@ impl SubscribeAll {
         }
     }
 
-    /// Begins here in every shard.
+    /// Sets the starting point for every shard.
     pub fn from(mut self, start: Start) -> Self {
         self.each = self.each.from(start);
         self
@@ -70,8 +70,9 @@ impl SubscribeAll {
         self
     }
 
-    /// As [`resume`](Self::resume), from [positions that name their log](MergedSubscription::log_positions). If the
-    /// stream was recreated, every shard is read from its start.
+    /// Like [`resume`](Self::resume), but from
+    /// [positions that also identify the log](MergedSubscription::log_positions). If the stream was recreated, every
+    /// shard is read from its start.
     pub fn resume_at(mut self, positions: BTreeMap<u32, LogPosition>) -> Self {
         let start = |(shard, position)| (shard, Start::Position(position));
         self.resume = positions.into_iter().map(start).collect();
@@ -125,7 +126,7 @@ impl SubscribeAll {
     }
 }
 
-/// Begins subscriptions side by side and returns them in the order of their shards.
+/// Starts the subscriptions concurrently, and returns them in shard order.
 async fn begin_all(subscribes: Vec<Subscribe>) -> Result<Vec<Subscription>, ReadFailed> {
     let mut beginning: JoinSet<_> = subscribes.into_iter().map(Subscribe::into_future).collect();
     let mut shards = Vec::new();
@@ -198,7 +199,7 @@ impl MergedSubscription {
         self.shards.iter().filter_map(position).collect()
     }
 
-    /// The positions together with their logs: store them, and resume with [`SubscribeAll::resume_at`].
+    /// Each shard's position, with the id of its log. Store these, and resume with [`SubscribeAll::resume_at`].
     #[must_use]
     pub fn log_positions(&self) -> BTreeMap<u32, LogPosition> {
         let position = |shard: &Subscription| Some((shard.shard(), shard.log_position()?));

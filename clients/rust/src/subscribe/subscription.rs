@@ -34,7 +34,7 @@ pub struct Subscription {
     /// The rest of the batch that [`next`](Self::next) is reading.
     events: VecDeque<Event>,
     lost: u64,
-    /// The log that `next` belongs to.
+    /// Identifies the log that the offset in `next` refers to.
     log: Option<LogId>,
     /// Signals that come before the next event.
     pending: VecDeque<Signal>,
@@ -57,7 +57,7 @@ enum Source {
 #[derive(Debug)]
 struct Attaching(JoinHandle<Result<Attached, ReadFailed>>);
 
-/// Why a subscription attaches again.
+/// Why a subscription has to resubscribe.
 #[derive(Clone, Copy, Debug)]
 enum Why {
     Disconnected,
@@ -142,7 +142,7 @@ impl Subscription {
         self.log
     }
 
-    /// The [position](Self::position) together with its log: store it, and resume with
+    /// The [position](Self::position), with the id of its log. Store it, and resume with
     /// [`from_position`](crate::Subscribe::from_position).
     #[must_use]
     pub fn log_position(&self) -> Option<LogPosition> {

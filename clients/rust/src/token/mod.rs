@@ -68,13 +68,14 @@ struct State {
     policy: Policy,
     /// The fetch in progress. It runs in its own task, so cancelling a caller does not cancel it.
     flight: Option<Flight<Fetched>>,
-    /// A failure to get the first token is reported only to its caller.
+    /// Whether a token was ever fetched. Until then, a failure goes only to the caller, not to the failure handler.
     has_fetched: bool,
     last_report_ms: u64,
 }
 
 impl State {
-    /// Whether a failure is to be reported now. Without a token, every request makes an attempt.
+    /// Whether to report a failed fetch now. Reports are rate-limited, because every request tries a fetch while there
+    /// is no token.
     fn take_report(&mut self, now_ms: u64) -> bool {
         let is_due = self.has_fetched && now_ms.abs_diff(self.last_report_ms) >= TOKEN_RETRY_MS;
         if is_due {
@@ -90,7 +91,7 @@ impl TokenSource {
         Self(Kind::Fixed(token.into()))
     }
 
-    /// Asks `provider` whenever a token is due.
+    /// Calls `provider` whenever a new token is needed.
     pub fn provider<F, Fut, E>(provider: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,

@@ -69,9 +69,9 @@ impl StreamLost {
 /// The traffic counters of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    /// Rises with everything that the peer's transport must acknowledge, including keep-alives.
+    /// Increases whenever the client sends something that the peer's transport must acknowledge, including keep-alives.
     pub(crate) sent: u64,
-    /// Rises with anything that arrives.
+    /// Increases whenever anything is received.
     pub(crate) received: u64,
 }
 
@@ -148,7 +148,8 @@ impl Connection {
         }
     }
 
-    /// If something is unacknowledged, `received` rises within a round trip as long as the broker is alive.
+    /// Returns the traffic counters. While sent data is unacknowledged, a live broker makes `received` increase within
+    /// a round trip.
     pub(crate) fn traffic(&self) -> Traffic {
         match self {
             Self::Quic(quic) => {

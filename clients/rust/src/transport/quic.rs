@@ -135,7 +135,8 @@ fn transport(loopback: bool, subscription_window: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(BROKER_STREAMS_MAX))
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(subscription_window))
-        // Each stream has its own window. With a shared limit, unread subscriptions could block acknowledgements.
+        // Limit each stream, but not the whole connection. With a shared limit, unread subscriptions could block
+        // acknowledgements.
         .receive_window(VarInt::MAX)
         .send_window(SEND_WINDOW_BYTES)
         .datagram_receive_buffer_size(None);

@@ -38,7 +38,8 @@ pub(super) async fn dial<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         if tls.get_ref().1.alpn_protocol() != Some(PROTOCOL) {
             return Err(io::Error::other("the server is not a Felix broker"));
         }
-        // A broker opens streams without waiting for credit, so leave room for subscriptions that are still closing.
+        // Allow twice the stream limit. Over TCP, a broker opens streams without waiting for permission, and old
+        // subscriptions may still be closing.
         let client = Client::start(tls, 2 * BROKER_STREAMS_MAX, window, LIVENESS);
         client.await.map(Arc::new).map_err(io::Error::other)
     });

@@ -1,4 +1,4 @@
-//! Tests caches, counters and commits, over binary calls and over published messages.
+//! Tests caches, counters and commits, both as binary calls and as JSON messages.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

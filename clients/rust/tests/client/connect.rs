@@ -1,4 +1,4 @@
-//! Connecting, being refused, and finding another broker.
+//! Tests connecting, refused connections, and failing over to another broker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -181,7 +181,7 @@ async fn a_lost_broker_is_replaced_by_one_that_was_learned() {
         }];
         stream.say(TopologyView { brokers }).await;
         stream.finish();
-        // The client has read the view once it has dropped the stream.
+        // The client drops the stream once it has read the list of brokers.
         stream.stopped().await;
         (conn, pipe)
     };

@@ -20,17 +20,17 @@ use quinn::{Connection, Endpoint, RecvStream, SendStream, ServerConfig, Transpor
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use std::time::Duration;
 
-/// One broker, listening.
+/// A fake broker that listens for clients.
 pub(crate) struct FakeBroker {
     endpoint: Endpoint,
     ca_pem: String,
 }
 
-/// One connection of a client.
+/// The broker's side of one client connection.
 #[derive(Clone)]
 pub(crate) struct FakeConn(pub(crate) Connection);
 
-/// One stream of a client, or one the broker opened.
+/// The broker's side of one stream, whichever side opened it.
 pub(crate) struct FakeStream {
     send: Option<SendStream>,
     recv: Option<RecvStream>,
@@ -113,7 +113,7 @@ impl FakeBroker {
         self.endpoint.rebind(elsewhere).unwrap();
     }
 
-    /// A client for this broker, ready to connect.
+    /// Returns a client builder that is configured for this broker.
     pub(crate) fn builder(&self) -> Builder {
         let quickly = ReconnectPolicy::default()
             .first(Duration::from_millis(5))
@@ -137,7 +137,7 @@ impl FakeBroker {
         let incoming = self.endpoint.accept().await.expect("the endpoint is open");
         incoming
             .await
-            .expect_err("the client accepts no certificate it does not know");
+            .expect_err("the client should reject an unknown certificate");
     }
 
     /// Accepts and authenticates a client. Returns the connection and its publish stream.
@@ -147,13 +147,13 @@ impl FakeBroker {
         (conn, pipe)
     }
 
-    /// Connects a client of this builder.
+    /// Connects a client from `builder` to this broker.
     pub(crate) async fn connected(&self, builder: Builder) -> (Client, FakeConn, FakeStream) {
         let (client, (conn, pipe)) = tokio::join!(builder.connect(), self.welcome());
         (client.expect("connected"), conn, pipe)
     }
 
-    /// Connects a client of this builder, granting it binary calls.
+    /// Connects a client from `builder`, and enables binary calls for it.
     pub(crate) async fn calling(&self, builder: Builder) -> (Client, FakeConn, FakeStream) {
         let accept = async {
             let conn = self.accept().await;
@@ -172,7 +172,11 @@ impl FakeBroker {
 impl FakeConn {
     /// The next stream a client opens.
     pub(crate) async fn stream(&self) -> FakeStream {
-        let (send, recv) = self.0.accept_bi().await.expect("a stream of the client");
+        let (send, recv) = self
+            .0
+            .accept_bi()
+            .await
+            .expect("the client should open a stream");
         FakeStream::new(Some(send), Some(recv))
     }
 
@@ -227,7 +231,11 @@ impl FakeConn {
 
     /// Opens an event stream without sending its hello.
     pub(crate) async fn silent_events(&self) -> FakeStream {
-        let send = self.0.open_uni().await.expect("the client grants streams");
+        let send = self
+            .0
+            .open_uni()
+            .await
+            .expect("the client should allow a new stream");
         FakeStream::new(Some(send), None)
     }
 
@@ -271,7 +279,7 @@ impl FakeStream {
     pub(crate) async fn auth(&mut self) -> Auth {
         let message = self.message().await;
         let Message::Auth(auth) = message else {
-            panic!("the first frame is auth, not {message:?}")
+            panic!("expected an auth frame first, got {message:?}")
         };
         auth
     }
@@ -305,7 +313,7 @@ impl FakeStream {
         Message::decode(&self.published().await.payload).expect("a message")
     }
 
-    /// The next call, and its correlation.
+    /// Reads the next call, and returns it with its correlation id.
     pub(crate) async fn call(&mut self) -> (u64, Ask) {
         let Some(Incoming::Extension(frame)) = self.frame().await else {
             panic!("not a call")
@@ -347,7 +355,9 @@ impl FakeStream {
 
     pub(crate) async fn write(&mut self, bytes: Bytes) {
         let send = self.send.as_mut().expect("a stream to write");
-        send.write_chunk(bytes).await.expect("the client reads");
+        send.write_chunk(bytes)
+            .await
+            .expect("the client should still be reading");
     }
 
     pub(crate) async fn ack(&mut self, request_id: u64, offset: Option<u64>) {
@@ -386,7 +396,7 @@ impl FakeStream {
             .as_mut()
             .expect("a stream to write")
             .finish()
-            .expect("not finished before");
+            .expect("the stream should still be open");
     }
 
     pub(crate) fn reset(&mut self) {

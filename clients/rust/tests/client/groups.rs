@@ -1,4 +1,4 @@
-//! Groups and their workers.
+//! Tests consumer groups and their workers.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

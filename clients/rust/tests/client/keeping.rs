@@ -10,7 +10,7 @@ use felix_wire::frame::Incoming;
 
 use super::fake::{FakeBroker, FakeConn, FakeStream, serving_calls};
 
-/// Numbered tokens, and how many were asked for.
+/// Returns a source of numbered tokens, and a count of how many it has supplied.
 fn numbered() -> (TokenSource, Arc<AtomicUsize>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let source = TokenSource::provider({
@@ -33,7 +33,7 @@ async fn keeper(conn: &FakeConn) -> FakeStream {
 
 async fn renewal(keeper: &mut FakeStream) -> (u64, Renew) {
     let Some(Incoming::Extension(frame)) = keeper.frame().await else {
-        panic!("no frame of an extension")
+        panic!("expected an extension frame")
     };
     let correlation = frame.correlation;
     match frame.request(Extension::ALL.into_iter().collect()) {
@@ -49,7 +49,7 @@ async fn an_expiring_token_is_renewed_on_a_separate_stream() {
     let builder = broker.builder().token_source(source);
     let (_client, conn, mut pipe) = broker.calling(builder).await;
     let mut keeper = keeper(&conn).await;
-    // The publish stream gets the notice too, and ignores it.
+    // The publish stream also gets the expiry warning, and ignores it.
     let notice = Expiring { left_ms: 1_000 }.encode(7);
     pipe.write(notice.clone()).await;
     keeper.write(notice).await;
@@ -78,7 +78,7 @@ async fn a_refused_renewal_is_retried_once_with_a_new_token() {
             .write(Refused::from(failure.clone()).encode(correlation))
             .await;
     }
-    // The client gives up on this identity, and still renews the next one.
+    // The client stops trying to renew this token, but still renews the next one.
     keeper.write(Expiring { left_ms: 1_000 }.encode(8)).await;
     assert_eq!(renewal(&mut keeper).await.1.identity, 8);
     assert_eq!(asked.load(Ordering::SeqCst), 2);

@@ -1,4 +1,4 @@
-//! Leaving a broker that has gone silent or is about to exit.
+//! Tests that the client leaves a broker that has gone silent or is about to exit.
 
 use std::time::Duration;
 
@@ -111,6 +111,6 @@ async fn tell_topology(conn: &FakeConn, live: &[String]) {
     });
     let brokers = listed.collect();
     stream.say(TopologyView { brokers }).await;
-    // The client has read the view once it has dropped the stream.
+    // The client drops the stream once it has read the list of brokers.
     stream.stopped().await;
 }

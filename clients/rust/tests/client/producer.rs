@@ -1,4 +1,4 @@
-//! Idempotent producers.
+//! Tests idempotent producers.
 
 use felix_client::{Client, IdempotentProducer, Receipt, Record};
 use felix_wire::error::{Code, Failure};
@@ -33,7 +33,7 @@ async fn sent(producer: &IdempotentProducer, payloads: &[&'static str]) -> Vec<R
     receipts
 }
 
-/// Request, sequence and payload of the next batch.
+/// Reads the next batch, and returns its request id, sequence number and payload.
 async fn batch(pipe: &mut FakeStream) -> (u64, u64, String) {
     let publish = pipe.publish().await;
     let producer = publish.producer.expect("an idempotent publish");

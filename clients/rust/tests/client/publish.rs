@@ -309,7 +309,7 @@ async fn headers_and_timestamps_use_the_records_extension() {
 
 async fn rich(pipe: &mut FakeStream) -> (u64, felix_wire::extension::PublishRecords) {
     let Some(Incoming::Extension(frame)) = pipe.frame().await else {
-        panic!("not a frame of an extension");
+        panic!("expected an extension frame");
     };
     let granted = [Extension::Records].into_iter().collect();
     let correlation = frame.correlation;
@@ -371,7 +371,7 @@ async fn an_invalid_stream_name_or_oversized_record_is_refused_before_sending() 
     );
 }
 
-/// Polls once.
+/// Polls the future once, and returns whether it is still pending.
 async fn is_pending<F: Future>(future: std::pin::Pin<&mut F>) -> bool {
     let mut future = future;
     std::future::poll_fn(|cx| std::task::Poll::Ready(future.as_mut().poll(cx).is_pending())).await

@@ -1,4 +1,4 @@
-//! Requests with one answer.
+//! Tests requests that get a single answer.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sending to leaders directly, and changing route without reordering writes.
+//! Tests sending directly to shard leaders, and changing route without reordering writes.
 
 use std::pin::pin;
 use std::task::{Context, Waker};
@@ -14,7 +14,7 @@ use felix_wire::negotiate::Features;
 
 use super::fake::{Authority, FakeBroker, FakeConn, FakeStream, serving_calls};
 
-/// A client of `entry`, in a cluster of two.
+/// A cluster of two brokers, with a client that is connected to `entry`.
 struct Cluster {
     client: Client,
     entry: FakeBroker,
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// Answers the client's lookup. Meanwhile, it may also check whether a broker is down.
+    /// Answers the client's leader lookup. The client may also ask meanwhile whether a broker is down.
     async fn name_leader(&self, address: String) {
         loop {
             let asked = tokio::time::timeout(Duration::from_secs(60), self.conn.asked());
@@ -163,7 +163,7 @@ async fn a_publish_to_a_new_leader_waits_for_the_answers_of_the_old_one() {
     let mut context = Context::from_waker(Waker::noop());
     assert!(third.as_mut().poll(&mut context).is_pending());
     cluster.name_leader(cluster.other.address()).await;
-    // A round trip on another stream lets the lookup's task end.
+    // Make a round trip on another stream, to give the leader lookup time to finish.
     let (_, ()) = tokio::join!(
         cluster.client.publish("another", "y"),
         ack_next(&mut new, 1)

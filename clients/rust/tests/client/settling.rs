@@ -78,7 +78,7 @@ async fn a_revoked_shard_is_held_while_an_extended_claim_lasts() {
                     if beat.generation == 2 {
                         assert_eq!(beat.held.len(), 1);
                         revoked += 1;
-                        // Heartbeats are 50 ms apart, so the claim of the poll has lapsed.
+                        // Heartbeats are 50 ms apart, so after ten of them the polled record's claim has expired.
                         if revoked == 10 {
                             settle.send(()).unwrap();
                         }

@@ -1,4 +1,4 @@
-//! Subscriptions: how they begin, what they deliver and how they end.
+//! Tests how subscriptions begin, what they deliver and how they end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};

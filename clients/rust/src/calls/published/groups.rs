@@ -1,4 +1,4 @@
-//! Group calls in the published protocol, which settles one record per request.
+//! Translates consumer group calls for the base Felix protocol, which settles only one record per request.
 
 use felix_wire::extension::requests::{
     Claim, Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtend,
@@ -189,7 +189,7 @@ impl Asking<'_> {
         Ok(answer!(answer, GroupDeadLetterList, self.request_id)?.offsets)
     }
 
-    /// A page of dead letters of which only the offsets are known.
+    /// Builds a page of dead letters from their offsets alone.
     pub(super) fn page(offsets: Vec<u64>, after: Option<u64>, limit: u32) -> Asked {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let limit = if limit == 0 { usize::MAX } else { limit };

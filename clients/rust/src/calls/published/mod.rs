@@ -1,4 +1,5 @@
-//! Translates calls into messages of the published protocol, for brokers without the `requests` extension.
+//! Translates binary calls into JSON messages of the base ("published") Felix protocol, for brokers without the
+//! `requests` extension.
 //!
 //! A call that has no such message fails with [`CallFailed::Unsupported`] before anything is sent.
 
@@ -36,7 +37,7 @@ struct Asking<'a> {
 
 type Asked = Result<Reply, CallFailed>;
 
-/// Boxed so that it is compiled once, here, and not in every crate that awaits it.
+/// The future is boxed so that it is compiled once, in this crate, and not in every crate that awaits it.
 #[inline(never)]
 pub(super) fn ask<'a>(
     brokers: &'a Arc<Brokers>,
@@ -130,7 +131,7 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
     }
 }
 
-/// Builds a published message for the call's cache, with these additional fields.
+/// Builds a JSON message that names the call's cache and has these additional fields.
 macro_rules! about_cache {
     ($asking:ident, $name:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
         message::$name {
@@ -175,7 +176,7 @@ impl<'a> Asking<'a> {
     ) -> Result<Message, CallFailed> {
         let mut call = MessageCall::new(self.brokers, request).needs(features, name);
         call.how = self.how;
-        // The outer retry loop handles a condition that fails after a lost answer.
+        // Do not retry a lost answer here. The outer retry loop does, and handles a condition that then fails.
         if call.how.repeat == Repeat::Conditional {
             call.how.repeat = Repeat::Unapplied;
         }
@@ -361,7 +362,7 @@ impl<'a> Asking<'a> {
         Ok(Reply::Commit(Committed { offset, repeated }))
     }
 
-    /// A copy with a new request id.
+    /// Returns a copy with a new request id.
     fn next(&self) -> Self {
         Self {
             brokers: self.brokers,

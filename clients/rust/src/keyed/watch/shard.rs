@@ -50,7 +50,7 @@ pub(super) struct Follow {
     what: WatchedKeys,
     shard: u32,
     from: WatchFrom,
-    /// The log that `from` belongs to.
+    /// Identifies the log that the offset in `from` refers to.
     log: Option<LogId>,
     slot: usize,
     tell: mpsc::Sender<ShardEvent>,
@@ -91,8 +91,9 @@ enum Phase {
         left: u64,
         resume: u64,
     },
-    /// Current values replace compacted history, followed by changes from `resume`. Their count is unknown, and a value
-    /// that was overwritten meanwhile has its newer version. So the client cannot tell where the changes begin.
+    /// The requested changes were compacted away, so the broker sends current values, followed by changes from
+    /// `resume`. The client cannot tell where the values end: their count is unknown, and a value that was overwritten
+    /// meanwhile arrives with its newer version.
     Resnapshot {
         resume: u64,
     },
@@ -101,7 +102,7 @@ enum Phase {
 
 /// Why an event stream ended.
 enum Ended {
-    /// Watch again.
+    /// The watch was interrupted and should be restarted.
     Again,
     Deleted,
     Failed(ReadFailed),
@@ -148,7 +149,7 @@ impl Follow {
         Some((self.shard, LogPosition { log, offset }))
     }
 
-    /// Follows the shard, attaching first if that has not been done.
+    /// Follows the shard, first starting the watch on the broker if `started` is `None`.
     pub(super) async fn run(self, mut started: Option<Started>) {
         let mut place = Progress {
             from: self.from,
@@ -189,7 +190,8 @@ impl Follow {
             self.say_reset(reset).await;
         }
         if started.resnapshot && counts && place.from != WatchFrom::Retained {
-            // Request the same values as a retained watch, which counts them, so that their end is known.
+            // Restart as a watch of the current values. The broker then reports their count, so the client knows where
+            // they end.
             place.begin_anew();
             return Ended::Again;
         }
@@ -227,7 +229,8 @@ impl Follow {
             let retained = match &mut phase {
                 Phase::Retained { left, .. } => {
                     *left -= 1;
-                    // If the stream is lost now, all current values are sent again, except those deleted meanwhile.
+                    // If the stream is lost now, the broker resends the current values but omits keys deleted
+                    // meanwhile. The watcher must then be told to discard what it has.
                     place.outdated = true;
                     true
                 }

@@ -172,7 +172,8 @@ impl Driver {
     }
 }
 
-/// Whether a frame is only a token expiry notice. The renewal stream gets the same notice and handles it.
+/// Whether a frame only warns that the token will expire. The token renewal stream gets the same warning and handles
+/// it.
 fn is_notice(frame: &Result<Option<Incoming>, FramesEnded>) -> bool {
     matches!(frame, Ok(Some(Incoming::Extension(frame))) if frame.kind == Kind::Expiring.number())
 }
