@@ -22,17 +22,17 @@ const RELAYED: [HeaderName; 4] = [
 /// The most bytes of a forwarding header that are read.
 const HEADER_BYTES_MAX: usize = 8 * 1024;
 
-/// The client address, scheme and host of a request.
+/// The client address, scheme and host of a request, taking trusted proxies into account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// The client's address, grouped as the limits count it ([`client_network`]).
+    /// The client's IP address, reduced to the network that per-address limits count ([`client_network`]).
     pub(crate) ip: IpAddr,
     /// Whether the browser uses TLS to reach the proxy.
     pub(crate) secure: bool,
     /// The `Host` header, in lower case and without the scheme's default port.
     pub(crate) host: Option<String>,
-    /// Whether the client is certainly on this machine. An untrusted proxy on this machine also connects over
-    /// loopback, but the headers that it adds give it away.
+    /// Whether the client is certainly on this machine. A loopback connection is not enough, because it may
+    /// come from an untrusted local proxy, so the request must have no such proxy's forwarding headers.
     pub(crate) is_from_here: bool,
 }
 
@@ -69,8 +69,8 @@ impl Seen {
     }
 }
 
-/// The client's address as the proxies report it. A header with fewer entries than there are proxies did not
-/// come from them, and is ignored.
+/// The client's address from `X-Forwarded-For`. If the header has fewer entries than there are trusted proxies,
+/// they did not write it, and it is ignored.
 fn named_ip(headers: &HeaderMap, trusted_proxies: usize) -> Option<IpAddr> {
     let entry = from_the_right(headers, &FORWARDED_FOR, trusted_proxies)?;
     let ip = entry.parse::<IpAddr>();
@@ -78,7 +78,7 @@ fn named_ip(headers: &HeaderMap, trusted_proxies: usize) -> Option<IpAddr> {
         .ok()
 }
 
-/// Either one proxy writes the scheme, or each proxy appends its own.
+/// Whether the proxies report that the browser used https. The header holds either one scheme, or one per proxy.
 fn is_secure(headers: &HeaderMap, trusted_proxies: usize) -> bool {
     let said = (1..=trusted_proxies)
         .rev()

@@ -34,11 +34,11 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) shared_streams: OnceLock<Box<dyn SharedStreams>>,
-    /// Each user's remaining write budget.
+    /// Each user's remaining write rate limit, shared by all of that user's sessions.
     pub(crate) people: People,
-    /// The scopes whose streams and caches are known to exist.
+    /// The rooms (a scope's streams and caches) that are known to exist.
     pub(crate) rooms: Rooms,
-    /// Counts sessions by address; `of_person` counts them by user.
+    /// Counts sessions by client address. The next field, `of_person`, counts them by user.
     pub(crate) at_ip: Arc<Slots<IpAddr>>,
     pub(crate) of_person: Arc<Slots<Arc<str>>>,
     /// Opens connections to the brokers.
@@ -47,9 +47,9 @@ pub(crate) struct Shared {
     pub(crate) feeds: Arc<Feeds<StreamKey>>,
     /// Cache watches that browsers share.
     pub(crate) watches: Arc<Feeds<CacheKey>>,
-    /// Counts the beacons in progress, by client address.
+    /// Counts the beacons (requests from closing tabs) in progress, by client address.
     pub(crate) beacons: Arc<Slots<IpAddr>>,
-    /// The start time, from which the gateway measures its own times.
+    /// When the gateway started. Heartbeats and rate limits measure time from this instant.
     pub(crate) started: Instant,
     /// Authenticates browsers.
     pub(crate) auth: Auth,
@@ -67,7 +67,8 @@ impl App {
         Self { shared, scope }
     }
 
-    /// Adds the streams that are shared now to the scope, for the life of one session.
+    /// Returns the state for a new session. Its scope also includes the streams that `SharedStreams`
+    /// currently offers to every page.
     pub(crate) fn for_session(mut self) -> Self {
         if let Some(streams) = self.shared.shared_streams.get() {
             Arc::make_mut(&mut self.scope).share(streams.names());

@@ -134,7 +134,9 @@ fn read_secret(path: &Path) -> Result<Secret, AuthRefused> {
     let text = text::read_secret(path).map_err(|error| unusable(error.to_string()))?;
     match text.as_str() {
         "" => Err(unusable("it is empty".into())),
-        secret if secret.len() > SECRET_BYTES_MAX => Err(unusable("it is too large".into())),
+        secret if secret.len() > SECRET_BYTES_MAX => {
+            Err(unusable("the file is too large for a client secret".into()))
+        }
         secret => Ok(Secret::new(secret)),
     }
 }

@@ -52,8 +52,9 @@ pub struct Config {
     pub broker_ca: Option<PathBuf>,
     /// Base URL of the control plane that exchanges tokens.
     pub controlplane_url: String,
-    /// File with the gateway's own token from the provider. With `client_cert` and `client_key`, it makes
-    /// browsers share connections to brokers. Each session then acts as its user through a delegated token.
+    /// File with the gateway's own token from the identity provider. If this, `client_cert` and `client_key`
+    /// are set, browsers share connections to brokers. Each session then acts as its user through a delegated
+    /// token.
     pub credential_file: Option<PathBuf>,
     /// PEM certificate that the gateway presents to brokers.
     pub client_cert: Option<PathBuf>,
@@ -157,7 +158,7 @@ impl Config {
         Ok(felix_process::load(file, ENVIRONMENT)?)
     }
 
-    /// Refuses missing and conflicting settings. The argument has no effect, because a scope is optional.
+    /// Refuses missing and conflicting settings. `_has_scope` is ignored, because the scope file is optional.
     pub fn check(&self, _has_scope: bool) -> Result<(), ConfigRefused> {
         let missing = |absent: bool, key, variable| match absent {
             true => Err(ConfigRefused::Missing { key, variable }),
@@ -195,7 +196,7 @@ impl Config {
         )
     }
 
-    /// The result as TOML, as `--print-config` shows it. It holds paths of secrets, never secrets.
+    /// Renders the configuration as TOML for `--print-config`. The output has paths to secrets, but no secrets.
     pub fn to_toml(&self) -> String {
         felix_process::to_toml(self)
     }

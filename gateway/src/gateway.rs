@@ -55,7 +55,7 @@ pub enum StartRefused {
         source: std::io::Error,
     },
     /// The scope file is invalid.
-    #[error("the scope file is refused: {0}")]
+    #[error("the scope file is invalid: {0}")]
     Scope(#[from] ScopeRefused),
     /// The trusted roots cannot be loaded.
     #[error(transparent)]
@@ -105,7 +105,8 @@ pub async fn start_local_console(port: u16, user: LocalUser) -> Result<Running, 
     start_boxed(config, Embedding::default(), Some(user)).await
 }
 
-/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+/// The body of [`start`]. The future is boxed so that it is compiled only in this crate; a plain `async fn` is
+/// compiled in every crate that awaits it.
 #[inline(never)]
 fn start_boxed(
     config: Config,
@@ -168,7 +169,7 @@ impl Running {
         self.address
     }
 
-    /// Offers more streams than the scope file names. Only the first call counts.
+    /// Lets pages use streams in addition to those in the scope file. Calls after the first are ignored.
     pub fn share_streams(&self, streams: impl SharedStreams + 'static) {
         self.app.shared_streams.get_or_init(|| Box::new(streams));
     }
@@ -193,7 +194,7 @@ impl Running {
 
 /// Serves browsers until the gateway drains.
 async fn serve(tcp: TcpListener, app: App, router: axum::Router) {
-    // Behind a proxy, all connections come from one address.
+    // Behind a proxy all connections come from one address, so they are not limited per address.
     let per_address = match (
         app.scope.limits.trusted_proxies,
         app.scope.limits.sessions_per_ip,

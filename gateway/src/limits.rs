@@ -28,40 +28,41 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// under 40 KB, so this limit mainly protects file descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 20_000;
 
-/// Without a proxy, an address may open this many connections per allowed session. A browser opens several to
-/// load a page.
+/// Without a proxy, an address may open this many connections for each session that it is allowed. A browser
+/// opens several connections to load a page.
 pub(crate) const CONNECTIONS_PER_SESSION: usize = 8;
 
 /// A response must start within this time, so that a client cannot hold a connection by sending its request
 /// slowly.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most beacons in progress. A browser sends one for each tab that it closes.
+/// The most beacons in progress. A beacon is the request that a browser sends when it closes a tab.
 pub(crate) const BEACONS_MAX: usize = 1_024;
 
-/// The most beacons in progress for one address.
+/// The most beacons (requests from closing tabs) in progress for one address.
 pub(crate) const BEACONS_PER_ADDRESS: usize = 16;
 
-/// The retry delay for a beacon that was over the limit.
+/// The retry delay for a beacon (a closing tab's request) that was over the limit.
 pub(crate) const BEACON_WAIT: Duration = Duration::from_secs(1);
 
 /// The burst of subscriptions and watches that a session may start. A page that reconnects starts all of them
 /// at once, but has no reason to keep restarting them.
 pub(crate) const BEGINS_BURST: u64 = 256;
 
-/// The rate at which a session may start more after the burst.
+/// How many subscriptions and watches a session may start per second, once it has used up [`BEGINS_BURST`].
 pub(crate) const BEGINS_PER_SECOND: u64 = 16;
 
-/// How often histograms and the gauge of feeds are updated.
+/// How often the histograms and the gauge of shared subscriptions are updated.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often users whose write budget is full again are forgotten.
+/// How often the gateway forgets users whose write rate limit has fully recovered.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most unanswered writes per session. At the limit, the gateway stops reading the socket.
 pub(crate) const WRITES_WAITING_MAX: usize = 256;
 
-/// Unanswered writes to one resource, with `independent_writes`. More are refused, so that the socket is still read.
+/// The most unanswered writes to one resource, with the `independent_writes` feature. Further writes are
+/// refused, so that the gateway can keep reading the socket.
 pub(crate) const RESOURCE_WRITES_MAX: usize = WRITES_WAITING_MAX / 2;
 
 /// The most unanswered queries per session. At the limit, the gateway stops reading the socket.
@@ -70,17 +71,18 @@ pub(crate) const ASKS_WAITING_MAX: usize = 64;
 /// The most pending page reads and time look-ups per session.
 pub(crate) const READS_WAITING_MAX: usize = 4;
 
-/// Subscriptions of one session, unless its scope has more streams.
+/// The most subscriptions per session. A scope with more streams than this allows one for each stream.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 64;
 
-/// The most users on one shared connection. A broker allows a connection 1,024 streams, and a user needs up
-/// to five.
+/// The most users on one shared connection. A broker allows 1,024 QUIC streams per connection, and a user needs
+/// up to five.
 pub(crate) const PEOPLE_PER_CONNECTION: usize = 200;
 
-/// The most events that a feed keeps for slow browsers.
+/// The most events that a feed (a subscription shared by browsers) keeps for slow browsers.
 pub(crate) const EVENTS_HELD_MAX: usize = 1_024;
 
-/// The most bytes that a feed keeps, however many browsers read it. This limit matters for large records.
+/// The most bytes that a feed (a shared subscription) keeps, however many browsers read it. This limit matters
+/// for large records.
 pub(crate) const EVENTS_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The most bytes of keys and values in a watched cache. Each browser gets all of them in one message.
@@ -95,7 +97,7 @@ pub(crate) const SOCKET_READ_BYTES: usize = 2 * 1024;
 /// A socket's write buffer. It is flushed when it is full, or when there is nothing more to send.
 pub(crate) const SOCKET_WRITE_BYTES: usize = 16 * 1024;
 
-/// Bytes of a beacon's body: an ID token and a few names.
+/// The most bytes in the body of a closing tab's beacon, which holds an ID token and a few names.
 pub(crate) const BEACON_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the closing handshake may take before the socket is dropped.
@@ -122,5 +124,6 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a browser's pending writes may take during a drain.
 pub(crate) const DRAIN_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most rooms that are remembered to exist. Joining one of them needs no check.
+/// The most rooms (a scope's streams and caches) that the gateway remembers as existing. A join to a remembered
+/// room skips the existence check.
 pub(crate) const ROOMS_KNOWN_MAX: usize = 100_000;

@@ -1,5 +1,5 @@
-//! Serves the gateway's metrics as JSON, in the published gateway's format, and as Prometheus text without
-//! labels.
+//! Serves the gateway's metrics in two forms: JSON that is compatible with the existing Felix project's
+//! gateway, and Prometheus text without labels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -133,18 +133,18 @@ impl Serialize for Spread {
 }
 
 impl Metrics {
-    /// A browser answered a ping.
+    /// Records the round-trip time of a ping to a browser.
     pub(crate) fn browser_rtt(&self, took: Duration) {
         self.measured().browser_rtt.record(took);
     }
 
-    /// A broker answered a publish to this alias.
+    /// Records how long a broker took to answer a publish to the stream with this alias.
     pub(crate) fn publish_ack(&self, alias: &str, took: Duration) {
         self.publish_seconds.record(took.as_secs_f64());
         record_for(&mut self.measured().publish_ack, alias, took);
     }
 
-    /// An event of this alias went out to a browser.
+    /// Records how long the gateway took to relay an event of the stream with this alias.
     pub(crate) fn event_relay(&self, alias: &str, took: Duration) {
         self.relay_seconds.record(took.as_secs_f64());
         record_for(&mut self.measured().event_relay, alias, took);
@@ -178,7 +178,7 @@ impl Metrics {
     }
 }
 
-/// Aliases come from the scope file, so there are not many.
+/// Records a time in the alias's histogram. The map stays small, because aliases come from the scope file.
 fn record_for(spreads: &mut BTreeMap<String, Spread>, alias: &str, took: Duration) {
     match spreads.get_mut(alias) {
         Some(spread) => spread.record(took),

@@ -24,7 +24,7 @@ pub(crate) enum OriginRefused {
     #[error("pages of this origin may not connect here; add the origin to the gateway's `origins`")]
     Foreign,
     /// The request needs an `Origin` header and has none.
-    #[error("the request does not say which origin it comes from")]
+    #[error("the request has no Origin header")]
     Absent,
 }
 
@@ -33,7 +33,7 @@ pub(crate) enum OriginRefused {
 pub(crate) enum Page {
     /// The origin is allowed.
     Allowed,
-    /// There is no header. The client is not a browser, or no other site can read the response.
+    /// The request has no `Origin` header. Either the client is not a browser, or no other site can read the response.
     Unsaid,
 }
 

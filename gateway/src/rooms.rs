@@ -1,4 +1,4 @@
-//! Creates a room from the namespace's templates when a user first joins it.
+//! Creates a room (a scope's streams and caches) from the namespace's templates when a user first joins it.
 //!
 //! The gateway asks the control plane with the joining user's token. A user who may not create rooms can
 //! still join one that exists.
@@ -16,7 +16,7 @@ use crate::app::App;
 use crate::identity::{Ask, Presented};
 use crate::limits::ROOMS_KNOWN_MAX;
 
-/// Rooms that are known to exist. If one is deleted later, subscribing to it reports that.
+/// Rooms that are known to exist. Entries are not invalidated: if a room is deleted later, subscribing to it fails.
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     known: Mutex<HashSet<(String, String)>>,
@@ -26,7 +26,7 @@ pub(crate) struct Rooms {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room<'a> {
     pub(crate) namespace: &'a str,
-    /// The scope's value.
+    /// The value of the scope's field in `join`, such as a room id.
     pub(crate) value: &'a str,
 }
 
@@ -67,7 +67,9 @@ pub(crate) async fn open(app: &App, room: Room<'_>, client: &Client, presented: 
         Ok(_) => app.rooms.learn(room),
         Err(failed) if is_unknown(&failed) => match make(app, room, &name, presented).await {
             Ok(true) => app.rooms.learn(room),
-            Ok(false) => tracing::debug!(name, "no template matches this name"),
+            Ok(false) => {
+                tracing::debug!(name, "cannot create the room: no template matches its name")
+            }
             Err(why) => tracing::warn!(name, why, "a room could not be opened"),
         },
         Err(failed) => tracing::debug!(name, %failed, "could not check whether the room exists"),

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::caller::Caller;
 use super::refusal::Refusal;
 
-/// `accounts` is null for a caller who may see the rules but not the service accounts.
+/// Lists service accounts, role assignments and rules. In the reply, `accounts` is null if the caller may see
+/// the rules but not the service accounts.
 pub(super) async fn list(caller: Caller) -> Result<Json<Value>, Refusal> {
     let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
     let (policies, groupings) = tokio::try_join!(api.policies(tenant), api.groupings(tenant))?;

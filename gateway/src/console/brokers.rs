@@ -1,4 +1,4 @@
-//! Lists the brokers that the connected broker knows.
+//! Lists the brokers of the cluster, as reported by the broker that the console is connected to.
 
 use axum::Json;
 use serde::Serialize;

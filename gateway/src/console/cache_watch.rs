@@ -37,7 +37,7 @@ pub(super) struct History {
     compacted: bool,
 }
 
-/// The query of a watch.
+/// The query parameters of a cache watch.
 #[derive(Debug, Deserialize)]
 pub(super) struct Keys {
     #[serde(default)]
@@ -121,7 +121,7 @@ pub(super) async fn history(
     Ok(Json(history))
 }
 
-/// Starts a watch at the oldest retained change. The flag says whether older changes were removed.
+/// Starts watching a key at its oldest retained change. The returned flag says whether older changes were removed.
 async fn begin(cache: &Cache, key: &str) -> Result<(Watched, bool), Refusal> {
     match cache.watch(key).from(WatchFrom::Offset(0)).await {
         Ok(watched) => Ok((watched, false)),
@@ -134,8 +134,8 @@ async fn begin(cache: &Cache, key: &str) -> Result<(Watched, bool), Refusal> {
 }
 
 impl History {
-    /// Reads up to the key's current version. A key without a value has no version, so reading then stops
-    /// when the watch goes quiet.
+    /// Reads the key's history up to its current version. A deleted or missing key has no current version, so
+    /// reading then stops when no more changes arrive.
     async fn read(&mut self, mut watched: Watched, current: Option<u64>) {
         loop {
             let quiet = async {

@@ -106,7 +106,7 @@ async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, R
     }
 }
 
-/// The caches that a permission names without a wildcard.
+/// The caches that the user's permissions name exactly, without a wildcard.
 fn named(permissions: &Permissions, wanted: &str) -> BTreeMap<String, Option<CacheRecord>> {
     let exact = |pattern: &NamePattern| match pattern {
         NamePattern::Exact(name) => Some(name.to_string()),

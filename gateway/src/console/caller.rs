@@ -22,7 +22,7 @@ use crate::app::App;
 use crate::identity::Secret;
 use crate::sign_in::session_of;
 
-/// A header that another site's page cannot send without a CORS preflight.
+/// The CSRF header that every changing request must carry. Another site's page cannot send it without a CORS preflight.
 const HEADER: HeaderName = HeaderName::from_static("x-felix-console");
 
 /// The user behind a request. Holds one of the user's request slots, and memory for the request body.
@@ -34,7 +34,7 @@ pub(super) struct Caller {
     _room: Option<Room>,
 }
 
-/// The user behind a live view. Holds one of the user's live view slots.
+/// The user behind a live view (a stream of server-sent events). Counts against the user's limit on live views.
 #[derive(Debug)]
 pub(super) struct Viewer {
     pub(super) app: App,
@@ -52,9 +52,9 @@ impl Caller {
     pub(super) async fn api(&self) -> Result<Api, Refusal> {
         let message = match self.person.via {
             Via::Token => {
-                "this needs a role at the control plane, and a sign-in rather than a pasted token"
+                "a pasted token cannot do this; sign in as a user who has a role at the control plane"
             }
-            Via::Session | Via::Context => "this needs a role at the control plane",
+            Via::Session | Via::Context => "this action needs a role at the control plane",
         };
         let api = self.person.api(&self.app.console).await?;
         api.ok_or_else(|| Refusal::forbidden("forbidden", message))
@@ -100,7 +100,7 @@ impl FromRequestParts<App> for Viewer {
     }
 }
 
-/// The most bytes that the body can have. The headers do not always give its length.
+/// An upper bound on the size of the request body, whose exact length is not always in the headers.
 fn body_bytes(headers: &HeaderMap) -> usize {
     if headers.contains_key(TRANSFER_ENCODING) {
         return BODY_BYTES;
@@ -164,16 +164,17 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
         return Ok(());
     }
     if !headers.contains_key(&HEADER) {
-        let message = format!("send the header {HEADER}: 1");
+        let message = format!("the request lacks the CSRF header; send the header {HEADER}: 1");
         return Err(Refusal::forbidden("csrf", message));
     }
-    // Only the token's holder can put it in a header, but any page can make the browser send a cookie.
+    // A request with a cookie must also have an `Origin` header, because any page can make the browser send a
+    // cookie. Only a token's holder can send a bearer token.
     match bearer(headers) {
         Some(_) => app.auth.origins.check(headers, &seen).map(drop),
         None => app.auth.origins.must(headers, &seen),
     }
     .map_err(foreign)?;
-    // Opening the link changes nothing in the cluster.
+    // A read-only local console still accepts its one-time link, because that changes nothing in the cluster.
     if !app.config.console_writes && request.uri().path() != "/link" {
         let message =
             "this console is read-only; set console_writes on the gateway to allow changes";

@@ -53,7 +53,7 @@ impl Claims {
         self.act.as_ref().map(|actor| actor.sub.as_str())
     }
 
-    /// Unix milliseconds; exclusive.
+    /// The token's expiry in Unix milliseconds: the first instant at which it is invalid.
     pub(super) fn expires_at_ms(&self) -> Option<u64> {
         self.expires_at.map(|at| at.saturating_mul(1_000))
     }

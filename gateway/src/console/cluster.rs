@@ -15,7 +15,7 @@ use super::limits::{LAG_CALLS, LAG_SHARDS, LAG_TIME};
 use super::refusal::Refusal;
 use super::shown::Listing;
 
-/// The fields of an assignment that say where to ask for its lag.
+/// The fields of a shard assignment that are needed to ask the shard's leader for replica lag.
 #[derive(Debug, Deserialize)]
 struct Assignment {
     tenant_id: String,
@@ -28,7 +28,8 @@ struct Assignment {
     joining: Vec<String>,
 }
 
-/// Passes on the control plane's lists. A shard whose leader answers in time gains `followers`.
+/// Returns the control plane's lists of brokers and shards. Adds a `followers` field to each shard whose leader
+/// answers in time.
 pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
     let api = caller.api().await?;
     let (brokers, mut shards, members) =
@@ -43,7 +44,7 @@ pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
         .filter(|(_, one)| one.tenant_id == tenant && one.kind == "stream")
         .filter(|(_, one)| !one.replicas.is_empty() || !one.joining.is_empty())
         .collect();
-    // Moving shards come first, in case not all can be measured.
+    // Measure the lag of shards that are being moved first, because there may not be time for all shards.
     replicated.sort_by_key(|(_, one)| one.joining.is_empty());
     let asked = brokers
         .iter()
@@ -58,7 +59,7 @@ pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
     ))
 }
 
-/// Lists the brokers, the members and the shards that have a problem. It asks no broker.
+/// Lists the brokers, the control plane's members, and the unhealthy shards. Only the control plane is asked.
 pub(super) async fn health(caller: Caller) -> Result<Json<Value>, Refusal> {
     let api = caller.api().await?;
     let (brokers, mut shards, members) =
@@ -80,7 +81,7 @@ pub(super) async fn copies(
     Ok(Json(Listing::whole(shards)))
 }
 
-/// The list is empty if the control plane has no members, and `None` if the caller may not see them.
+/// Lists the control plane's Raft members. The list is empty if it has none, and `None` if the caller may not see them.
 async fn members(api: &Api) -> Result<Option<Vec<Value>>, CallFailed> {
     match api.probe_members().await {
         Err(CallFailed::Refused { status: 404, .. }) => Ok(Some(Vec::new())),
@@ -89,7 +90,8 @@ async fn members(api: &Api) -> Result<Option<Vec<Value>>, CallFailed> {
     }
 }
 
-/// Lists the brokers and, while one is down, the shards that lack a copy. Every page polls this, so it asks no broker.
+/// Lists the brokers and, while a broker is down, the shards that are missing a replica. Every page polls this
+/// route, so it makes no calls to brokers.
 pub(super) async fn outage(caller: Caller) -> Result<Json<Value>, Refusal> {
     let api = caller.api().await?;
     let brokers = api.list_brokers().await?;
@@ -106,7 +108,7 @@ fn is_down(broker: &Value) -> bool {
     lifecycle.and_then(Value::as_str) == Some("down")
 }
 
-/// Only a shard's leader knows its followers' progress, so each broker is asked about the shards that it leads.
+/// Asks one broker for the replica lag of the shards that it leads. Only a leader knows its followers' progress.
 async fn ask_leader(
     caller: &Caller,
     broker: &Value,

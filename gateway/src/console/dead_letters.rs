@@ -13,7 +13,7 @@ use super::shown::{Extent, Header, Listing, Shown, cut, headers};
 /// The most dead letters that one call redrives or discards.
 const MOVED: usize = 1_000;
 
-/// One record that was set aside.
+/// A dead letter: a record that the group has stopped delivering.
 #[derive(Debug, Serialize)]
 pub(super) struct DeadLetterView {
     shard: u32,
@@ -27,7 +27,7 @@ pub(super) struct DeadLetterView {
     headers: Vec<Header>,
 }
 
-/// The query of a listing.
+/// The query parameters of a dead-letter listing.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
@@ -36,7 +36,8 @@ pub(super) struct Wanted {
     limit: Option<usize>,
 }
 
-/// The dead letters to redrive or discard. There is no "all", because a worker may add more in the meantime.
+/// The dead letters to redrive or discard. The request must list them, because "all" could include dead letters
+/// that were added after the user looked.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Chosen {
@@ -128,7 +129,9 @@ impl Chosen {
     fn check(&self) -> Result<(), Refusal> {
         match self.offsets.len() {
             1..=MOVED => Ok(()),
-            _ => Err(Refusal::invalid(format!("name 1 to {MOVED} offsets"))),
+            _ => Err(Refusal::invalid(format!(
+                "the request must list 1 to {MOVED} offsets"
+            ))),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::limits::{ITEMS, PREVIEW_BYTES};
 use super::refusal::Refusal;
 use super::shown::{Listing, Shown, bytes_of, cut};
 
-/// A key's entry. Value and version are absent if the key has none.
+/// A cache entry. `value` and `version` are absent if the key does not exist.
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     key: String,

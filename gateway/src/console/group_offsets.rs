@@ -23,20 +23,20 @@ pub(super) struct Move {
     moved: bool,
 }
 
-/// Moves, shard by shard.
+/// The moves of a group's position, one per shard.
 #[derive(Debug, Serialize)]
 pub(super) struct Moves {
     moves: Vec<Move>,
 }
 
-/// The query of a plan.
+/// The query parameters for previewing a move.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     to: String,
     shard: Option<u32>,
 }
 
-/// The body of a seek: the offsets that a plan showed.
+/// The body of a seek request: the target offsets that the user saw in the preview.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Agreed {
@@ -74,14 +74,16 @@ pub(super) async fn plan(
     Ok(Json(Moves { moves }))
 }
 
-/// Moves a group to the offsets that were shown, and voids its claims.
+/// Moves a group to the offsets that the user previewed, and cancels its workers' claims on records.
 pub(super) async fn seek(
     caller: Caller,
     Path((namespace, stream, group)): Names,
     Json(agreed): Json<Agreed>,
 ) -> Result<Json<Moves>, Refusal> {
     if agreed.offsets.is_empty() || agreed.offsets.len() > SHARDS_MAX as usize {
-        return Err(Refusal::invalid(format!("name 1 to {SHARDS_MAX} shards")));
+        return Err(Refusal::invalid(format!(
+            "the request must list 1 to {SHARDS_MAX} shards"
+        )));
     }
     let client = caller.client(&namespace).await?;
     let found = Found::look(&client, &namespace, &stream, &group).await?;
@@ -92,7 +94,7 @@ pub(super) async fn seek(
         for (standing, shard) in pairs {
             if !(shard.start..=shard.end).contains(&target.offset) {
                 let message = format!(
-                    "offset {} lies outside {}..={} of shard {}; make a new plan",
+                    "offset {} is outside the range {}..={} of shard {}; plan the move again",
                     target.offset, shard.start, shard.end, target.shard
                 );
                 return Err(Refusal::invalid(message));

@@ -150,7 +150,8 @@ pub(super) async fn look(client: &Client, stream: &str, group: &str) -> Result<G
     complete(client, stream, group, BTreeMap::new()).await
 }
 
-/// Adds the shards that `known` lacks. A shard that the group has never read counts towards its lag too.
+/// Adds the group's progress on the shards that are not in `known`. Shards that the group has never read also
+/// count towards its lag.
 async fn complete(
     client: &Client,
     stream: &str,

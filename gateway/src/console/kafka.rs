@@ -127,7 +127,7 @@ async fn positions(
         let (space, name) = (stream.namespace.as_str(), stream.stream.as_str());
         let key = (space.to_owned(), name.to_owned());
         if !ends.contains_key(&key) {
-            // Positions may outlive a stream; then there is no end to compare with.
+            // A group's offsets may outlive their stream. There is then no end offset to compute the lag from.
             let found = streams::look(client, space, name).await;
             let found = found.map_or_else(|_| Vec::new(), |stream| stream.shards);
             let known = found.iter().filter(|shard| shard.error.is_none());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Concurrent requests per user. A page sends three at once, so several tabs fit.
 pub(super) const CALLS: usize = 16;
-/// Concurrent live views per user. Each tab has one.
+/// Concurrent live views (server-sent event streams) per user. Each tab has one.
 pub(super) const LIVES: usize = 8;
 /// Concurrent changing requests per user. Each may carry a body of the largest size.
 pub(super) const CHANGES: usize = 4;
@@ -14,8 +14,8 @@ pub(super) const BODIES_BYTES: usize = 256 * 1024 * 1024;
 pub(super) const TOKENS: usize = 8;
 /// Users whose connections are kept. The least recently active user is dropped first.
 pub(super) const PEOPLE: usize = 256;
-/// New tokens that brokers are checking at once, across all addresses. Each check costs a broker connection,
-/// so this bounds the cost of invalid tokens.
+/// The most new tokens that brokers may be checking at once, for all client addresses together. Each check
+/// opens a broker connection, so this limit bounds the cost of invalid tokens.
 pub(super) const NEW_TOKENS: usize = 64;
 /// New tokens being checked at once for one address. It allows for several tabs that open together.
 pub(super) const NEW_TOKENS_PER_ADDRESS: usize = 8;
@@ -27,19 +27,19 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest request body. It fits the largest record that a stream can allow, as base64.
 pub(super) const BODY_BYTES: usize = 23 * 1024 * 1024;
-/// Bytes of a value in a listing. The page fetches the whole value separately.
+/// The most bytes of a value that a listing shows. The page fetches the whole value separately.
 pub(super) const PREVIEW_BYTES: usize = 4 * 1024;
-/// Bytes of a key in a listing, and of a header's value.
+/// The most bytes of a key or a header value that a listing shows.
 pub(super) const KEY_BYTES: usize = 1024;
 /// Headers of a record that are shown in a listing.
 pub(super) const HEADERS: usize = 64;
-/// Rows of a page of records.
+/// The most records on one page.
 pub(super) const ROWS: u64 = 200;
 /// Items on one page of a listing.
 pub(super) const ITEMS: u32 = 200;
 /// The most bytes in one fetch. A page may take several fetches.
 pub(super) const FETCH_BYTES: u32 = 1024 * 1024;
-/// Fetches that one page of records may take. Compacted logs hold long stretches without a record.
+/// The most fetches for one page of records. A compacted log can have long ranges of offsets without a record.
 pub(super) const FETCHES: u32 = 64;
 /// The most records that one search call scans.
 pub(super) const SEARCH_RECORDS: u64 = 10_000;
@@ -49,7 +49,7 @@ pub(super) const SEARCH_TIME: Duration = Duration::from_secs(2);
 pub(super) const MATCHES: usize = 100;
 /// The longest search text, in bytes.
 pub(super) const NEEDLE_BYTES: usize = 512;
-/// Shards that one live view follows.
+/// The most shards that one live view follows.
 pub(super) const TAIL_SHARDS: usize = 64;
 /// Records queued for a browser that is slower than the stream. Further records are dropped and counted.
 pub(super) const TAIL_WAITING: usize = 512;
@@ -63,9 +63,9 @@ pub(super) const GROUP_STREAMS: usize = 50;
 pub(super) const LETTERS: usize = 100;
 /// How many of a key's newest versions its history shows.
 pub(super) const VERSIONS: usize = 200;
-/// How long a history waits for another version of a deleted key, whose last version is unknown.
+/// How long a key's history waits for a further change. This applies to deleted keys, whose last version is unknown.
 pub(super) const HISTORY_QUIET: Duration = Duration::from_millis(700);
-/// Shards of one leader whose replica lag the cluster page measures. Each costs a request.
+/// The most shards per leader whose replica lag the cluster page measures. Each shard costs one request.
 pub(super) const LAG_SHARDS: usize = 200;
 /// Concurrent lag requests per leader.
 pub(super) const LAG_CALLS: usize = 8;

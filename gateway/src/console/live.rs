@@ -25,7 +25,7 @@ pub(super) enum Update<T> {
     Item(T, Option<(u32, u64)>),
     /// A shard's position before its first item.
     At(u32, u64),
-    /// The log that the offsets of a shard belong to from here on.
+    /// Says which log (incarnation and generation) a shard's following offsets belong to.
     Log(u32, LogId),
     /// A log was truncated or recreated; the text is for the user.
     Reset(String),
@@ -98,8 +98,8 @@ pub(super) fn channel<T>() -> (mpsc::Sender<Update<T>>, mpsc::Receiver<Update<T>
     mpsc::channel(TAIL_WAITING)
 }
 
-/// Streams the updates from `work` as events called `name`, until the browser leaves, the user signs out or
-/// the gateway drains. Dropping the response aborts `work`.
+/// Streams the updates from `work` as server-sent events of type `name`, until the browser leaves, the user
+/// signs out or the gateway drains. Dropping the response aborts `work`.
 pub(super) fn answer<T: Serialize + Send + 'static>(
     who: Viewer,
     name: &'static str,
@@ -224,7 +224,7 @@ fn write_places(places: &BTreeMap<u32, u64>) -> String {
     written.join(",")
 }
 
-/// Reads what [`write_places`] wrote and a browser sent back.
+/// Parses an event id that [`write_places`] formatted, when a reconnecting browser sends it back.
 pub(super) fn read_places<T: FromStr>(text: &str) -> BTreeMap<u32, T> {
     let one = |part: &str| {
         let (shard, next) = part.split_once(':')?;

@@ -41,7 +41,7 @@ pub struct LocalUser {
     pub writes: bool,
     /// The secret in the link, `/console/#link=SECRET`. It works once.
     pub link_secret: Secret,
-    /// The secret that the browser gets in return.
+    /// The access key that the browser gets in exchange for the link's secret.
     pub key: Secret,
 }
 
@@ -75,7 +75,8 @@ impl LocalConsole {
         Ok(Arc::clone(&self.person))
     }
 
-    /// Rewords a refused token, because signing in at the page cannot help. The next request fetches a new one.
+    /// Rewords the error for a refused token, because a local console has no sign-in page to send the user to.
+    /// The next request fetches a new token.
     pub(super) async fn explain(&self, response: Response) -> Response {
         let refusal = response.extensions().get::<Refusal>();
         let Some(refusal) = refusal
@@ -104,7 +105,9 @@ pub(super) async fn open_link(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Refusal> {
     let Some(local) = &app.console.local else {
-        return Err(Refusal::not_found("only felixctl console has links"));
+        return Err(Refusal::not_found(
+            "one-time links work only with felixctl console, not with this gateway",
+        ));
     };
     if !carries(&headers, &local.user.link_secret) {
         return Err(link_needed(
@@ -117,7 +120,7 @@ pub(super) async fn open_link(
     Ok(Json(json!({ "key": local.user.key })))
 }
 
-/// Refuses requests to a local console under any other name, such as a site's name that now resolves to 127.0.0.1.
+/// Refuses requests to a local console whose `Host` is not its loopback address. This prevents DNS rebinding.
 pub(crate) async fn check_host(State(app): State<App>, request: Request, next: Next) -> Response {
     if let Some(local) = &app.console.local {
         let host = request
@@ -132,7 +135,7 @@ pub(crate) async fn check_host(State(app): State<App>, request: Request, next: N
     next.run(request).await
 }
 
-/// Compares digests, so that the time taken reveals nothing about the secret.
+/// Whether the request carries `secret`. Compares digests, so that timing reveals nothing about the secret.
 fn carries(headers: &HeaderMap, secret: &Secret) -> bool {
     bearer(headers).is_some_and(|sent| sent.digest() == secret.digest())
 }

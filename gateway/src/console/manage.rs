@@ -82,7 +82,7 @@ pub(super) async fn change_stream(
 ) -> Answer {
     let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
     let (namespace, stream) = (name(&namespace)?, name(&stream)?);
-    // The control plane replaces both bounds at once.
+    // The control plane replaces the age and size limits of retention together, so read the current ones first.
     let before = api.stream(tenant, &namespace, &stream).await?.retention;
     let patch = StreamPatch {
         replication_factor: settings.replication,
@@ -155,7 +155,7 @@ pub(super) async fn delete_cache(
     Ok(Json(json!({})))
 }
 
-/// The number of copies that was asked for, or else the one that felixctl would choose.
+/// The requested number of replicas, or else the default that felixctl would choose.
 async fn copies<T>(api: &Api, wanted: Option<u32>, new: &New<T>) -> Result<u32, Refusal> {
     match wanted {
         Some(copies) => Ok(copies),
@@ -197,7 +197,7 @@ impl StreamSettings {
     }
 }
 
-/// One bound of the retention after a change. The text `default` removes it.
+/// Computes one retention limit (age or size) after a change. The text `default` removes the limit.
 fn bound(
     text: Option<&str>,
     before: Option<u64>,
@@ -210,7 +210,8 @@ fn bound(
     }
 }
 
-/// Requires a unit: a user who types `7` and means days would lose everything older than seven seconds.
+/// Parses a retention time. A unit is required, because a user who types `7` and means days would lose
+/// everything older than seven seconds.
 fn seconds(text: &str) -> Result<u64, Refusal> {
     let age = felix_process::duration(text).map_err(Refusal::invalid)?;
     if !text.contains(char::is_alphabetic) {

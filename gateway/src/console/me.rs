@@ -178,8 +178,8 @@ fn answer(permissions: &Permissions, question: &Question) -> Result<Explained, R
                 by.join(" and ")
             )
         }
-        Verdict::OtherTenant => "It belongs to another tenant.".to_owned(),
-        Verdict::Missing => format!("None of your permissions allows {action} on it."),
+        Verdict::OtherTenant => "The resource belongs to another tenant.".to_owned(),
+        Verdict::Missing => format!("None of your permissions allows {action} on this resource."),
     };
     let near = explanation.near.iter().map(|miss| NearMiss {
         grant: miss.grant.to_string(),
@@ -196,7 +196,7 @@ fn answer(permissions: &Permissions, question: &Question) -> Result<Explained, R
     })
 }
 
-/// Answers a question about a pattern. A single permission must cover all of it.
+/// Explains whether an action is allowed on a wildcard pattern. A single permission must cover the whole pattern.
 fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
     let gives = |grant: &&Permission| {
         grant.action == ask.action || ask.action.implied_by().contains(&grant.action)
@@ -219,7 +219,7 @@ fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
                 .take(5)
                 .map(|grant| NearMiss {
                     grant: grant.to_string(),
-                    lacks: "does not cover all of it",
+                    lacks: "does not cover the whole pattern",
                 })
                 .collect(),
         },
@@ -228,9 +228,9 @@ fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
 
 fn allowed_by(grant: &Permission, action: Action) -> String {
     if grant.action == action {
-        format!("Your right {grant} allows it.")
+        format!("Your permission {grant} allows it.")
     } else {
-        format!("Your right {grant} allows it: it implies {action}.")
+        format!("Your permission {grant} allows it, because that permission implies {action}.")
     }
 }
 

@@ -73,7 +73,7 @@ pub(super) struct Person {
     tokens: TokenSource,
     client: OnceCell<Client>,
     used: Mutex<Instant>,
-    /// The user's grants for brokers and for the control plane. Dropping a grant ends its session.
+    /// The user's tokens for the brokers and for the control plane. Dropping one ends its control plane session.
     broker: Option<Granted>,
     controlplane: Option<Granted>,
     watch: Option<JoinHandle<()>>,
@@ -134,8 +134,8 @@ impl Console {
         }
     }
 
-    /// Admits a user who presents a Felix token. The servers verify the token on every request, so the
-    /// gateway lends no authority of its own. The user is stored only after a broker has accepted the token.
+    /// Admits a user who presents a Felix token. The gateway adds no permissions: the servers verify the token
+    /// on every request. The user is cached only after a broker has accepted the token.
     async fn of_token(
         &self,
         app: &App,
@@ -167,10 +167,12 @@ impl Console {
             return Err(Refusal::forbidden("forbidden", message));
         }
         if claims.audience != Audience::Broker.name() {
-            let message = "the console takes a token for brokers (audience felix-broker)";
+            let message =
+                "wrong token audience; the console needs a broker token (audience felix-broker)";
             return Err(Refusal::forbidden("forbidden", message));
         }
-        // A delegated token is valid only with its actor's certificate, which the sender has not presented.
+        // A delegated token is valid only with the client certificate of the service that it was issued to, and
+        // the sender has not presented that certificate.
         if claims.actor().is_some() {
             let message = "the console does not accept delegated tokens; sign in instead";
             return Err(Refusal::forbidden("forbidden", message));
@@ -196,9 +198,9 @@ impl Console {
         Some(Arc::clone(found))
     }
 
-    /// Stores a user, or returns the entry that another request stored first. When the table is full, token
-    /// users are evicted first, and a token user never evicts a signed-in user. A user with too many tokens
-    /// evicts only that user's own.
+    /// Caches a user, or returns the entry that another request cached first. When the table is full, users who
+    /// pasted a token are evicted first, and they never evict a signed-in user. A user with too many tokens
+    /// loses one of their own entries.
     fn keep(&self, key: [u8; 32], person: Arc<Person>) -> Result<Arc<Person>, Refusal> {
         let mut people = self.lock();
         if let Some(other) = people.get(&key).filter(|one| !one.over.is_cancelled()) {
@@ -277,8 +279,8 @@ async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<P
     Ok(person)
 }
 
-/// The client certificate to use with a user's tokens. The gateway does not vouch for a token that the user
-/// supplied.
+/// The client certificate to use with a user's tokens. A token that the user supplied is sent without the
+/// gateway's certificate.
 fn certificate(via: Via, config: &Config) -> Option<(&Path, &Path)> {
     match via {
         Via::Session => config
@@ -391,7 +393,7 @@ impl Person {
     }
 }
 
-/// The reason why a grant ended, if it has.
+/// Why the session behind these tokens ended, if it has.
 fn end_of(granted: &Granted) -> Option<Ended> {
     *granted.ended().borrow()
 }
@@ -470,7 +472,7 @@ mod tests {
         }
         assert!(signed_in.iter().all(|key| console.known(key).is_some()));
         assert!(console.known(&last).is_some(), "the newest token is kept");
-        // One more sign-in evicts the token user, and leaves no slot for tokens.
+        // One more sign-in evicts the user with a pasted token, and leaves no room for another such user.
         comes(&console, Via::Session, PEOPLE);
         assert!(console.known(&last).is_none());
         let stranger = kept(&console, Via::Token, "stranger", "stranger's");

@@ -36,7 +36,7 @@ pub(super) struct Page {
     previous: Option<u64>,
 }
 
-/// The query of a page.
+/// The query parameters for a page of records.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
@@ -65,15 +65,15 @@ pub(super) struct Log<'a> {
 
 /// The result of one fetch.
 pub(super) struct Step {
-    /// In order, from the offset that was asked for.
+    /// The fetched records in offset order, starting at the requested offset.
     pub(super) records: Vec<(Record, Option<String>)>,
     /// The offset for the next fetch.
     pub(super) next: u64,
 }
 
 impl Log<'_> {
-    /// Fetches batches starting at `from`, and drops the records outside `from..until`. An empty step that
-    /// does not advance marks the end of the log.
+    /// Fetches batches starting at `from`, and drops the records outside `from..until`. At the end of the log,
+    /// the result has no records and `next` does not advance.
     pub(super) async fn step(&self, from: u64, until: u64) -> Result<Step, Refusal> {
         let shard = FetchShard {
             shard: self.shard,
@@ -158,8 +158,8 @@ impl Log<'_> {
         Ok((rows, at.min(until)))
     }
 
-    /// Returns the last `most` rows of `from..until`, and the offset that reading reached. Never keeps more
-    /// rows than that.
+    /// Returns the last `most` rows of `from..until`, and the offset at which reading stopped. At most `most`
+    /// rows are in memory at a time.
     async fn last_rows(
         &self,
         from: u64,
@@ -293,8 +293,9 @@ async fn onwards(log: &Log<'_>, shard: &Shard, from: u64, count: u64) -> Result<
     })
 }
 
-/// Returns the last records below an offset. Compaction leaves gaps, so their start is unknown. The window
-/// grows until it holds enough records, and shrinks if it holds more bytes than one page may read.
+/// Returns the last records below an offset. Compaction leaves gaps, so the offset of the first such record is
+/// unknown. The scanned range grows until it holds enough records, and shrinks if it holds more bytes than one
+/// page may read.
 async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<Page, Refusal> {
     let mut window = Window::new(count);
     loop {
@@ -346,7 +347,7 @@ impl Window {
         may
     }
 
-    /// Returns `false` if the window was already a single offset.
+    /// Shrinks the range to scan. Returns `false` if it was already a single offset.
     fn shrink(&mut self) -> bool {
         let may = self.span > 1;
         self.span = (self.span / 4).max(1);

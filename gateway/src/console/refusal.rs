@@ -29,7 +29,7 @@ pub(super) enum Again {
     Never,
 }
 
-/// A refusal on its way to the page. [`finish`] gives it the id of its request.
+/// An error response of the console's API. [`finish`] adds the request id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     status: StatusCode,
@@ -81,7 +81,8 @@ impl Refusal {
         Self::new(StatusCode::FORBIDDEN, code, message)
     }
 
-    /// The user has no token. `ended` says why the session ended; `None` means that the failure is temporary.
+    /// The error for a user who has no token. `ended` says why the session ended; `None` means that the failure
+    /// is temporary.
     pub(super) fn no_token(ended: Option<Ended>) -> Self {
         match ended {
             Some(ended @ Ended::SignedOut) => Self::signed_out(ended),
@@ -134,8 +135,7 @@ impl Refusal {
     }
 
     fn of_client(code: &str, retry: Retry, message: String) -> Self {
-        // A signed-out user is refused before any call to a broker, so this failure to get a token is
-        // temporary.
+        // Treat `no_token` as temporary. A user who has signed out is refused earlier, before any call to a broker.
         if code == "no_token" {
             return Self::no_token(None);
         }
@@ -159,7 +159,7 @@ impl Refusal {
     }
 }
 
-/// The status that goes with a code of the protocol.
+/// Maps a broker's error code to an HTTP status.
 fn status_of(code: &str, again: Again) -> StatusCode {
     match code {
         "unauthenticated" | "unauthorized" | "token_expired" | "token_revoked" => {

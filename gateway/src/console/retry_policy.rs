@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::caller::Caller;
 use super::refusal::Refusal;
 
-/// Enough waits to show how they grow.
+/// How many retry delays are shown: enough to see how they grow.
 const DELAYS_SHOWN: usize = 8;
 
 /// The JSON form of a retry policy.
@@ -28,7 +28,7 @@ pub(super) struct Policy {
 #[derive(Debug, Serialize)]
 pub(super) struct GroupPolicy {
     policy: Policy,
-    /// `default`, `group`, or `mixed` if a change reached only some shards.
+    /// The policy's source: `default`, `group`, or `mixed` if a change reached only some shards.
     source: &'static str,
     /// The first waits between attempts, without jitter.
     delays_ms: Vec<u64>,

@@ -10,7 +10,7 @@ use super::limits::{ITEMS, KEY_BYTES, PREVIEW_BYTES};
 use super::refusal::Refusal;
 use super::shown::cut;
 
-/// Lists the first records. `more` says that there are others.
+/// Lists the first scheduled records. The reply's `more` field says whether there are others.
 pub(super) async fn list(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,

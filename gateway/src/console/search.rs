@@ -37,7 +37,7 @@ pub(super) struct Wanted {
     most: Option<u64>,
 }
 
-/// A text in lower case, and the parts of a record that may hold it.
+/// The search text in lower case, and the parts of a record to search.
 #[derive(Debug)]
 struct Needle {
     text: String,
@@ -102,7 +102,7 @@ pub(super) async fn search(
 impl Needle {
     fn new(wanted: &Wanted) -> Result<Self, Refusal> {
         if wanted.q.is_empty() || wanted.q.len() > NEEDLE_BYTES {
-            let message = format!("q must have 1 to {NEEDLE_BYTES} bytes");
+            let message = format!("the search text (q) must have 1 to {NEEDLE_BYTES} bytes");
             return Err(Refusal::invalid(message));
         }
         let everywhere = wanted.places.is_empty();

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::limits::{HEADERS, KEY_BYTES, PREVIEW_BYTES};
 use super::refusal::Refusal;
 
-/// Bytes for the page.
+/// A byte string as the page receives it: in base64, and possibly truncated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Shown {
     base64: String,

@@ -18,7 +18,7 @@ pub(super) enum StartPosition {
 /// Reads `earliest`, `latest`, `57`, `-10m` or `2026-11-30T09:15:00Z`.
 ///
 /// # Errors
-/// When it is none of these.
+/// When the text has none of these forms.
 pub(super) fn parse(text: &str, now: SystemTime) -> Result<StartPosition, Refusal> {
     match text {
         "earliest" => return Ok(StartPosition::Earliest),
@@ -29,7 +29,7 @@ pub(super) fn parse(text: &str, now: SystemTime) -> Result<StartPosition, Refusa
         return Ok(StartPosition::Offset(offset));
     }
     let time = match text.strip_prefix('-') {
-        // To `felixctl` a bare number is a count of records, so it is not read as seconds here.
+        // Refuse a bare negative number instead of reading it as seconds, because in `felixctl` it is a record count.
         Some(ago) if ago.parse::<f64>().is_ok() => None,
         Some(ago) => duration(ago).ok().and_then(|ago| now.checked_sub(ago)),
         None => zoned_time(text).filter(|time| *time >= UNIX_EPOCH),

@@ -24,7 +24,7 @@ pub(super) struct Shard {
     /// The next offset (exclusive end).
     pub(super) end: u64,
     bytes: u64,
-    /// Why its figures are unknown.
+    /// Why the shard's offsets are unknown.
     pub(super) error: Option<String>,
 }
 
@@ -202,8 +202,7 @@ pub(super) async fn one(
     }))
 }
 
-/// Fetches the stream's record from the control plane. Returns `None` if the caller does not manage the
-/// stream.
+/// Fetches the stream's settings from the control plane. Returns `None` if the caller does not manage the stream.
 async fn record(
     caller: &Caller,
     namespace: &str,
@@ -306,7 +305,7 @@ impl Settings {
     }
 }
 
-/// Decodes an error number of the `raw` extension. Returns `None` for 0.
+/// Decodes an error number of the broker's `raw` protocol extension. Returns `None` for 0, which means success.
 pub(super) fn error(number: i16) -> Option<RawError> {
     let known = RawError::ALL
         .iter()

@@ -27,7 +27,7 @@ const LAST: &str = "last-event-id";
 pub(super) struct Wanted {
     shard: Option<String>,
     from: Option<String>,
-    /// The logs that the offsets of `Last-Event-ID` belong to: `0:7.2,1:7.1`.
+    /// For each shard, the log that its offset in `Last-Event-ID` belongs to, as in `0:7.2,1:7.1`.
     #[serde(default)]
     logs: String,
 }
@@ -142,7 +142,8 @@ impl Follow {
 
     async fn follow(&mut self, updates: &mut UpdateSender<Row>) -> Result<(), ReadFailed> {
         let mut records = match self.begin().await {
-            // Retention overtook the browser. Report the loss and continue at the oldest record.
+            // Retention removed records before the browser read them. Report the loss and continue at the
+            // oldest record.
             Err(ReadFailed::TooOld { requested, oldest }) => {
                 updates.lost(oldest.saturating_sub(requested));
                 self.start = Start::Earliest;

@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::limits::{BODIES_BYTES, CHANGES};
 use super::refusal::Refusal;
 
-/// The slots and memory in use.
+/// Counts each user's requests and live views, and the memory that request bodies use.
 #[derive(Debug)]
 pub(super) struct UserLimits {
     /// Requests in progress.
@@ -74,7 +74,10 @@ mod tests {
                     Ok(room) => held.push(room),
                     Err(refused) => {
                         assert_eq!(refused.code(), "full");
-                        assert!(person > 1, "one person cannot take everything");
+                        assert!(
+                            person > 1,
+                            "one user must not be able to use all of the memory"
+                        );
                         assert!(held.len() * BODY_BYTES <= BODIES_BYTES);
                         held.clear();
                         assert!(places.room(name, BODY_BYTES).is_ok());

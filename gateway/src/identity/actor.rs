@@ -15,12 +15,12 @@ use super::refused::Failed;
 /// A token is replaced this long before it expires, so that it cannot expire in transit.
 const SPARE_MS: u64 = 60_000;
 
-/// The gateway as a principal. Its credential is read from its file each time it is used.
+/// The gateway's own identity, with which it acts for users. The credential file is read again on each use.
 #[derive(Debug)]
 pub(super) struct Actor {
     exchanger: Exchanger,
     credential: PathBuf,
-    /// The cached token. One caller holds the lock while it fetches a token for all.
+    /// The cached token. The lock is held during a fetch, so that concurrent callers share one fetch.
     held: Mutex<Option<Minted>>,
 }
 
@@ -93,7 +93,7 @@ impl Actor {
         let credential = Secret::new(credential);
         let answer = self.exchanger.exchange(credential.reveal(), spec).await;
         let answer = answer.map_err(|failed| {
-            tracing::warn!(%failed, "the gateway itself cannot sign in");
+            tracing::warn!(%failed, "the gateway cannot get a token with its own credential; check credential_file");
             match Failed::from(failed) {
                 // A problem with the gateway's credential must not count as a refusal of the user.
                 Failed::Decided(refused) | Failed::NotAccepted(refused) => {

@@ -23,7 +23,8 @@ pub(crate) enum Ask {
 }
 
 impl Ask {
-    /// The body of the exchange. `actor` is the gateway's own token, if the gateway acts for the user.
+    /// Builds the body of the token exchange request. `actor` is the gateway's own token, if the gateway acts
+    /// for the user.
     pub(crate) fn spec(&self, actor: Option<&Secret>) -> ExchangeSpec {
         let mut spec = ExchangeSpec {
             audience: Some(self.audience().name().to_owned()),
@@ -56,7 +57,7 @@ impl Ask {
         }
     }
 
-    /// A digest that identifies this request with this credential.
+    /// A cache key for the token: a digest of the requested permissions and the credential.
     pub(crate) fn key(&self, credential: &[u8; 32]) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(credential);
@@ -65,7 +66,7 @@ impl Ask {
                 for (mark, list) in [("must", required), ("may", optional)] {
                     digest.update(mark);
                     for one in list {
-                        // No permission contains a line break.
+                        // A line break is a safe separator, because no permission contains one.
                         digest.update(format!("{one}\n"));
                     }
                 }
@@ -215,7 +216,7 @@ mod tests {
         let Ask::Exactly { optional, .. } = ask() else {
             unreachable!("made above")
         };
-        // The older, wider action allows it.
+        // The permission is allowed, because the user holds a broader action that implies it.
         assert!(allows(&prefix, &optional[0]));
         let other = rights(&["stream.subscribe:stream:t/ns/board-8-edits"]);
         assert!(ask().lacking(&other).is_some());

@@ -15,8 +15,8 @@ use super::Secret;
 use super::desk::TokenClient;
 use super::now;
 
-/// The most sessions that wait to be ended. Beyond that, the one due last is left to expire, so closed tabs
-/// never displace a sign-out.
+/// The most sessions that wait to be ended. Beyond that, the session that is due last is dropped from the queue
+/// and expires by itself. Sign-outs are due at once, so closed tabs never displace them.
 const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Debug)]

@@ -11,11 +11,11 @@ use super::now;
 use super::refused::Refused;
 use crate::sign_in::Session;
 
-/// The user to whom failed exchanges are charged ([`super::failures`]).
+/// The user whose failure budget a rejected token exchange counts against ([`super::failures`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Payer([u8; 32]);
 
-/// A provider's token, and the user who is charged if the control plane rejects it.
+/// An identity provider's token, and the user whose failure count rises if the control plane rejects it.
 #[derive(Clone, Debug)]
 pub(super) struct ProviderToken {
     pub(super) token: Secret,
@@ -27,8 +27,9 @@ pub(super) struct ProviderToken {
 pub(super) enum Credential {
     Held(ProviderToken),
     Session(Arc<Session>),
-    /// A newer token from a page that joined with a gateway sign-in. The token sets the permissions, but the
-    /// session still ends with the sign-in, because signing out must close all of the browser's sockets.
+    /// A newer token, sent by a page that joined with the gateway's sign-in cookie. The token sets the
+    /// permissions. The session still ends with the sign-in, because signing out must close all of the
+    /// browser's sockets.
     Renewed {
         shown: ProviderToken,
         session: Arc<Session>,
@@ -36,7 +37,7 @@ pub(super) enum Credential {
 }
 
 impl Payer {
-    /// The shared account of all users who cannot be identified.
+    /// The failure budget that all unidentified users share.
     pub(super) const UNKNOWN: Self = Self([0; 32]);
 
     /// The user with this subject at the provider.

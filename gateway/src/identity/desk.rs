@@ -100,7 +100,7 @@ impl TokenClient {
         }
     }
 
-    /// The gateway's actor token, if the request is for brokers and connections are shared.
+    /// The gateway's own (actor) token, which is needed only for a broker token on shared connections.
     async fn acting_for(&self, ask: &Ask) -> Result<Option<Secret>, Failed> {
         match (&self.actor, ask.audience()) {
             (Some(actor), Audience::Broker) => actor.token().await.map(Some),
@@ -131,7 +131,7 @@ impl TokenClient {
         };
         match self.exchanger.delegate(actor.reveal(), &spec).await {
             Ok(answer) => read(&answer.access_token.0, at),
-            // Here the gateway itself is the caller, so every refusal is about it.
+            // The gateway makes this call with its own token, so a refusal is never the user's fault.
             Err(failed) => {
                 tracing::warn!(%failed, "the control plane issued no delegated token");
                 let failed = match Failed::from(failed) {

@@ -1,7 +1,8 @@
 //! Remembers credentials that the control plane rejected, and limits each user's failed attempts.
 //!
-//! The control plane counts failures per address, and all users share the gateway's address. So each user
-//! gets a failure budget well below the gateway's own, and a rejected credential is not sent again at once.
+//! The control plane limits failed sign-ins per address, and all users share the gateway's address. So each
+//! user gets a failure budget well below the gateway's own, and a rejected credential is not sent again at
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,13 @@ use super::refused::{Failed, Refused};
 /// Failed or pending attempts allowed per user. The control plane allows an address 200 failures. A browser
 /// that restores all its tabs can have this many pending.
 const AT_ONCE: u64 = 32;
-/// A user regains one attempt per interval, which is a fiftieth of the rate that the control plane allows an
-/// address.
+/// The interval after which a user regains one attempt. That is a fiftieth of the rate that the control plane
+/// allows an address.
 const ONE_MORE_MS: u64 = 5_000;
 /// How long a rejection is remembered. It is short, because the tenant may add the token's provider
 /// meanwhile.
 const REFUSED_MS: u64 = 5_000;
-/// The most users with their own account. Further users share one.
+/// The most users whose failures are counted separately. Further users share one count.
 const ACCOUNTS_MAX: usize = 16_384;
 /// The most rejections that are remembered. Beyond that, the oldest is forgotten.
 const REFUSED_MAX: usize = 4_096;
@@ -35,7 +36,7 @@ struct FailureTable {
     refused: BTreeMap<[u8; 32], (TimeMs, Refused)>,
 }
 
-/// A user's recent failures. A user without any has no account.
+/// A user's recent failures. Users without recent failures have no entry.
 #[derive(Clone, Copy, Debug)]
 struct Account {
     /// Milliseconds until all failures are forgiven.
@@ -43,8 +44,8 @@ struct Account {
     at: TimeMs,
 }
 
-/// One attempt. It counts as a failure unless it is marked as passed, so a client cannot avoid the cost by
-/// disconnecting.
+/// One attempt to exchange a credential. It counts as a failure unless `passed` is called, so a client cannot
+/// avoid the count by disconnecting.
 #[derive(Debug)]
 pub(super) struct Attempt<'a> {
     failures: &'a Failures,
@@ -207,7 +208,7 @@ mod tests {
             let who = shown(&number.to_string(), 0);
             match failures.attempt(&who, TimeMs(0)) {
                 Ok(attempt) if number < REFUSED_MAX + 100 => attempt.refused(&no(), TimeMs(0)),
-                // An unfinished attempt fills the accounts too, without a scan of the full table.
+                // An abandoned attempt also creates an account, and does not scan the full table.
                 Ok(_) => {}
                 Err(failed) => assert!(matches!(failed, Failed::Undecided(_))),
             }

@@ -74,11 +74,11 @@ impl Precheck {
                         .into(),
                 ));
             }
-            // The control plane judges the other claims by the tenant's settings.
+            // Other claims are left to the control plane, which checks them against the tenant's settings.
             Ok(_) | Err(VerifyFailed::Refused(_)) => {
                 subject(&token).map_or(Payer::UNKNOWN, |subject| Payer::of(&subject))
             }
-            // The control plane may have keys that the gateway cannot fetch.
+            // The gateway cannot fetch the provider's keys, but the control plane may have them, so pass the token on.
             Err(VerifyFailed::Unavailable(_)) => Payer::UNKNOWN,
         };
         Ok(ProviderToken { token, payer })

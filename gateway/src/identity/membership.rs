@@ -26,7 +26,7 @@ use super::reuse::Reuse;
 /// The pause before retrying a failed renewal.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The services that all sessions share.
+/// The services that all sessions use to renew and end their tokens.
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) desk: Arc<TokenClient>,
@@ -48,15 +48,15 @@ pub(super) struct Membership {
 struct State {
     credential: Credential,
     minted: Minted,
-    /// The token has not been given out yet.
+    /// Whether the token has not yet been handed to the token source.
     unspent: bool,
     chain: Option<Secret>,
-    /// The refresh token from before the page sent a newer sign-in, and the expiry of its last token.
+    /// The refresh token that the page's newer sign-in replaced, and the expiry of the last token that it produced.
     earlier: Option<(TimeMs, Secret)>,
 }
 
 impl Membership {
-    /// Starts a membership with its first token.
+    /// Creates a session's token state from its first token.
     pub(super) fn new(
         shared: Shared,
         ask: Ask,
@@ -80,7 +80,7 @@ impl Membership {
         Arc::new(membership)
     }
 
-    /// A source of this membership's tokens. It does not keep the membership alive.
+    /// A token source for this session. It holds only a weak reference, so it does not keep the session alive.
     pub(super) fn tokens(self: &Arc<Self>) -> TokenSource {
         let weak = Arc::downgrade(self);
         TokenSource::provider(move || {
@@ -109,7 +109,7 @@ impl Membership {
         self.ended.subscribe()
     }
 
-    /// Ends the membership permanently. Only the first reason is kept.
+    /// Ends the session permanently. If called more than once, only the first reason is kept.
     pub(super) fn end(&self, why: Ended) {
         let first = self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
@@ -148,7 +148,7 @@ impl Membership {
         Ok(expires_at)
     }
 
-    /// The token held now, which a newer sign-in replaces.
+    /// The session's current token.
     pub(super) fn token(&self) -> Secret {
         self.state().minted.token.clone()
     }
@@ -179,9 +179,9 @@ impl Membership {
         outcome
     }
 
-    /// Stores a new token. If the token is another user's or lacks a required permission, or the session has
-    /// ended, ends the token's session instead. The check for the end and the store share one lock, so a
-    /// concurrent `end` cannot miss the new token.
+    /// Stores a new token. The token is rejected, and its control plane session ended, if it is another user's,
+    /// if it lacks a required permission, or if this session has ended. One lock covers the check and the
+    /// store, so a concurrent `end` cannot miss the new token.
     fn put<T>(
         &self,
         issued: Issued,
@@ -202,8 +202,8 @@ impl Membership {
         }
     }
 
-    /// Renews with the refresh token, or else exchanges the credential again. A role change also ends the
-    /// sessions of users who still have access.
+    /// Gets a new token with the refresh token. If that is refused, exchanges the credential again, because a
+    /// role change revokes refresh tokens even for users who still have access.
     async fn renewed(&self) -> Result<Issued, Refused> {
         let credential = self.state().credential.clone();
         credential.confirm().await?;
@@ -237,7 +237,7 @@ impl Membership {
         match self.ask.lacking(&minted.rights) {
             None => Ok(()),
             Some(lacking) => Err(Refused::Forbidden(format!(
-                "{lacking} is no longer allowed"
+                "the permission {lacking} is no longer allowed"
             ))),
         }
     }
@@ -343,8 +343,8 @@ pub(super) async fn keep(membership: Weak<Membership>, tokens: TokenSource) {
             () = credential.over() => return end(&membership, Ended::SignedOut),
             () = tokio::time::sleep(wait.min(left)) => {}
         }
-        // The membership records the outcome. The future is boxed so that an idle session does not hold its
-        // memory.
+        // The result is ignored, because `Membership` records the outcome itself. The future is boxed so that
+        // an idle session does not hold its memory.
         let _ = Box::pin(tokens.token()).await;
         tried = Some(minted_at);
     }

@@ -43,7 +43,7 @@ use refused::Failed;
 
 use crate::sign_in::{SessionId, Sessions};
 
-/// The credential of a join, a beacon or a console request.
+/// The credential of a join, a console request, or a closing tab's beacon.
 #[derive(Clone, Debug)]
 pub(crate) enum Presented {
     /// A token of the provider.
@@ -67,7 +67,7 @@ pub(crate) struct Settings {
     pub(crate) credential: Option<PathBuf>,
 }
 
-/// Admits users.
+/// Authenticates users and gets their Felix tokens.
 #[derive(Debug)]
 pub(crate) struct Identity {
     judge: Precheck,
@@ -75,7 +75,7 @@ pub(crate) struct Identity {
     shared: Shared,
 }
 
-/// An admitted user. Dropping it ends the session.
+/// An authenticated user's tokens and permissions. Dropping this value ends the session.
 #[derive(Debug)]
 pub(crate) struct Granted {
     /// The user's principal, which stays the same for the whole session.
@@ -146,7 +146,9 @@ impl Identity {
             async move {
                 match desk.actor() {
                     Some(actor) => actor.connection_token().await.map_err(Failed::refused),
-                    None => Err(Refused::Unavailable("no connections are shared".into())),
+                    None => Err(Refused::Unavailable(
+                        "shared connections are not configured".into(),
+                    )),
                 }
             }
         }))
@@ -252,7 +254,7 @@ impl Drop for Granted {
     }
 }
 
-/// The wall-clock time, by which tokens expire.
+/// The current wall-clock time, for comparing with token expiry times.
 pub(crate) fn now() -> TimeMs {
     TimeMs(felix_process::unix_ms())
 }

@@ -2,11 +2,11 @@
 
 use felix_controlplane_client::CallFailed;
 
-/// The control plane's message for a known user whose roles allow none of the request. It is the only 403
-/// that does not count as a failed attempt.
+/// The control plane's message when a known user has none of the requested permissions. It is the only 403 that
+/// does not count as a failed attempt.
 const NOTHING_LEFT: &str = "no permissions";
 
-/// Why a join, a beacon or a request of the console is refused.
+/// Why a join, a console request, or a closing tab's beacon is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
     /// The credential is invalid or has expired.
@@ -23,7 +23,7 @@ pub(crate) enum Refused {
 /// The reason why an admitted session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ended {
-    /// The person signed out, or the sign-in is over.
+    /// The user signed out, or the sign-in expired.
     #[error("signed out")]
     SignedOut,
     /// The user lost a required permission.
@@ -41,7 +41,7 @@ pub(super) enum Failed {
     Decided(Refused),
     /// The control plane rejected the credential, and counts the failure against this gateway.
     NotAccepted(Refused),
-    /// The control plane refused the gateway's actor token.
+    /// The control plane refused the gateway's own token, with which it acts for users.
     ActorRefused,
     /// The control plane is unreachable, or a proxy reports so. If `sent` is true, the call may have taken
     /// effect.
@@ -71,9 +71,9 @@ impl From<CallFailed> for Failed {
     fn from(failed: CallFailed) -> Self {
         let why = failed.to_string();
         match failed {
-            CallFailed::Refused { status: 401, .. } => {
-                Self::NotAccepted(Refused::SignedOut("the sign-in is not accepted".into()))
-            }
+            CallFailed::Refused { status: 401, .. } => Self::NotAccepted(Refused::SignedOut(
+                "your sign-in was rejected; sign in again".into(),
+            )),
             CallFailed::Refused {
                 status: 403, code, ..
             } if code == "actor_refused" => Self::ActorRefused,

@@ -22,12 +22,12 @@ pub(crate) struct Slots {
 
 #[derive(Default)]
 struct Slot {
-    /// One caller holds the lock while it opens the connection for all.
+    /// The connection, once open. The lock is held while connecting, so that concurrent callers share one attempt.
     client: Mutex<Option<Client>>,
     people: Arc<AtomicUsize>,
 }
 
-/// One user's client, and its slot if the connection is shared.
+/// One user's client. If the connection is shared, this also counts the user on it.
 #[derive(Debug)]
 pub(crate) struct Attached {
     pub(crate) client: Client,
@@ -53,7 +53,7 @@ impl Attached {
     }
 }
 
-/// Counts one user on a slot until it is dropped.
+/// Counts one user on a shared connection until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct SlotGuard(Arc<AtomicUsize>);
 
@@ -64,8 +64,8 @@ impl Drop for SlotGuard {
 }
 
 impl Slots {
-    /// Starts with `connections` slots, each opened by `open` on first use. A client reconnects by itself,
-    /// follows shards that move, and rereads its certificate for every connection.
+    /// Creates a pool of `connections` connections, each opened by `open` on first use. Each client reconnects
+    /// by itself, follows shards that move, and rereads its certificate when it connects.
     pub(crate) fn new<F>(connections: usize, open: F) -> Self
     where
         F: Fn() -> BoxFuture<'static, Result<Client, ConnectFailed>> + Send + Sync + 'static,
@@ -95,8 +95,8 @@ impl Slots {
         })
     }
 
-    /// Adds a user to the least busy slot, and adds a slot if all are full. The limit on sockets bounds the
-    /// number of slots.
+    /// Assigns a user to the least busy connection, and adds a connection if all are full. The gateway's limit
+    /// on sockets bounds the size of the pool.
     fn take(&self) -> (Arc<Slot>, SlotGuard) {
         let found = emptiest(&self.slots.read());
         if let Some(slot) = found {
@@ -113,7 +113,7 @@ impl Slots {
     }
 }
 
-/// The least busy slot, unless it is full.
+/// The connection with the fewest users, or `None` if all are full.
 fn emptiest(slots: &[Arc<Slot>]) -> Option<Arc<Slot>> {
     let people = |slot: &&Arc<Slot>| slot.people.load(Ordering::Relaxed);
     let slot = slots.iter().min_by_key(people)?;

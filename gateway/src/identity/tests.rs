@@ -123,7 +123,8 @@ async fn a_sign_in_becomes_a_token_for_exactly_the_scope() {
         Action::StreamSubscribe,
         "stream:t/ns/board-7-edits"
     )));
-    // An optional permission that the user lacks, another room, and an action that was not requested.
+    // None of these is allowed: an optional permission that the user lacks, another room, and an action that
+    // was not requested.
     for other in [
         permission(Action::CacheRead, "cache:t/ns/board-7-presence"),
         permission(Action::StreamSubscribe, "stream:t/ns/board-8-edits"),
@@ -208,7 +209,7 @@ async fn an_earlier_token_is_reused_only_while_the_control_plane_is_unreachable(
         let other = bench.admit(&bench.token("bob")).await.unwrap_err();
         assert!(matches!(other, Refused::Unavailable(_)), "{other}");
     }
-    // The control plane is reachable, so its answer stands.
+    // The control plane is reachable, so the gateway reports its error and does not reuse an earlier token.
     for (status, code) in [(409, "conflict"), (500, "internal")] {
         bench
             .plane
@@ -350,7 +351,7 @@ async fn a_removed_users_session_ends_as_soon_as_a_broker_refuses_the_token() {
         behaviour.refresh = (403, "forbidden");
         behaviour.exchange = (403, "forbidden");
     });
-    // A client does this when a broker has ended its streams.
+    // Invalidate the token, as a client does when a broker has ended its streams.
     granted.tokens.invalidate(&held);
     assert!(granted.tokens.token().await.is_err());
     assert_eq!(ended(&granted).await, Ended::Removed);

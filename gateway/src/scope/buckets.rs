@@ -41,7 +41,7 @@ pub(crate) struct Buckets {
     bytes: Option<Bucket>,
 }
 
-/// A write that was refused. Nothing was taken from any bucket.
+/// A write exceeded a rate limit. No tokens were taken from any bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Over {
     pub(crate) why: Limited,
@@ -108,7 +108,7 @@ impl Buckets {
         }
     }
 
-    /// Takes one write, or returns the time until one is available.
+    /// Takes the token for one write, or returns the time until one is available.
     pub(crate) fn take_one(&mut self, now: Duration) -> Result<(), Duration> {
         let wait = self.wait(now, 0);
         if !wait.is_zero() {
@@ -145,10 +145,11 @@ impl People {
         }
     }
 
-    /// Charges a write of `bytes` to the session, the alias and the user, or to none of them.
+    /// Counts a write of `bytes` against three rate limits: the session's, the resource's and the user's. If
+    /// any limit refuses the write, none is charged.
     ///
     /// # Errors
-    /// [`Over`], with the longest wait.
+    /// [`Over`] if a limit is exceeded. It holds the longest of the limits' waits.
     pub(crate) fn charge(
         &self,
         who: &Arc<str>,
@@ -175,7 +176,7 @@ impl People {
         Ok(())
     }
 
-    /// Charges one write to a user outside any session.
+    /// Counts one write against a user's rate limit, for a request that belongs to no session.
     pub(crate) fn charge_alone(&self, who: &Arc<str>, now: Duration) -> Result<(), Over> {
         let (mut none, mut nor) = (Buckets::default(), Buckets::default());
         self.charge(who, now, 0, [&mut none, &mut nor])

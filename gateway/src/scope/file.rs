@@ -49,7 +49,8 @@ struct ScopePart {
     counters: Vec<ResourcePart>,
 }
 
-/// The keys of all kinds of resource. Later checks refuse the keys that a kind does not take.
+/// One stream, cache or counter as written in the file. It has the keys of all three kinds; validation later
+/// refuses those that do not apply.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ResourcePart {
@@ -211,7 +212,10 @@ fn each<T>(
     for (index, part) in parts.iter().enumerate() {
         let at = format!("scope.{kind}[{index}]");
         require(aliases.insert(&part.alias), format!("{at}.alias"), || {
-            format!("{:?} is the alias of two {kind}", part.alias)
+            format!(
+                "{:?} is the alias of two {kind}; aliases must be unique",
+                part.alias
+            )
         })?;
         built.push(build(&at, part)?);
     }
@@ -295,7 +299,7 @@ fn actions<const N: usize>(
 )]
 fn absent<T>(at: &str, key: &str, value: Option<T>, kind: &str) -> Result<(), ScopeRefused> {
     require(value.is_none(), format!("{at}.{key}"), || {
-        format!("{kind} have no such key")
+        format!("this key does not apply to {kind}")
     })
 }
 
@@ -374,7 +378,7 @@ fn rates(
             format!("{at}.byte_burst"),
             || {
                 format!(
-                    "{} is less than the largest payload, {largest}",
+                    "{} is less than the largest payload, {largest}; raise it to at least that size",
                     bytes.burst
                 )
             },

@@ -1,5 +1,5 @@
-//! Defines a scope: the streams, caches and counters that a browser gets for one value of the scope's field,
-//! with their actions and limits.
+//! Defines a scope: the streams, caches and counters that a browser may use after joining, with their actions
+//! and limits. A value in `join`, such as a room id, selects the actual names.
 
 pub(crate) mod buckets;
 mod file;
@@ -12,7 +12,7 @@ pub use file::ScopeRefused;
 
 use self::buckets::Rates;
 
-/// Each shared stream adds two permissions to a token of limited size.
+/// The most streams offered to every page. Each adds two permissions to the user's token, whose size is limited.
 const SHARED_STREAMS_MAX: usize = 32;
 
 /// Streams that every page may use under their own names, as far as the user's roles allow.
@@ -54,7 +54,7 @@ pub(crate) struct Stream {
     pub(crate) resource: Resource,
     pub(crate) publish: bool,
     pub(crate) subscribe: bool,
-    /// Whether each payload is prefixed with its publisher.
+    /// Whether each payload is prefixed with the name of the user who published it.
     pub(crate) stamp_sender: bool,
     /// The largest payload, in decoded bytes.
     pub(crate) payload_bytes_max: usize,
@@ -83,9 +83,9 @@ pub(crate) struct Counter {
 pub(crate) struct Limits {
     /// The largest payload of any resource, in decoded bytes.
     pub(crate) payload_bytes_max: usize,
-    /// 0: no limit.
+    /// The most sessions per user; 0 means no limit.
     pub(crate) sessions_per_principal: usize,
-    /// 0: no limit.
+    /// The most sessions per client address; 0 means no limit.
     pub(crate) sessions_per_ip: usize,
     /// How many entries of `X-Forwarded-For`, from the right, come from trusted proxies.
     pub(crate) trusted_proxies: usize,
@@ -94,7 +94,7 @@ pub(crate) struct Limits {
 }
 
 impl Resource {
-    /// Its name at the broker for one value of the scope's field.
+    /// The resource's name at the broker, with `{scope}` replaced by `value`.
     pub(crate) fn name_in(&self, value: &str) -> String {
         self.name.replace("{scope}", value)
     }
@@ -111,7 +111,7 @@ impl Scope {
         !self.field.is_empty()
     }
 
-    /// Adds optional streams. An alias of the scope file keeps its meaning.
+    /// Adds these streams to the scope as optional ones. A name that is already an alias in the scope file is skipped.
     pub(crate) fn share(&mut self, mut names: Vec<StreamName>) {
         names.retain(|name| name.as_ref().len() <= 64 && self.stream(name.as_ref()).is_none());
         for name in names.iter().take(SHARED_STREAMS_MAX) {

@@ -52,7 +52,7 @@ pub(crate) enum Answer {
     CacheValue {
         id: u64,
         payload: Option<Base64>,
-        /// Only with `cache_versions`.
+        /// The entry's version. Sent only if the `cache_versions` feature was negotiated.
         #[serde(skip_serializing_if = "Option::is_none")]
         version: Option<Option<u64>>,
     },
@@ -109,7 +109,7 @@ pub(crate) struct CacheEntry {
     pub(crate) expires_in_ms: Option<u64>,
 }
 
-/// One record of a page.
+/// One record in the reply to a `read`.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct RecordRead {
     pub(crate) offset: u64,
@@ -121,15 +121,16 @@ pub(crate) struct RecordRead {
 pub(crate) struct Hello<'a> {
     pub(crate) features: &'a [&'static str],
     pub(crate) namespace: &'a str,
-    /// The scope's field and value.
+    /// The name of the scope's field, and the value that the browser joined with.
     pub(crate) scope: (&'a str, &'a str),
     pub(crate) cache_ttl_ms: BTreeMap<&'a str, u64>,
     pub(crate) missing: Vec<&'a str>,
-    /// With `principal`.
+    /// The user's principal, if the `principal` feature was negotiated.
     pub(crate) principal: Option<&'a str>,
-    /// With `binary`: the aliases, indexed by the stream number in a binary publish.
+    /// The stream aliases, if the `binary` feature was negotiated. A binary publish names its stream by an
+    /// index into this list.
     pub(crate) streams: Option<Vec<&'a str>>,
-    /// With `refresh`.
+    /// The time until the token expires, if the `refresh` feature was negotiated.
     pub(crate) expires_in_ms: Option<u64>,
 }
 
@@ -169,7 +170,7 @@ impl Hello<'_> {
     }
 }
 
-/// Serialising these messages cannot fail. If it did, the browser would get an empty object.
+/// Serialises a message as JSON. This cannot fail for these types; if it did, the browser would get an empty object.
 pub(super) fn to_text(message: &impl Serialize) -> String {
     serde_json::to_string(message).unwrap_or_else(|error| {
         tracing::error!(%error, "could not serialise a message");

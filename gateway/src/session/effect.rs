@@ -12,7 +12,7 @@ use crate::scope::is_plain;
 pub(crate) enum Effect {
     /// Send this error.
     Tell(Fault),
-    /// Send this error, and count a refusal by the limit.
+    /// Send this error, and count it in the metrics of the limit that caused it.
     Limited(Limited, Fault),
     Subscribe(Subscribe),
     Ask(Ask),
@@ -24,7 +24,7 @@ pub(crate) enum Effect {
     SignOut,
 }
 
-/// A subscription to start. It replaces an earlier one with the same `sub`.
+/// A subscription to start. It replaces an earlier one with the same subscription number (`sub`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subscribe {
     pub(crate) stream: usize,
@@ -32,10 +32,10 @@ pub(crate) struct Subscribe {
     /// The shard that the browser named. `None` means shard 0.
     pub(crate) shard: Option<u32>,
     pub(crate) from: Begin,
-    /// The log that `from` belongs to.
+    /// The log (incarnation and generation) that the offset in `from` belongs to.
     pub(crate) log: Option<LogId>,
-    /// Its number in binary events. Without a slot it is the stream's number, so that all browsers can share
-    /// one encoding.
+    /// The number that identifies this subscription in binary events. Unless the browser named the subscription
+    /// (its slot), this is the stream's number, so that all browsers can share one encoding.
     pub(crate) sub: u32,
 }
 
@@ -112,7 +112,7 @@ pub(super) fn tell(fault: Fault) -> Effect {
 pub(super) fn unsupported(what: &str) -> Fault {
     Fault::new(
         Code::Unsupported,
-        format!("{what} was not negotiated in `join`"),
+        format!("{what} needs a feature that was not negotiated in `join`"),
     )
 }
 

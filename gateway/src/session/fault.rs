@@ -45,16 +45,16 @@ pub(crate) struct Fault {
     pub(crate) shard: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cache: Option<String>,
-    /// With `trimmed`: the first offset that can be read.
+    /// For the code `trimmed`: the oldest offset that can still be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) oldest: Option<u64>,
-    /// With `past_end`: the offset the next record will get.
+    /// For the code `past_end`: the offset that the next record will get.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tail: Option<u64>,
-    /// With `log_reset`: the cause, and the offset to resume at.
+    /// For the code `log_reset`: the cause, and the offset to resume at.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reset: Option<Box<Reset>>,
-    /// With `rate_limited`.
+    /// For the code `rate_limited`: how long to wait before retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
 }
@@ -111,7 +111,8 @@ impl Fault {
         self
     }
 
-    /// Rounds up, so that a browser that waits this long does not retry too early.
+    /// Sets the retry delay. Rounds up to a millisecond, so that a browser that waits this long does not retry
+    /// too early.
     pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
         let ms = wait.as_micros().div_ceil(1_000);
         self.retry_after_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
@@ -123,7 +124,7 @@ impl Fault {
     }
 }
 
-/// Shortens a browser's text for quoting in a fault. A valid name is never cut.
+/// Shortens a browser's text for quoting in an error message. A valid name is never cut.
 pub(crate) fn quoted(text: &str) -> &str {
     cut(text, QUOTED_CHARS_MAX)
 }

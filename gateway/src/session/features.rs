@@ -4,25 +4,25 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Feature {
-    /// Refusals by a limit have a code of their own.
+    /// A request that exceeds a limit gets its own error code, `rate_limited`.
     RateLimited = 1,
     /// Events and publishes as binary frames. An extension specific to this gateway.
     Binary = 1 << 1,
-    /// Several subscriptions in one message; ours.
+    /// Several subscriptions in one message. An extension specific to this gateway.
     Resume = 1 << 2,
-    /// A message before the gateway stops; ours.
+    /// The browser is warned before the gateway stops. An extension specific to this gateway.
     Drain = 1 << 3,
-    /// A newer sign-in within the session; ours.
+    /// The page can send a newer token without reconnecting. An extension specific to this gateway.
     Refresh = 1 << 4,
-    /// Events as binary frames, in the published layout.
+    /// Events as binary frames, in the layout that the existing Felix project's gateway uses.
     BinaryEvents = 1 << 5,
-    /// Several subscriptions to one stream.
+    /// Several subscriptions to one stream, each under a name (its slot) that the browser chooses.
     Slots = 1 << 6,
-    /// Reading the state that commits keep.
+    /// Reading the entity state that commits have written.
     State = 1 << 7,
-    /// Pages of the log.
+    /// Reading a stream's records a page at a time.
     Read = 1 << 8,
-    /// Shards other than the first.
+    /// Reading shards other than shard 0.
     Shards = 1 << 9,
     /// A separate error code for an offset that does not exist yet.
     PastEnd = 1 << 10,
@@ -30,13 +30,13 @@ pub(crate) enum Feature {
     CacheVersions = 1 << 11,
     /// The user's principal in `hello`.
     Principal = 1 << 12,
-    /// Offsets by time.
+    /// Looking up the offset for a timestamp.
     Time = 1 << 13,
-    /// Publishes that a page may repeat.
+    /// A page can retry a publish without storing the record twice.
     IdempotentPublish = 1 << 14,
-    /// Positions name their log, so that truncation and recreation are detected; ours.
+    /// Positions name their log, so that truncation and recreation are detected. An extension specific to this gateway.
     Positions = 1 << 15,
-    /// Writes to different resources do not wait for each other; ours.
+    /// Writes to different resources do not wait for each other. An extension specific to this gateway.
     IndependentWrites = 1 << 16,
 }
 
@@ -66,8 +66,9 @@ pub(crate) const NAMES: [(&str, Feature); 17] = [
 pub(crate) struct Features(u32);
 
 impl Features {
-    /// Returns the known features among `asked`, and their names in that order without repeats. `binary`
-    /// excludes `binary_events`. `idempotent_publish` requires a page that has a name (`is_named`).
+    /// Returns the known features among `asked`, and their names in the same order without repeats. If `binary`
+    /// is requested, `binary_events` is left out. `idempotent_publish` is granted only if the page sent a
+    /// `session` name (`is_named`).
     pub(crate) fn agree(asked: &[String], is_named: bool) -> (Self, Vec<&'static str>) {
         let (mut features, mut names) = (Self::default(), Vec::new());
         let wants_binary = asked.iter().any(|name| name == "binary");

@@ -10,7 +10,7 @@ pub(super) struct PublishText {
     pub(super) payload: String,
     pub(super) ack: bool,
     pub(super) id: u64,
-    /// With `idempotent_publish`.
+    /// The publish's sequence number, for the `idempotent_publish` feature.
     #[serde(default)]
     pub(super) seq: Option<u64>,
 }

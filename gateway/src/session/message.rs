@@ -21,7 +21,7 @@ pub(crate) struct Join {
     pub(crate) token: Option<String>,
     pub(crate) scope: String,
     pub(crate) namespace: Option<String>,
-    /// The page's name for itself, for `idempotent_publish`.
+    /// An id that the page chooses and keeps across reconnects, for the `idempotent_publish` feature.
     pub(crate) session: Option<String>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Message {
     Subscribe {
         wanted: Wanted,
     },
-    /// With `resume`.
+    /// Starts several subscriptions. Needs the `resume` feature.
     SubscribeMany {
         wanted: Vec<Wanted>,
     },
@@ -96,11 +96,11 @@ pub(crate) enum Message {
     Throttle {
         bits_per_second: Option<f64>,
     },
-    /// With `refresh`.
+    /// Gives the session a newer token. Needs the `refresh` feature.
     Refresh {
         token: Hidden,
     },
-    /// With `refresh`.
+    /// Signs the user out. Needs the `refresh` feature.
     SignOut,
 }
 
@@ -109,7 +109,7 @@ pub(crate) enum Message {
 pub(crate) struct Wanted {
     pub(crate) stream: String,
     pub(crate) from: Begin,
-    /// With `positions`: the log that `from` belongs to.
+    /// The log that the offset in `from` belongs to, for the `positions` feature.
     #[serde(default)]
     pub(crate) log: Option<String>,
     #[serde(default)]
@@ -149,7 +149,7 @@ pub(crate) struct Publish {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Named {
     Alias(String),
-    /// The index in `hello.streams`.
+    /// By its index in the `streams` list of the `hello` message.
     Number(u32),
 }
 
@@ -190,10 +190,10 @@ const WANTS_ACK: u16 = 1;
 const HAS_SEQ: u16 = 2;
 
 impl Join {
-    /// Reads a first message; `field` is the key of the scope's value.
+    /// Parses the `join` message. `field` is the JSON key that holds the scope's value, such as a room id.
     ///
     /// # Errors
-    /// The fault to send before closing the socket.
+    /// The error to send to the browser before closing the socket.
     pub(crate) fn read(text: &str, field: &str) -> Result<Self, Fault> {
         let message: Map<String, Value> = serde_json::from_str(text).map_err(|error| {
             Fault::bad_request(format!("the first message is not a JSON object: {error}"))
@@ -244,7 +244,8 @@ impl Join {
     }
 }
 
-/// The name that a page gives itself. If the scope's field is also called `session`, pages have no name.
+/// Validates the id that a page sends as `session`. If the scope's field is also called `session`, that key
+/// holds the scope's value, and the page has no id.
 fn page_name(name: Option<String>, field: &str) -> Result<Option<String>, Fault> {
     match name.filter(|_| field != "session") {
         Some(name) if !crate::scope::is_plain(&name) => Err(Fault::bad_request(
@@ -254,7 +255,7 @@ fn page_name(name: Option<String>, field: &str) -> Result<Option<String>, Fault>
     }
 }
 
-/// The fields that all messages share, which are enough to answer an invalid one.
+/// The fields that all messages share. They are enough to address an error reply to an invalid message.
 #[derive(Deserialize)]
 struct Head<'a> {
     #[serde(rename = "type", borrow)]

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-/// Identifies a page by its user and its own name, which it keeps across reconnects.
+/// Identifies a page: a digest of its user and of the id that the page keeps across reconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Page([u8; 32]);
 
-/// The entity and idempotency key of one publish.
+/// The commit entity and idempotency key with which the broker detects a repeated publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Once {
     /// Identifies the page. All of a page's publishes have the same entity.

@@ -29,13 +29,13 @@ pub(crate) struct Session {
     buckets: Buckets,
     /// Created on the first write to an alias that has its own limit.
     alias_buckets: BTreeMap<(Kind, usize), Buckets>,
-    /// The subscription number of each stream and slot.
+    /// The subscription number for each pair of a stream and a slot (the browser's name for a subscription).
     slots: BTreeMap<(usize, String), u32>,
     /// The remaining budget for starting subscriptions, watches and renewals.
     begins: Buckets,
     asks: usize,
     reads: usize,
-    /// Whether a newer sign-in is being checked.
+    /// Whether a newer token from the page is being checked.
     refreshing: bool,
 }
 
@@ -99,7 +99,7 @@ impl Session {
         }
     }
 
-    /// Records that the check of a newer sign-in has finished.
+    /// Records that the check of the page's newer token has finished.
     pub(crate) fn refreshed(&mut self) {
         self.refreshing = false;
     }
@@ -138,7 +138,8 @@ impl Session {
             Message::Refresh { token } => {
                 self.needs(Feature::Refresh, "refresh", None)?;
                 if self.refreshing {
-                    let message = "a newer sign-in is already being checked";
+                    let message =
+                        "an earlier `refresh` is still being checked; wait for its answer";
                     return Err(tell(Fault::bad_request(message)));
                 }
                 self.begin(now, Fault::new(Code::Unavailable, ""))?;
@@ -383,7 +384,9 @@ impl Session {
     fn stream_numbered(&self, number: u32) -> Result<usize, Fault> {
         let place = usize::try_from(number).unwrap_or(usize::MAX);
         let Some(stream) = self.scope.streams.get(place) else {
-            return Err(Fault::bad_request(format!("there is no stream {number}")));
+            return Err(Fault::bad_request(format!(
+                "there is no stream {number} in `hello.streams`"
+            )));
         };
         self.stream(&stream.resource.alias, "publish", |rights| &rights.publish)
     }

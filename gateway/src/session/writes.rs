@@ -1,7 +1,7 @@
 //! Queues a browser's writes, so that they reach the broker in the order sent.
 //!
-//! Version 1 has one queue. With the feature `independent_writes`, each stream, cache and counter has its own, so a shard
-//! without a leader delays only the writes to that resource.
+//! By default a session has one queue. With the feature `independent_writes`, each stream, cache and counter
+//! has its own, so a shard without a leader delays only the writes to that resource.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -82,7 +82,8 @@ pub(crate) struct Writes {
     queues: BTreeMap<QueueId, Queue>,
 }
 
-/// Writes that keep their order. Publishes to one stream are pipelined, and any other write waits for earlier answers.
+/// A queue of writes that stay in order. Publishes to one stream are pipelined, and any other write waits for
+/// earlier answers.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: VecDeque<Write>,
@@ -141,7 +142,7 @@ impl Queue {
             Write::Publish {
                 stream, once: None, ..
             } => Some(*stream),
-            // A write that is retried could be reordered, so it runs alone.
+            // A publish that may be retried runs alone, because a retry could reorder it with other writes.
             Write::Publish { once: Some(_), .. }
             | Write::Add { .. }
             | Write::Put { .. }
@@ -201,9 +202,9 @@ mod tests {
         let (_, writes) = all.queues().next().unwrap();
         assert_eq!(writes.next(), Some(publish(0, 1)));
         assert_eq!(writes.next(), Some(publish(0, 2)));
-        assert_eq!(writes.next(), None, "another stream waits");
+        assert_eq!(writes.next(), None, "a publish to another stream must wait");
         writes.answered();
-        assert_eq!(writes.next(), None, "one is still under way");
+        assert_eq!(writes.next(), None, "an earlier write is still unanswered");
         writes.answered();
         assert_eq!(writes.next(), Some(publish(1, 3)));
         assert_eq!(writes.next(), None);

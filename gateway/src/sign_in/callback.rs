@@ -28,7 +28,7 @@ impl SignIn {
     async fn finish(&self, request: &Parts) -> Result<Response, Response> {
         let bad = |message: &str| answer(StatusCode::BAD_REQUEST, message);
         let state = secret_field(request, "state")?
-            .ok_or_else(|| bad("the answer does not say which login it belongs to\n"))?;
+            .ok_or_else(|| bad("the callback has no `state` to say which login it is for\n"))?;
         let browser = cookie::read(&request.headers, cookie::LOGIN);
         let taken = self
             .pending()
@@ -53,11 +53,11 @@ impl SignIn {
                 description.as_deref(),
             )));
         }
-        let code =
-            secret_field(request, "code")?.ok_or_else(|| bad("the answer holds no code\n"))?;
+        let code = secret_field(request, "code")?
+            .ok_or_else(|| bad("the provider's callback has no `code`\n"))?;
         let redeemed = self.provider.redeem(code.reveal(), &login.proof).await;
         let tokens = redeemed.map_err(failed)?;
-        let no_id_token = || failed(ProviderFailed::Invalid("it holds no ID token".into()));
+        let no_id_token = || failed(ProviderFailed::Invalid("it contains no ID token".into()));
         let user = tokens.user.ok_or_else(no_id_token)?;
         tracing::info!("a user signed in");
         // Always issue a new session id and end the old one, which prevents session fixation.

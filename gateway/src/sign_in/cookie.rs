@@ -10,11 +10,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::identity::Secret;
 
-/// Names a sign-in.
+/// The cookie that identifies a signed-in session.
 pub(super) const SESSION: &str = "__Host-felix_session";
-/// Binds logins under way to a browser.
+/// The cookie that ties logins in progress to the browser that started them.
 pub(super) const LOGIN: &str = "__Host-felix_login";
-/// Binds a sign-out under way to a browser.
+/// The cookie that ties a sign-out in progress to the browser that started it.
 pub(super) const LOGOUT: &str = "__Host-felix_logout";
 
 /// The length of 256 bits in base64url.
@@ -54,7 +54,7 @@ pub(super) fn set(name: &str, value: &Secret, max_age_s: u64) -> String {
     format!("{name}={value}; Path=/; Max-Age={max_age_s}; Secure; HttpOnly; SameSite=Lax")
 }
 
-/// The `Set-Cookie` that removes one.
+/// The `Set-Cookie` value that removes a cookie.
 pub(super) fn clear(name: &str) -> String {
     format!("{name}=; Path=/; Max-Age=0; Secure; HttpOnly; SameSite=Lax")
 }
@@ -109,7 +109,7 @@ mod tests {
             cookie(&good[1..]),
             cookie(&format!("{}%", &good[1..])),
             format!("felix_session={good}"),
-            // The gateway cannot have set both.
+            // A cookie that appears twice is ignored, because the gateway cannot have set both.
             format!("{}; {}", cookie(&good), cookie(&good)),
         ] {
             assert!(read(&headers(&[&bad]), SESSION).is_none(), "{bad}");

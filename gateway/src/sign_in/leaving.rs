@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::identity::Secret;
 
-/// How long a person may take at the provider.
+/// How long a user may take to sign out at the identity provider.
 pub(super) const LOGOUT_TIME: Duration = Duration::from_secs(300);
 /// The most sign-outs in progress. Only a signed-in user can start one. At the limit, the oldest is dropped.
 const LOGOUTS_MAX: usize = 10_000;
@@ -49,7 +49,8 @@ impl Leaving {
         self.0.insert(browser.digest(), leave);
     }
 
-    /// Returns the ID token for the provider, only once. The browser must return with `state`.
+    /// Returns the ID token to send to the provider, and remembers the `state` that the browser must return
+    /// with. Works only once per sign-out.
     pub(super) fn send(
         &mut self,
         browser: &Secret,
@@ -73,7 +74,8 @@ impl Leaving {
         Some(hint)
     }
 
-    /// Returns, only once, the path for a browser that comes back from the provider.
+    /// Finishes a sign-out when the browser returns from the provider, and returns the path to redirect to.
+    /// Works only once per sign-out.
     pub(super) fn finish(
         &mut self,
         browser: &Secret,

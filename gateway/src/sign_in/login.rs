@@ -45,15 +45,15 @@ impl SignIn {
         Ok(go(&asked.url, &[cookie]))
     }
 
-    /// Builds a redirect address for the provider. The request's `Host` header is trusted only if it names
-    /// loopback; any other host could be forged.
+    /// Builds the URL on this gateway that the provider redirects back to. The request's `Host` header is
+    /// trusted only if it names loopback; any other host could be forged.
     pub(super) fn own_url(&self, seen: &Seen, path: &str) -> Result<String, Response> {
         let unusable = |message: &str| Err(answer(StatusCode::SERVICE_UNAVAILABLE, message));
         if !self.origins.is_configured() && !seen.is_loopback() {
             return unusable("signing in here needs `public_url` in the gateway's configuration\n");
         }
         let Some(own) = self.origins.own(seen) else {
-            return unusable("the request names no host\n");
+            return unusable("the request has no valid Host header\n");
         };
         if own.starts_with("http://") && !seen.is_loopback() {
             return unusable(
@@ -64,7 +64,7 @@ impl SignIn {
     }
 }
 
-/// Parses `prompt`, which makes the provider ask for the user even if one is signed in.
+/// Parses the OpenID `prompt` parameter, which makes the provider show its sign-in page even to a signed-in user.
 fn prompt(text: Option<&str>) -> Result<Option<&'static str>, Response> {
     match text {
         None => Ok(None),

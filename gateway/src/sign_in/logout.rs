@@ -20,7 +20,8 @@ use super::login::no_randomness;
 use super::{SignIn, answer, cookie, go, guard, return_to, session_of, store};
 use crate::identity::Secret;
 
-/// A header that another site's page cannot send without a CORS preflight. Any value will do.
+/// The CSRF header that a sign-out must carry, with any value. Another site's page cannot send it without a
+/// CORS preflight.
 const HEADER: &str = "x-felix-sign-out";
 /// The path that redirects a browser to the provider.
 pub(super) const CONTINUE: &str = "/auth/logout/continue";
@@ -40,7 +41,7 @@ pub(super) async fn logout(State(sign_in): State<Arc<SignIn>>, request: Parts) -
         return answer(StatusCode::FORBIDDEN, &format!("{refused}\n"));
     }
     if !headers.contains_key(HEADER) {
-        let message = format!("send the header {HEADER}: 1\n");
+        let message = format!("the request lacks the CSRF header; send the header {HEADER}: 1\n");
         return answer(StatusCode::FORBIDDEN, &message);
     }
     let hint = session_of(headers).and_then(|id| sign_in.sessions.end(&id));
@@ -66,7 +67,7 @@ pub(super) async fn logout(State(sign_in): State<Arc<SignIn>>, request: Parts) -
     response
 }
 
-/// Sends a browser that has signed out here on to the provider.
+/// Redirects a browser that has signed out at the gateway to the provider's sign-out page.
 pub(super) async fn proceed(State(sign_in): State<Arc<SignIn>>, request: Parts) -> Response {
     sign_in.proceed(&request).unwrap_or_else(|refused| refused)
 }

@@ -57,7 +57,7 @@ pub(crate) struct Settings {
     pub(crate) trusted_proxies: usize,
 }
 
-/// Signs people in.
+/// Signs users in through the identity provider.
 #[derive(Debug)]
 pub(crate) struct SignIn {
     provider: Arc<Provider>,
@@ -97,7 +97,7 @@ impl SignIn {
         })
     }
 
-    /// The store of sign-ins, which admission uses to look up a cookie.
+    /// The store of sign-ins, in which a request's session cookie is looked up.
     pub(crate) fn sessions(&self) -> Arc<Sessions> {
         Arc::clone(&self.sessions)
     }
@@ -117,7 +117,7 @@ impl SignIn {
     }
 }
 
-/// A client that trusts the machine's authorities and `roots`, and follows no redirect or proxy.
+/// An HTTP client that trusts the system's root certificates and `roots`. It follows no redirects and uses no proxy.
 fn http_client(roots: Vec<CertificateDer<'static>>) -> Result<reqwest::Client, reqwest::Error> {
     let mut store = rustls::RootCertStore::empty();
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

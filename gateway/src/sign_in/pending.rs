@@ -8,9 +8,10 @@ use felix_login::Proof;
 
 use crate::identity::Secret;
 
-/// How long a person may take at the provider.
+/// How long a user may take to sign in at the identity provider.
 pub(super) const LOGIN_TIME: Duration = Duration::from_secs(600);
-/// The most logins in progress, in total and per address. At a limit, the oldest login within it is dropped.
+/// The most logins in progress, in total and per address. When a limit is reached, the oldest login that counts
+/// against it is dropped.
 const LOGINS_MAX: usize = 10_000;
 const LOGINS_PER_ADDRESS_MAX: usize = 200;
 
@@ -30,13 +31,13 @@ pub(super) struct Login {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NotTaken {
     /// The login is unknown: it has finished, was dropped, or never started here.
-    #[error("this answer matches no login in progress")]
+    #[error("the callback matches no login in progress; sign in again")]
     Unknown,
-    /// Another browser began it.
-    #[error("this login was begun in another browser")]
+    /// Another browser started the login.
+    #[error("this login was started in another browser")]
     AnotherBrowser,
-    /// The person took too long.
-    #[error("the login took too long; begin again")]
+    /// The user took too long.
+    #[error("the login took too long; sign in again")]
     TooLate,
 }
 

@@ -19,7 +19,7 @@ struct Answer<'a> {
     subject: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
-    /// Milliseconds until the person has to sign in again at the latest.
+    /// Milliseconds until the sign-in ends at the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_in_ms: Option<u64>,
 }

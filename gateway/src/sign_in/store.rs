@@ -43,7 +43,7 @@ pub(crate) struct Session {
     ends_at: TimeMs,
     provider: Arc<Provider>,
     state: Mutex<State>,
-    /// One caller holds this lock while it renews the token for all.
+    /// Held while the token is renewed, so that concurrent callers share one renewal.
     turn: tokio::sync::Mutex<()>,
     over: watch::Sender<bool>,
 }
@@ -95,7 +95,8 @@ impl Session {
                 let good = now() < state.until;
                 good.then(|| state.id_token.clone()).ok_or_else(over)
             }
-            // Other refusals are about the gateway's client, not about the user.
+            // Only this error means that the user was refused. Other errors are about the gateway's client
+            // registration.
             Err(ProviderFailed::Refused(word)) if felix_auth::oidc::needs_sign_in(&word) => {
                 tracing::info!("a sign-in ended: the provider refused to renew it");
                 self.end();

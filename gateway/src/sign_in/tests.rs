@@ -81,7 +81,7 @@ async fn a_missing_mismatched_or_reused_state_is_refused() {
         )
         .await;
     }
-    // None of these ended the login. The right callback finishes it, and works only once.
+    // None of the bad callbacks ended the login. The right callback finishes it, and works only once.
     let back = format!("/auth/callback?code={code}&state={}", asked["state"]);
     assert_eq!(
         browser.get(&bench, &back).await.status(),
@@ -175,7 +175,7 @@ async fn every_login_has_its_own_state_nonce_and_s256_challenge() {
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), all);
-    // The provider checks the verifier against a different challenge.
+    // The PKCE check fails, because the provider is given a challenge that does not match the gateway's verifier.
     let mut asked = bench.begin(&mut browser, "").await;
     asked.insert("code_challenge".into(), "of-another".into());
     let answer = browser.get(&bench, &bench.back(&asked)).await;

@@ -11,7 +11,7 @@ pub(super) struct Beat {
     timeout: Duration,
     /// The time of the last sign of life.
     heard: Duration,
-    /// The time of the last ping; `count` is its number.
+    /// The time of the last ping. The next field, `count`, is that ping's number.
     pinged: Duration,
     count: u64,
 }
@@ -76,14 +76,15 @@ impl Beat {
 pub(super) struct SendProgress {
     /// `None` means no timeout.
     patience: Option<Duration>,
-    /// The bytes written at the last check; `moved` is when that number last grew.
+    /// The number of bytes written at the last check. The next field, `moved`, is when that number last grew.
     written: u64,
     moved: Duration,
     has_moved: bool,
 }
 
 impl SendProgress {
-    /// Starts once the kernel's buffer is full. From then on, any progress means that the browser is reading.
+    /// Starts tracking a send that has filled the kernel's buffer. From then on, any progress means that the
+    /// browser is reading.
     pub(super) const fn new(patience: Option<Duration>, written: u64, now: Duration) -> Self {
         Self {
             patience,

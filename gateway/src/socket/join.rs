@@ -29,7 +29,7 @@ use crate::sign_in::SessionId;
 pub(super) struct Caller {
     pub(super) ip: IpAddr,
     pub(super) page: origin::Page,
-    /// The sign-in that its cookie names.
+    /// The gateway sign-in that the request's cookie identifies.
     pub(super) session: Option<SessionId>,
 }
 
@@ -39,13 +39,13 @@ pub(super) struct Joined {
     pub(super) granted: Arc<Granted>,
     pub(super) client: Client,
     pub(super) namespace: String,
-    /// The scope's value.
+    /// The value of the scope's field in `join`, such as a room id.
     pub(super) value: String,
-    /// Its slots in the limits per address, per user and per shared connection.
+    /// Counts this session against the limits per address, per user and per shared connection.
     pub(super) places: Permits,
 }
 
-/// The slots that a browser holds while it is connected.
+/// The guards that count a connected browser against the session limits.
 pub(super) type Permits = (
     Option<Slot<IpAddr>>,
     Option<Slot<Arc<str>>>,
@@ -69,7 +69,7 @@ pub(super) async fn join(
         first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, first(socket)) => first,
     };
     let Ok(first) = first else {
-        return Err(Goodbye::Policy("no message came in time"));
+        return Err(Goodbye::Policy("no `join` message arrived in time"));
     };
     let admitted = match first? {
         Some(text) => tokio::select! {
@@ -168,7 +168,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     Ok((joined, hello))
 }
 
-/// Takes a slot within a limit. Returns `Some(None)` if there is no limit.
+/// Counts a session against a limit, and returns its guard. Returns `Some(None)` if there is no limit.
 pub(super) fn place<K: Eq + std::hash::Hash>(
     most: usize,
     take: impl FnOnce(usize) -> Option<Slot<K>>,
@@ -181,7 +181,7 @@ pub(super) fn place<K: Eq + std::hash::Hash>(
 
 fn too_many_sessions(app: &App, why: Limited, features: Features) -> Fault {
     app.metrics.limited(why);
-    let message = "there are too many sessions already";
+    let message = "too many sessions are open; close one or try again later";
     match features.has(Feature::RateLimited) {
         true => Fault::new(Code::RateLimited, message).retry_after(SESSIONS_WAIT),
         false => Fault::new(Code::Unavailable, message),

@@ -83,7 +83,7 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
         .beacons
         .take(caller.ip, BEACONS_MAX, BEACONS_PER_ADDRESS);
     let _place = place.ok_or_else(|| {
-        let fault = Fault::new(Code::RateLimited, "too many beacons at a time");
+        let fault = Fault::new(Code::RateLimited, "too many leave requests are in progress");
         fault.retry_after(BEACON_WAIT)
     })?;
     let presented = presented(caller, word("token").map(str::to_owned))?;

@@ -49,7 +49,7 @@ pub(super) struct Live {
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
     asks: ScopePermissions,
-    /// The permissions from which the session's rights were last computed.
+    /// The token permissions from which the session's per-resource `Rights` were last computed.
     rights_checked: Arc<Permissions>,
     calls: Calls,
     namespace: String,
@@ -176,7 +176,7 @@ impl Live {
         answer
     }
 
-    /// Adds a subscription's stream, slot and shard to a fault.
+    /// Adds the subscription's stream, slot and shard to an error, so that the browser can tell which one failed.
     pub(super) fn about(&self, fault: Fault, subscribe: &Subscribe) -> Fault {
         fault
             .stream(self.stream_alias(subscribe.stream))
@@ -354,7 +354,7 @@ impl Live {
         cache.map_or_else(String::new, |one| one.resource.alias.clone())
     }
 
-    /// Drops everything except the writes, and waits for those.
+    /// Drops all work except the pending writes, and waits up to `most` for their answers.
     pub(super) async fn finish(mut self, most: Duration) {
         self.readings.clear();
         self.watches.clear();

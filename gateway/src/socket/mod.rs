@@ -111,7 +111,8 @@ fn admit(
     Ok((caller, waiting.ok_or(UpgradeRefused::TooMany)?))
 }
 
-/// Tells a page why its upgrade is refused, which browsers hide. Any origin may read the answer: it does not depend on the user.
+/// Tells a page why its WebSocket upgrade is refused, because browsers hide that response from scripts. Any
+/// origin may read the answer, since it does not depend on the user.
 async fn check(
     State(app): State<App>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -140,7 +141,8 @@ async fn upgrade(
         }
     };
     let most = app.scope.message_bytes_max();
-    // Counted before the 101 is sent: the connection's task may end before the callback starts, and a drain would see neither.
+    // Register the session before the 101 response is sent. The connection's task may end before the upgrade
+    // callback starts, and a drain in that gap would otherwise see nothing to wait for.
     let session = app.sessions.token();
     upgrade
         .max_message_size(most)

@@ -71,7 +71,7 @@ struct SessionLoop {
     outbox_of: usize,
     /// The stream and arrival time of the oldest event in `outbox`.
     oldest: Option<(usize, Instant)>,
-    /// When a throttled link is free again.
+    /// When the next event may be sent, if the browser asked for a throttle.
     free_at: Duration,
     rights_checked: Duration,
 }
@@ -195,7 +195,7 @@ impl SessionLoop {
                     .map(|event| (subscribe.stream, event.arrived));
                 self.outbox
                     .extend(events.iter().map(|event| event.message(encoding)));
-                // With a throttle, the main loop sends the events when the link is free.
+                // If the browser asked for a throttle, the main loop sends the events later, at the allowed rate.
                 return match self.live.throttle {
                     Some(_) => Ok(()),
                     None => self.send_events(socket).await,
@@ -241,8 +241,8 @@ impl SessionLoop {
         self.send(socket, Frame::Text(text.into())).await
     }
 
-    /// Sends queued events. Stops after one event if the link is throttled, and after any send that had to
-    /// wait. Other work then runs, so a slow browser's messages are still read.
+    /// Sends queued events. Returns after one event if the browser asked for a throttle, and after any send
+    /// that had to wait. The main loop can then still read a slow browser's messages.
     async fn send_events(&mut self, socket: &mut WebSocket) -> Flow {
         let app = self.live.app.clone();
         let (mut count, mut bytes) = (0u64, 0u64);
@@ -280,7 +280,7 @@ impl SessionLoop {
         &mut self,
         sending: impl Future<Output = Result<(), axum::Error>> + Send,
     ) -> Result<Sent, Goodbye> {
-        // Tokio's cooperative yield must not be mistaken for a slow browser.
+        // Turn off Tokio's cooperative yielding, so that `Pending` always means that the browser is slow.
         let mut sending = pin!(unconstrained(sending));
         let polled = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await;
         if let Poll::Ready(sent) = polled {
@@ -329,7 +329,7 @@ impl SessionLoop {
         let read = self.connection.read();
         let is_talking = std::mem::replace(&mut self.read, read) != read;
         if is_talking || self.live.session.is_full() {
-            // A large message may be arriving, or the gateway itself has stopped reading.
+            // Count the browser as alive: a large message may be arriving, or the gateway itself has stopped reading.
             self.beat.heard(now);
         }
         if now.saturating_sub(self.rights_checked) >= RIGHTS_INTERVAL {

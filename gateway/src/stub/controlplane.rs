@@ -27,7 +27,7 @@ pub(crate) struct Behaviour {
     pub(crate) holds: Vec<&'static str>,
     /// Seconds a token is good for.
     pub(crate) life_s: u64,
-    /// Whether calls other than a revocation wait for `go`.
+    /// Whether every call except a revocation blocks until the test signals `go`.
     pub(crate) slow: bool,
 }
 
@@ -60,7 +60,7 @@ struct Book {
     behaviour: Option<Behaviour>,
     asked: Vec<RecordedCall>,
     minted: u64,
-    /// The next refresh token of each session, by its number.
+    /// The valid refresh token of each session, indexed by session number.
     live: Vec<String>,
 }
 

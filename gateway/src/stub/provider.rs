@@ -26,15 +26,15 @@ pub(crate) struct Behaviour {
     pub(crate) claims: Value,
     /// If set, every request gets this status.
     pub(crate) away: Option<StatusCode>,
-    /// It hands out refresh tokens.
+    /// Whether the stub issues refresh tokens.
     pub(crate) refreshes: bool,
-    /// It refuses refresh tokens with this error.
+    /// If set, the stub refuses refresh tokens with this error.
     pub(crate) refuses_refresh: Option<&'static str>,
-    /// Like Google, it lists its scopes and `offline_access` is not among them.
+    /// Whether the stub's list of supported scopes omits `offline_access`, as Google's does.
     pub(crate) lacks_offline_scope: bool,
-    /// It declares that its callbacks include `iss` (RFC 9207).
+    /// Whether the stub declares that its callbacks include `iss` (RFC 9207).
     pub(crate) names_itself: bool,
-    /// It has an end-session endpoint.
+    /// Whether the stub has an end-session endpoint.
     pub(crate) signs_out: bool,
     /// Overrides the address of the end-session endpoint.
     pub(crate) ends_at: Option<String>,

@@ -1,4 +1,5 @@
-//! Reads a cache into a feed, and keeps its entries, so that a browser that joins later costs the broker nothing.
+//! Reads a cache into a feed (one watch that browsers share). The feed keeps the entries, so a browser that
+//! joins later causes no extra reads at the broker.
 //!
 //! When the feed switches to another browser's token, it loads the entries again and reports the differences as changes.
 //! Of several changes to one key during the switch, only the last is reported.
@@ -166,7 +167,7 @@ impl Values {
     fn changes_to(&self, fresh: &Self) -> Vec<Entry> {
         let gone = |old: &&Entry| !fresh.held.contains_key(&old.key);
         let deleted = self.held.values().filter(gone).map(Entry::deleted);
-        // Versions alone do not show a change: a truncated or recreated log gives them to other values.
+        // Compare more than the version, because a truncated or recreated log reuses versions for other values.
         let differs = |new: &&Entry| self.held.get(&new.key) != Some(*new);
         let written = fresh.held.values().filter(differs);
         deleted.chain(written.cloned()).collect()

@@ -29,11 +29,11 @@ pub(crate) type Beginning = Pin<Box<dyn Future<Output = Answering> + Send>>;
 pub(crate) struct Calls {
     app: App,
     pub(super) scope: Arc<Scope>,
-    /// The scope's value.
+    /// The value of the scope's field in `join`, such as a room id.
     value: String,
     principal: Arc<str>,
     pub(super) client: Client,
-    /// Whether `past_end` and `cache_versions` were agreed on.
+    /// Whether the `past_end` feature was negotiated. The next field says the same for `cache_versions`.
     pub(super) past_end: bool,
     pub(super) versions: bool,
     publishers: BTreeMap<usize, Publisher>,
@@ -84,8 +84,8 @@ impl Calls {
         stream.map_or_else(String::new, |one| one.resource.name_in(&self.value))
     }
 
-    /// Starts a write. A plain publish counts as started once it is sent, and any other write once it has
-    /// finished.
+    /// Starts a write. The returned future resolves when the next write may start: once a plain publish is
+    /// sent, or once any other write has finished.
     pub(crate) fn begin(&mut self, write: Write) -> Beginning {
         match write {
             Write::Publish {
@@ -159,8 +159,8 @@ impl Calls {
         })
     }
 
-    /// Publishes a record that may be retried, as a commit with an idempotency key and no state changes. It
-    /// goes to the same shard as other publishes from browsers.
+    /// Publishes a record that the page may retry. It is sent as a commit with an idempotency key and no state
+    /// changes, to the same shard as other publishes from browsers.
     #[expect(
         clippy::async_yields_async,
         reason = "a write starts in order and is answered later"
@@ -211,7 +211,8 @@ impl Calls {
         Ok((publisher, payload, alias))
     }
 
-    /// Returns the payload, stamped if the stream requires it, and the stream's alias.
+    /// Returns the payload and the stream's alias. If the stream has `stamp_sender`, the payload is prefixed
+    /// with the user's name.
     fn stamped_payload(&self, place: usize, payload: &Bytes) -> (Bytes, String) {
         let stream = self.scope.streams.get(place);
         let stamped = stream.is_some_and(|stream| stream.stamp_sender);
@@ -385,7 +386,7 @@ fn stamp(principal: &str, payload: &[u8]) -> Bytes {
     stamped.freeze()
 }
 
-/// Converts a failed subscription or page read into a fault.
+/// Converts a failed subscription or read into an error message for the browser.
 pub(crate) fn read_fault(failed: &ReadFailed, code: Code, past_end: bool) -> Fault {
     if let ReadFailed::TooOld { oldest, .. } = failed {
         let mut fault = fault(Code::Trimmed, failed);

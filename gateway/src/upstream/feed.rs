@@ -19,7 +19,7 @@ use crate::limits::EVENTS_PER_FLUSH;
 
 /// Names the stream or cache that a feed reads.
 pub(crate) trait Source: Clone + Debug + Eq + Hash + Send + Sync + 'static {
-    /// Reaches the broker with one browser's token.
+    /// A client that reaches the broker with one browser's token.
     type Handle: Clone + Debug + Send;
     /// One record or change.
     type Item: Weighed + Debug + Send + Sync;
@@ -42,7 +42,7 @@ pub(super) struct Feed<S: Source> {
 pub(super) struct State<S: Source> {
     pub(super) ring: Ring<S::Item>,
     pub(super) snapshot: S::Snapshot,
-    /// The handles that the feed may borrow, by reader id.
+    /// Each reading browser's client, by reader id. The feed reads through one of them.
     handles: BTreeMap<u64, S::Handle>,
     last_id: u64,
 }
@@ -55,11 +55,11 @@ pub(crate) struct Reader<S: Source> {
     id: u64,
     position: u64,
     waker: Arc<AtomicWaker>,
-    /// The offset of its first item, or `None` if the source has no offsets.
+    /// The offset of the first item that this reader gets from the feed, or `None` if the source has no offsets.
     pub(super) from: Option<u64>,
 }
 
-/// Why a feed stopped reading with one browser's handle.
+/// Why a feed stopped reading through one browser's client.
 pub(super) enum Stopped {
     /// The feed must read its source again from the start.
     Restart,
@@ -79,7 +79,8 @@ impl<S: Source> Feeds<S> {
         self.0.lock().len()
     }
 
-    /// Joins the feed of `source`. If there is none, one starts at `offset`, and `start` returns its read function.
+    /// Adds a browser to the feed of `source`. If there is no feed yet, starts one at `offset`, with the read
+    /// function that `start` returns.
     pub(super) fn join<R, F>(
         self: &Arc<Self>,
         source: &S,
@@ -120,7 +121,7 @@ impl<S: Source> Feeds<S> {
         }
     }
 
-    /// Calls `read` with one reader's handle after another, until the source ends or no handle is left.
+    /// Runs the feed: calls `read` with one browser's client after another, until the source ends or no client is left.
     async fn run<F: Future<Output = Stopped>>(
         self: Arc<Self>,
         feed: Arc<Feed<S>>,
@@ -138,7 +139,8 @@ impl<S: Source> Feeds<S> {
                 Stopped::Restart => {}
                 Stopped::Failed(failed) => {
                     tracing::debug!(source = ?feed.source, %failed, "a feed switches to another user's token");
-                    // The browser keeps reading. Its own session ends that if it has lost its permission.
+                    // Stop borrowing this browser's token, but keep it as a reader. If it has lost its
+                    // permission, its own session ends the subscription.
                     feed.state.lock().handles.remove(&id);
                     why = failed.to_string();
                 }
@@ -150,7 +152,7 @@ impl<S: Source> Feeds<S> {
             };
             (id, handle) = (*next_id, next_handle.clone());
         };
-        // Removed first, so that no browser joins a feed that has ended.
+        // Remove the feed before ending it, so that no browser joins a feed that has ended.
         remove(&mut self.0.lock(), &feed);
         feed.state.lock().ring.end(end);
     }
@@ -192,7 +194,7 @@ impl<S: Source> Reader<S> {
         })
     }
 
-    /// Waits until `look` finds something. It gets the feed's state and this reader's position.
+    /// Polls until `look` returns a value. `look` receives the feed's state and this reader's position.
     pub(super) fn poll_with<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -210,7 +212,7 @@ impl<S: Source> Reader<S> {
 
 impl<S: Source> Drop for Reader<S> {
     fn drop(&mut self) {
-        // Holds both locks, so that no browser joins a feed that its last reader is leaving.
+        // Hold both locks, so that no browser joins a feed that its last reader is leaving.
         let mut feeds = self.feeds.0.lock();
         let mut state = self.feed.state.lock();
         state.ring.leave(self.id);

@@ -14,20 +14,20 @@ use crate::session::Shape;
 /// Kind byte of a binary event, in both layouts.
 const KIND_EVENT: u8 = 1;
 
-/// Header bytes of `binary`.
+/// The header size of an event with the `binary` feature, in bytes.
 const BINARY_HEAD: u8 = 32;
 
-/// Header bytes of `binary_events`.
+/// The header size of an event with the `binary_events` feature, in bytes.
 const BINARY_EVENTS_HEAD: u8 = 40;
 
 /// An event.
 #[derive(Debug)]
 pub(crate) struct Item {
-    /// `None` on streams without a log.
+    /// The event's offset, or `None` on an in-memory stream.
     pub(crate) offset: Option<u64>,
-    /// Offsets before it that hold no event.
+    /// The number of offsets directly before this event that hold no event.
     pub(crate) skipped_before: u64,
-    /// When it was appended, Unix microseconds; 0: unknown.
+    /// When the event was appended, in Unix microseconds, or 0 if unknown.
     pub(crate) time_us: u64,
     pub(crate) payload: Bytes,
     /// The time at which the gateway received it.
@@ -46,7 +46,7 @@ pub(crate) struct Encoding<'a> {
 }
 
 impl Weighed for Item {
-    /// Counts the payload once for each form in which it may be held.
+    /// Estimates the event's memory. The payload counts once for each encoding that may be cached.
     fn bytes(&self) -> usize {
         3 * self.payload.len()
     }
@@ -65,8 +65,8 @@ impl Item {
         }
     }
 
-    /// Encodes the event for one browser. Without a slot, the encoding is cached and shared, because an alias
-    /// and its number are the same for every browser.
+    /// Encodes the event for one browser. Unless the browser named the subscription (its slot), the encoding is
+    /// cached and shared, because a stream's alias and number are the same for every browser.
     pub(crate) fn message(&self, encoding: Encoding<'_>) -> Message {
         match (encoding.shape, encoding.slot) {
             (Shape::Text, None) => {

@@ -14,7 +14,7 @@ pub(crate) struct Reach {
     brokers: Vec<String>,
     server_name: String,
     roots: Option<Vec<u8>>,
-    /// Used instead of `roots` if clients can read and reload the file themselves.
+    /// The file of trusted roots. If set, clients use it instead of `roots` and reload it themselves.
     roots_file: Option<PathBuf>,
     tenant: String,
     /// The shared connections, or `None` if every session has its own.

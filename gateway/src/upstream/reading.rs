@@ -29,7 +29,7 @@ pub(crate) struct Reading {
     client: Client,
     feeds: Arc<Feeds<StreamKey>>,
     stage: Stage,
-    /// The first offset the browser has not been sent; `None` on streams without a log.
+    /// The next offset to send to the browser, or `None` on an in-memory stream.
     next: Option<u64>,
     /// Whether the browser has been sent `subscribed`.
     told: bool,
@@ -43,7 +43,8 @@ enum Stage {
         source: Box<Subscription>,
         /// The offset that this subscription must reach before it may join the shared feed.
         caught_up_at: Option<u64>,
-        /// Its position in the feed, once it has joined. It reads on its own up to that position.
+        /// The browser's position in the shared feed, once it has joined. The browser's own subscription keeps
+        /// reading until it reaches that position.
         place: Option<Reader<StreamKey>>,
     },
     Shared(Reader<StreamKey>),
@@ -148,8 +149,8 @@ impl Reading {
             place: None,
         };
         if live.is_none() {
-            // An in-memory stream cannot be read again. So join the feed before sending `subscribed`, or
-            // records published in between would be missed.
+            // An in-memory stream cannot be replayed, so join the shared feed before sending `subscribed`.
+            // Otherwise records published in between would be missed.
             self.switch_to_feed();
         }
         if std::mem::replace(&mut self.told, true) {

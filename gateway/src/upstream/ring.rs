@@ -23,7 +23,7 @@ pub(super) struct Ring<T> {
     items: VecDeque<Arc<T>>,
     bytes: usize,
     wakers: BTreeMap<u64, Arc<AtomicWaker>>,
-    /// The offset after the last event; `None` on streams without a log.
+    /// The offset after the last event, or `None` on an in-memory stream.
     next_offset: Option<u64>,
     end: Option<End>,
 }
@@ -33,7 +33,8 @@ pub(super) struct Ring<T> {
 pub(crate) enum End {
     /// Records were deleted before they could be read. `oldest` is the oldest remaining offset.
     Trimmed { oldest: u64 },
-    /// The log has a new generation or incarnation. Each reader has the broker check its own position.
+    /// The log has a new generation or incarnation. Each browser must subscribe again, so that the broker
+    /// checks its position.
     LogChanged,
     /// The subscription is over.
     Over { why: String },
@@ -121,7 +122,8 @@ impl<T: Weighed> Ring<T> {
     }
 }
 
-/// Like [`Ring::take`], but wakes the task when there is more. `look` takes the lock that guards the ring.
+/// Like [`Ring::take`], but registers the task to be woken when more events arrive. `look` locks the ring and
+/// reads from it.
 pub(super) fn poll_take<T>(
     waker: &AtomicWaker,
     cx: &mut Context<'_>,

@@ -16,11 +16,12 @@ use super::ring::End;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey {
     pub(crate) namespace: String,
-    /// The stream's position in the scope file, which gives the alias in each event.
+    /// The stream's index in the scope file, which determines the alias in each event.
     pub(crate) stream: usize,
     pub(crate) name: String,
     pub(crate) shard: u32,
-    /// Offsets compare only within one log, so readers of different logs never share a feed.
+    /// The log that the feed reads. Offsets are comparable only within one log, so readers of different logs
+    /// never share a feed.
     pub(crate) log: Option<LogId>,
 }
 
@@ -48,8 +49,8 @@ pub(super) fn log_of(source: &Subscription) -> Option<LogId> {
     source.log_position().map(|position| position.log)
 }
 
-/// Joins a shard's feed. If there is none, the browser's `own` subscription becomes the feed. Otherwise it is returned, so
-/// that the browser can read up to the feed's position.
+/// Joins a shard's shared feed. If there is no feed yet, the browser's `own` subscription becomes the feed.
+/// Otherwise `own` is returned, so that the browser can catch up to the feed's position.
 pub(super) fn join(
     feeds: &Arc<Feeds<StreamKey>>,
     key: &StreamKey,
@@ -65,7 +66,7 @@ pub(super) fn join(
     (reader, own)
 }
 
-/// Moves records into the feed, from `open` or else from a new subscription.
+/// Moves records into the feed. Uses the subscription `open` if there is one, and otherwise subscribes.
 async fn read(feed: Arc<Feed<StreamKey>>, client: Client, open: Option<Subscription>) -> Stopped {
     let next = feed.state.lock().ring.next_offset();
     let subscribed = match open {

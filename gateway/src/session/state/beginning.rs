@@ -24,7 +24,8 @@ impl Session {
         wanted.into_iter().map(begin).collect()
     }
 
-    /// Charges one start to the session's budget. On refusal, returns `fault` with its message filled in.
+    /// Counts a new subscription, watch or renewal against the session's rate limit. If the limit is exceeded,
+    /// returns `fault` with its message filled in.
     pub(super) fn begin(&mut self, now: Duration, fault: Fault) -> Result<(), Effect> {
         self.begins.take_one(now).map_err(|wait| {
             let why = Limited::SessionRate;
@@ -72,7 +73,8 @@ impl Session {
         }))
     }
 
-    /// Returns a slot's subscription number. These numbers follow those of the streams.
+    /// Returns the number of the subscription that the browser named `slot`. These numbers start after the
+    /// numbers that streams use.
     fn slot(&mut self, stream: usize, slot: &str) -> Result<u32, Fault> {
         let key = (stream, slot.to_owned());
         if let Some(sub) = self.slots.get(&key) {

@@ -26,7 +26,8 @@ async fn another_site_cannot_sign_anybody_out() {
         vec![header],
         vec![(ORIGIN.as_str(), "https://evil.example"), header],
         vec![(ORIGIN.as_str(), "null"), header],
-        // Another site could frame one of our forms, but only a script can send the header.
+        // The right origin is not enough: another site could frame a form of this site. Only a script can send
+        // the CSRF header.
         vec![(ORIGIN.as_str(), own.as_str())],
     ] {
         assert_eq!(
