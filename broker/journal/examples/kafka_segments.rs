@@ -40,7 +40,7 @@ impl Writer {
         let base = self.log.end().0;
         let mut builder = BatchBuilder::new(options);
         for (at, draft) in drafts.iter().enumerate() {
-            // Times go back now and then, as those of Kafka's producers may.
+            // Timestamps sometimes decrease, as those of Kafka's producers may.
             let time = 1_700_000_000_000 + (base as i64 * 7919) % 60_000 + at as i64;
             let headers: Vec<(&[u8], Option<&[u8]>)> = draft
                 .headers
@@ -83,7 +83,7 @@ fn plain(count: usize, size: usize) -> Vec<Draft> {
 fn keyed(count: usize) -> Vec<Draft> {
     let draft = |at: usize| Draft {
         key: Some(format!("key-{}", at % 3)),
-        // Every third is a tombstone.
+        // Every third record is a tombstone.
         value: (at % 3 != 2).then(|| format!("keyed-{at}")),
         headers: vec![],
     };

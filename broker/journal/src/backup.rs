@@ -36,10 +36,10 @@ pub struct Copied {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyRefused {
     /// The target directory is not empty.
-    #[error("{} is not empty", .0.display())]
+    #[error("the target directory {} is not empty", .0.display())]
     NotEmpty(PathBuf),
     /// There is no log to copy.
-    #[error("{} holds no log", .0.display())]
+    #[error("there is no log to copy in {}", .0.display())]
     NoLog(PathBuf),
     /// The source log is damaged.
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub enum CopyRefused {
     /// Retention or compaction removed segments before they were copied, on every attempt.
     #[error("retention or compaction removed records before they were copied; try again")]
     TooFast,
-    /// The log could not be made durable first.
+    /// The log could not be synced before the copy.
     #[error(transparent)]
     NotDurable(#[from] SyncFailed),
     /// The disk failed.
@@ -55,7 +55,8 @@ pub enum CopyRefused {
     Io(#[from] DiskError),
 }
 
-/// The most attempts at a copy. It starts over when retention or compaction removes a segment that it needs.
+/// The maximum number of attempts at a copy. It starts over when retention or compaction removes a segment that it
+/// needs.
 const ATTEMPTS: usize = 3;
 
 /// How many of the oldest segments a copy opens up front. An open file stays readable if retention or compaction
@@ -79,8 +80,9 @@ pub fn copy(
     copy_current(reader, disk, dir, || Ok(until))
 }
 
-/// Like [`copy`], but calls `flush` before each attempt and copies up to the end that it returns. A fixed end is unsafe
-/// with compaction: the copy could miss both a dropped record and the later one that replaced it. Blocking.
+/// Like [`copy`], but calls `flush` before each attempt and copies up to the offset that `flush` returns. A fixed end
+/// offset is unsafe: compaction could drop a record whose replacement lies beyond it, and the copy would have neither.
+/// Blocking.
 pub fn copy_current(
     reader: &LogReader,
     disk: &dyn Disk,
@@ -143,8 +145,8 @@ fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused>
             return Err(DiskError::new("open", &dir, &busy).into());
         }
     };
-    // Recovery treats a damaged last batch as a torn write and leaves it out. If the mark covers that batch, it was
-    // durable, so the copy is damaged.
+    // Recovery treats a damaged last batch as a torn write and leaves it out. But if the durable mark shows that the
+    // batch had been synced, the copy is damaged.
     let end = reader.durable_end();
     match read_mark(disk.as_ref(), dir)? {
         Some(mark) if mark.next > end.0 => Err(CopyRefused::Damaged(Damage {
@@ -237,7 +239,7 @@ fn copy_segments(
         durable::replace(disk, &dir.join(APPEND_TIMES), &times)?;
     }
     if let Some(mut place) = place {
-        // The mark may hold a newer generation than any remaining batch.
+        // The durable mark file may record a newer generation than any remaining batch has.
         let marked = read_mark(source, &shared.dir)?.map_or(0, |mark| mark.last_generation);
         place.generation = place.generation.max(marked);
         durable::replace(disk, &mark_file(dir), &place.mark(disk))?;
@@ -277,7 +279,8 @@ fn boundary(
             Ok(Some(found)) if found.next() > until => return Ok(end),
             Ok(Some(found)) => end.grow(&found, &scan),
             Ok(None) => {
-                // Check the offsets now. The copy has no seal, so a wrong offset in it could not be detected later.
+                // Check the offsets against the segment's seal (its summary file) now. The copy has no seal, so a wrong
+                // offset in it could not be detected later.
                 let checked = segment.check_headers(shared, &scan);
                 checked.map_err(|damage| Failed::Because(damage.into()))?;
                 end.next = scan.expected.min(until);

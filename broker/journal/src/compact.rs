@@ -11,8 +11,8 @@ use crate::limits;
 use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
 use crate::reader::{LogReader, ReadRefused};
 
-/// Whether the dirty part is more than half of the log and large enough to be worth a pass. With this threshold, each
-/// byte is rewritten about twice.
+/// Whether the uncompacted part is more than half of the log and large enough to be worth compacting. With this
+/// threshold, each byte is rewritten about twice.
 #[must_use]
 pub fn is_due(log: &LogReader) -> bool {
     let dirty = log.dirty_bytes();
@@ -36,8 +36,8 @@ pub struct NewestByKey {
     deletions_below: Offset,
 }
 
-/// The first offsets of idempotent producers' batches. Compaction keeps these batches whole, because a thin batch no
-/// longer shows which sequence numbers it held.
+/// The first offsets of idempotent producers' batches. Compaction keeps these batches whole, because a batch that has
+/// lost records no longer shows which sequence numbers it held.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
     /// Each producer's last committed batch, which determines its next sequence number.
@@ -161,7 +161,7 @@ impl NewestByKey {
         self
     }
 
-    /// Drops the tombstones that are older than `grace_ms` at `now`.
+    /// Makes compaction drop the tombstones that are older than `grace_ms` at `now`.
     #[must_use]
     pub fn with_deletions_until(mut self, now: TimeMs, grace_ms: u64) -> Self {
         self.deletions_until = now.0.checked_sub(grace_ms);
@@ -180,7 +180,7 @@ impl NewestByKey {
         self.newest.len()
     }
 
-    /// Whether no later record with the same key is known. Always true for a record without a key.
+    /// Whether this is the newest known record of its key. Always true for a record without a key.
     #[must_use]
     pub fn is_newest(&self, record: &Record) -> bool {
         let known = record

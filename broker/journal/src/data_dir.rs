@@ -28,8 +28,8 @@ const STREAMS: &str = "streams";
 const GROUP_LOG: &str = "group";
 const CACHES: &str = "caches";
 
-/// Longest stream name that fits a file name together with any incarnation. A longer one is split over two
-/// directories: `<first part>+/<rest>@<incarnation>`.
+/// The longest stream name that fits in a directory name together with its `@<incarnation>` suffix. A longer name is
+/// split over two directories: `<first part>+/<rest>@<incarnation>`.
 const NAME_PART_BYTES: usize = 234;
 
 /// The directory that a file system creates in its own root.
@@ -56,7 +56,7 @@ pub enum DataDirRefused {
         /// The directory.
         root: PathBuf,
     },
-    /// It belongs to another cluster or node.
+    /// The directory belongs to another cluster or node.
     #[error(
         "{} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}",
         root.display(), found.node, found.cluster
@@ -71,17 +71,17 @@ pub enum DataDirRefused {
         /// The node of this process.
         node: NodeId,
     },
-    /// A newer build wrote it.
+    /// A newer build wrote the directory.
     #[error("{} has format {found}; this build reads up to {supported}: start the newer build", root.display())]
     Newer {
         /// The directory.
         root: PathBuf,
         /// Its format.
         found: u32,
-        /// The newest this build knows.
+        /// The newest format that this build can read.
         supported: u32,
     },
-    /// It holds files but no identity file.
+    /// The directory holds files but no identity file.
     #[error("{} holds {entry:?} but no {IDENTITY}: it is not a data directory, or has lost its identity. A broker whose shards all have other copies can start with an empty directory instead", root.display())]
     NoIdentity {
         /// The directory.
@@ -223,12 +223,12 @@ pub fn keep_identity(
     if durable::read(disk, &root.join(IDENTITY))?.is_some() {
         return Ok(());
     }
-    tracing::error!(root = %root.display(), "files were removed from the data directory; {IDENTITY} is written again");
+    tracing::error!(root = %root.display(), "files were removed from the data directory; rewriting {IDENTITY}");
     durable::create_dirs(disk, root)?;
     write_identity(disk, root, identity)
 }
 
-/// Copies a data directory's identity into a backup. Uses the spare if the file is damaged.
+/// Copies a data directory's identity file into a backup. Uses its spare copy if the file is damaged.
 pub fn copy_identity(disk: &dyn Disk, root: &Path, to: &Path) -> Result<(), DiskError> {
     match spare::read(disk, &root.join(IDENTITY), is_damaged)? {
         Some(bytes) => durable::replace(disk, &to.join(IDENTITY), &bytes),
@@ -490,7 +490,7 @@ fn check(
     })
 }
 
-/// Writes this node's identity into an empty directory, or restores a missing identity from its spare.
+/// Writes this node's identity into an empty directory, or restores a missing identity file from its spare copy.
 fn claim(
     disk: &dyn Disk,
     root: &Path,
@@ -502,7 +502,7 @@ fn claim(
     let ours = [LOCK, FILE_SYSTEM_OWN, unfinished.as_str()];
     if let Some(bytes) = spare::read_spare(disk, &root.join(IDENTITY))? {
         let identity = check(parse_identity(root, &bytes)?, root, cluster, node)?;
-        tracing::warn!(root = %root.display(), "{IDENTITY} was missing, and is restored from its spare");
+        tracing::warn!(root = %root.display(), "{IDENTITY} is missing; restoring it from its spare copy");
         durable::replace(disk, &root.join(IDENTITY), &bytes)?;
         return Ok(identity);
     }

@@ -122,8 +122,9 @@ pub trait DiskFile: Send + Sync + Debug {
     /// `Unsupported` if the file system cannot preallocate, or `StorageFull`.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
 
-    /// Whether the file is shorter than `bytes`, or is no longer the file at `path`. Without a path it checks the link
-    /// count instead, which is faster but wrong on some file systems. Returns `false` if the check fails.
+    /// Whether the file is shorter than `bytes`, or is no longer the file at `path`. Without a path, this checks the
+    /// file's link count instead, which is faster but unreliable on some file systems. Returns `false` if the check
+    /// itself fails.
     fn was_changed(&self, _bytes: u64, _path: Option<&Path>) -> bool {
         false
     }
@@ -153,7 +154,7 @@ pub struct Space {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {doing} {}: {message}", path.display())]
 pub struct DiskError {
-    /// The verb, such as `open` or `sync`.
+    /// The operation that failed, such as `open` or `sync`.
     pub doing: &'static str,
     /// The file or directory.
     pub path: PathBuf,
@@ -188,7 +189,7 @@ impl DiskError {
     }
 }
 
-/// Whether an error means that the disk, or this user's share of it, is full.
+/// Whether an error means that the disk is full or the user's disk quota is used up.
 pub(crate) fn is_full(kind: io::ErrorKind) -> bool {
     matches!(
         kind,
@@ -198,7 +199,7 @@ pub(crate) fn is_full(kind: io::ErrorKind) -> bool {
 
 /// Adds the operation and the path to an I/O error.
 pub(crate) trait Doing<T> {
-    /// Names the verb and the file.
+    /// Converts the error to a [`DiskError`] that names the operation and the file.
     fn doing(self, verb: &'static str, path: &Path) -> Result<T, DiskError>;
 }
 

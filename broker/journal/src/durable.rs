@@ -56,7 +56,7 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match created {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        // The directory may already exist, in a place where we only have permission to traverse.
+        // Creating can fail although the directory exists, if we only have permission to traverse its parent.
         Err(error) => {
             return match disk.list(dir) {
                 Err(listed) if listed.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -68,7 +68,7 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let Some(parent) = parent else { return Ok(()) };
     create_dirs(disk, parent)?;
     match disk.sync_dir(parent) {
-        // We did not create anything in a directory that we may not open, so it needs no sync.
+        // If we lack permission to open the directory, we created nothing in it, so it needs no sync.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced.doing("sync", parent),
     }
@@ -120,7 +120,8 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match disk.rename(dir, &dropped) {
         Ok(()) => sync_parent(disk, dir)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        // An overlay file system cannot rename a directory of an image layer. Every caller repeats an interrupted removal.
+        // An overlay file system cannot rename a directory of a container image, so delete it in place. This is safe
+        // because every caller repeats an interrupted removal.
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             return remove_tree(disk, dir);
         }
@@ -197,8 +198,8 @@ pub(crate) fn sync_later(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     disk.sync_dir(dir).doing("sync", dir)
 }
 
-/// Removes a derived file without a sync. If a power cut brings it back, it belongs to no segment, and the next open
-/// removes it.
+/// Removes a file that can be rebuilt, such as an index, without a sync. If a power cut brings the file back, it
+/// belongs to no segment, and the next open removes it.
 pub(crate) fn unlink_derived(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     match disk.unlink(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

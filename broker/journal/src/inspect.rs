@@ -15,8 +15,8 @@ use crate::log::{
     plan, read_mark, read_seal, segment_path, valid_after,
 };
 
-/// Passes each batch of the segment files in `dir` to `each`. Gaps between offsets are allowed, so it also reads records
-/// that were set aside.
+/// Passes each batch of the segment files in `dir` to `each`. Gaps between offsets are allowed, so it can also read the
+/// records that a replica saved before it truncated its log.
 ///
 /// # Errors
 /// Any I/O error, or the error from `each`. A damaged batch, or a directory without segments, is `InvalidData`.
@@ -86,23 +86,23 @@ pub struct Inspection {
     pub dir: String,
     /// The predicted result of opening the log.
     pub verdict: Verdict,
-    /// The reason for a verdict other than clean.
+    /// Why the log would be repaired or refused. `None` if it is clean.
     pub reason: Option<String>,
     /// The position of the torn tail or the damage.
     pub place: Option<DamageLocation>,
     /// Oldest offset.
     pub start: Offset,
-    /// One past the newest offset of a good batch before the first bad one (exclusive).
+    /// The offset after the last good batch that precedes any bad one.
     pub end: Offset,
-    /// How far the log is known to have been synced (exclusive); none without a readable mark.
+    /// The log is known to be synced below this offset. `None` if its `durable.mark` file is missing or unreadable.
     pub durable_end: Option<Offset>,
     /// The log is compacted below this offset (exclusive).
     pub cleaned_to: Offset,
     /// Compaction may have dropped tombstones below this offset (exclusive).
     pub tombstone_floor: Offset,
-    /// Good batches.
+    /// The number of good batches.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in the good batches.
     pub records: u64,
     /// Bytes of all segments.
     pub bytes: u64,
@@ -144,7 +144,7 @@ pub struct SegmentReport {
     pub bytes: u64,
     /// The number of good batches before the first bad one.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in those good batches.
     pub records: u64,
     /// Largest record time in unix ms, or -1.
     pub max_timestamp: i64,
@@ -152,11 +152,11 @@ pub struct SegmentReport {
     pub last_generation: u32,
     /// Whether every batch passed its checksum and follows the one before it.
     pub valid: bool,
-    /// The first batch that failed those checks.
+    /// The first batch that fails its checksum or does not follow the one before it.
     pub bad: Option<BadBatch>,
     /// The state of its index files.
     pub index: Derived,
-    /// The state of its seal.
+    /// The state of its seal, the summary file of a finished segment.
     pub seal: Derived,
 }
 

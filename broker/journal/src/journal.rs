@@ -68,7 +68,7 @@ impl Default for SyncMode {
 pub enum WriteFailure {
     /// The disk is full. Writes succeed again once there is space.
     Full,
-    /// The write failed, but the log is intact.
+    /// The write failed with an I/O error, but the log is intact.
     Io,
     /// A sync failed, or a failed write could not be undone. The log refuses writes until it is reopened.
     Poisoned,
@@ -77,11 +77,11 @@ pub enum WriteFailure {
 /// Receives a log's write progress. Journal threads call it, one call at a time for each log.
 /// The methods must not block, and the only method of the log's handle that they may call is [`LogHandle::write`].
 pub trait Completions: Send + Sync + 'static {
-    /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode, the sync and
-    /// `flushed` follow.
+    /// Reports that everything below `end` is written, and so survives a crash of this process. In `OnCommit` mode, a
+    /// sync and a call to `flushed` follow.
     fn written(&self, end: Offset);
 
-    /// Everything below `end` (exclusive) survives power loss.
+    /// Reports that everything below `end` is synced, and so survives power loss.
     fn flushed(&self, end: Offset);
 
     /// Nothing at or above `from` was written. If the log is poisoned, nothing at or above `from` will become durable.
@@ -95,9 +95,9 @@ pub trait Completions: Send + Sync + 'static {
 pub struct JournalOptions {
     /// Threads that write; see [`limits::WRITER_THREADS`].
     pub writer_threads: usize,
-    /// Threads that flush, seal and prepare; see [`limits::CHORE_THREADS`].
+    /// Background threads that sync logs, finish old segments and prepare new ones; see [`limits::CHORE_THREADS`].
     pub chore_threads: usize,
-    /// Sealed and idle files kept open; see [`limits::OPEN_FILES`].
+    /// The maximum number of files of finished segments and idle logs to keep open; see [`limits::OPEN_FILES`].
     pub open_files: usize,
     /// The number of logs that may keep their files open between writes, up to three files each. Any further log syncs
     /// and closes its files after every write.
@@ -105,7 +105,8 @@ pub struct JournalOptions {
 }
 
 impl JournalOptions {
-    /// Options for a process that may open this many files. Over a third is left for sockets and short-lived files.
+    /// Returns options for a process that may open at most `files` files. They leave over a third of that limit for
+    /// sockets and short-lived files.
     #[must_use]
     pub fn for_file_limit(files: usize) -> Self {
         Self {
@@ -163,7 +164,8 @@ impl Journal {
         completions: Arc<dyn Completions>,
     ) -> Result<(LogHandle, Recovered), OpenRefused> {
         let claim = self.pool.open_dirs().claim(dir)?;
-        // Compacting or trimming a segment copies it, which must be possible on a full disk.
+        // Limit the segment size. Compacting or trimming a segment copies it, and the copy must fit even on a nearly
+        // full disk.
         let options = LogOptions {
             segment_bytes: self.room().limit(options.segment_bytes),
             ..options
@@ -184,19 +186,20 @@ impl Journal {
         self.pool.room().space()
     }
 
-    /// The free space of the disk, and its reserve.
+    /// The tracker of the disk's free space.
     #[must_use]
     pub fn room(&self) -> &Arc<Room> {
         self.pool.room()
     }
 
-    /// The disk for every other file of the data directory. Its writes are counted, and may use the ballast.
+    /// The disk to use for files of the data directory other than logs. Its writes count against the free space, and
+    /// may use the preallocated emergency space.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::clone(self.pool.files().disk())
     }
 
-    /// Whether free space is down to the reserve. If so, callers should refuse new records.
+    /// Whether free space is so low that the disk counts as full. If so, callers should refuse new records.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.pool.room().is_full()
@@ -279,7 +282,8 @@ impl LogHandle {
         keep: &mut dyn Keep,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
-        // Wait for the turn before keeping the log open, so that closing it never waits for another log's compaction.
+        // Wait for any other log's compaction before locking this log open. Otherwise closing this log would have to
+        // wait for that compaction too.
         let _turn = self.owner.pool.compaction_turn();
         self.owner.queued_log.compact(options, keep, pause)
     }

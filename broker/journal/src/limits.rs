@@ -7,33 +7,33 @@ pub const INDEX_SPACING_BYTES: u32 = 16 * 1024;
 /// The size at which a segment is rolled. Kafka's format allows up to 2 GiB.
 pub const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The number of segments that a retention limit is divided into. A log exceeds its limit by about one segment.
+/// A log with a retention limit is split into about this many segments. It exceeds its limit by about one segment.
 pub const RETAINED_SEGMENTS: u64 = 8;
 
-/// The smallest segment size that a retention limit can select. Smaller segments would make too many files.
+/// The smallest segment size that is derived from a retention limit. Smaller segments would make too many files.
 pub const RETAINED_SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Generations that a restored log skips. The original may have used later generations after the backup, and a position
-/// from one of those must not be valid in the restored log.
+/// How far a restore raises a log's generation. The original log may have used later generations after the backup, and
+/// a reader's position from one of those must not be valid in the restored log.
 pub const RESTORE_SKIPS_GENERATIONS: u32 = 10_000;
 
 /// The largest segment a Kafka index can address.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// Extra bytes, newest first, that are checked each time a log is opened. Small logs are checked whole, and a thousand
-/// large ones still open in seconds.
+/// How many of a log's newest bytes are verified on each open, beyond what recovery needs. Small logs are verified
+/// completely, and a thousand large ones still open in seconds.
 pub const VERIFY_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Sealed and idle files kept open for one data directory. Each busy log holds two more descriptors.
+/// The most files of finished segments and idle logs that one data directory keeps open. Each busy log holds two more.
 pub const OPEN_FILES: usize = 256;
 
 /// Writer threads. At most this many logs can be waiting on a slow disk at once.
 pub const WRITER_THREADS: usize = 4;
 
-/// Threads that flush, seal and prepare segments in the background.
+/// Background threads that sync logs, finish old segments and prepare new ones.
 pub const CHORE_THREADS: usize = 2;
 
-/// The most bytes in one write. Larger groups are no faster and would delay other logs.
+/// The most bytes in one write. Larger writes are no faster and would delay other logs.
 pub const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The default flush interval of `periodic` logs.
@@ -42,23 +42,23 @@ pub const PERIODIC_FLUSH_MS: u64 = 250;
 /// How long after its last write an idle log closes its files and drops its index.
 pub const IDLE_CLOSE_MS: u64 = 10_000;
 
-/// Space is reserved ahead of the writer from this size on, so that an idle log reserves nothing.
+/// Preallocation starts once a segment reaches this size, so that an idle log preallocates nothing.
 pub const RESERVE_FROM_BYTES: u64 = 64 * 1024;
 
-/// The first reservation; each next one doubles what there is.
+/// The size of a segment's first preallocation. Each later one doubles the allocated space.
 pub const RESERVE_STEP_BYTES: u64 = 1024 * 1024;
 
-/// The writer stops reserving space at this size, because reserving locks the file for up to 40 ms on a busy disk. For
-/// a log this large, the next segment is reserved in full before it is used.
+/// The writer stops preallocating once a segment reaches this size, because preallocating locks the file for up to 40
+/// ms on a busy disk. For a log this large, the next segment is preallocated in full before it is used.
 pub const RESERVE_UPTO_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The most that is reserved for a segment before it is used.
+/// The most bytes that are preallocated for a segment before it is used.
 pub const RESERVE_AHEAD_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Bytes that a compaction reads per second. It is a tenth of a typical disk's speed, so that other I/O is not delayed.
 pub const COMPACT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
-/// The fewest dirty bytes that are worth compacting.
+/// A log is compacted only if at least this many of its bytes are uncompacted.
 pub const COMPACT_FROM_BYTES: u64 = 1024 * 1024;
 
 /// The most keys in one compaction pass over a stream. At 35 bytes each they take 64 MiB, as in Kafka's cleaner.
@@ -74,17 +74,20 @@ pub const PRODUCER_GRACE_MS: u64 = 10 * 60 * 1000;
 /// The share of a disk that is kept in reserve. New records are refused while only the reserve is left.
 pub const LOW_DISK_REFUSE_PERCENT: u64 = 2;
 
-/// The largest reserve. Two percent of a large disk is too much to leave idle.
+/// The most free space that is kept in reserve. Two percent of a large disk is too much to leave unused.
 pub const LOW_DISK_REFUSE_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The smallest reserve, or a quarter of the disk if that is less. It holds the records in flight and a compaction.
+/// The least free space that is kept in reserve, or a quarter of the disk if that is less. It leaves room for the
+/// records in flight and for a compaction.
 pub const LOW_DISK_REFUSE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// The largest ballast. It holds the promises and start records of 10,000 shards several times over.
+/// The most emergency space to preallocate. It is several times what 10,000 shards need to store their replication
+/// state and new start offsets.
 pub const BALLAST_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// The broker logs a warning when less than this share of the disk is available.
 pub const LOW_DISK_WARN_PERCENT: u64 = 10;
 
-/// How often the disk is measured, to notice other programs' files. The broker's own writes are counted.
+/// How often free disk space is measured, to notice what other programs use. The broker counts its own writes in
+/// between.
 pub const SPACE_CHECK_MS: u64 = 1_000;

@@ -60,7 +60,7 @@ pub(crate) use seal::{Seal, UNCOVERED_BYTES};
 pub(crate) use segment::{SearchFailed, Segment};
 pub(crate) use shared::Shared;
 
-/// The path of a log's durable mark.
+/// The path of a log's durable mark, the file that records how far the log has been synced.
 pub(crate) fn mark_file(dir: &Path) -> PathBuf {
     dir.join(names::MARK)
 }
@@ -84,12 +84,12 @@ pub struct Log {
     last_generation: u32,
     /// Bytes preallocated for the active segment. `None` after preallocation failed.
     reserved: Option<u64>,
-    /// An empty file that the next roll only has to rename.
+    /// An empty file for the next segment, created in advance so that starting that segment only takes a rename.
     prepared: Option<Arc<dyn DiskFile>>,
     preparing: bool,
-    /// Rolled segments not known to be durable, oldest first.
+    /// Finished segments that may not be durable yet, oldest first.
     unsynced: Vec<Arc<Segment>>,
-    /// Rolled segments without a seal, oldest first.
+    /// Finished segments whose seal (summary file) is not written yet, oldest first.
     unsealed: Vec<chores::Unsealed>,
     /// The number of renames and creations in the directory. `entries_synced` counts those that are durable.
     entries_changed: u64,
@@ -126,7 +126,8 @@ impl Log {
         recover::open(files, dir, options)
     }
 
-    /// Appends batches that already carry their final offsets and continue the log, in one write (two at a roll).
+    /// Appends batches that already carry their final offsets and continue the log. This takes one write, or two if a
+    /// new segment is started.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<(), AppendFailed> {
         if self.shared.is_poisoned() {
             return Err(AppendFailed::Poisoned);
@@ -162,7 +163,7 @@ impl Log {
             if header.total_bytes() != batch.len() || batch.len() > BATCH_BYTES_MAX {
                 let length = batch.len();
                 return Err(AppendFailed::Malformed(format!(
-                    "{length} bytes given, {} declared",
+                    "the batch is {length} bytes long, but its header declares {}",
                     header.total_bytes()
                 )));
             }
@@ -221,8 +222,8 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs: a full disk is reported as
-    /// "nothing was written", so a power cut must not bring those bytes back.
+    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs the truncation. The caller is told
+    /// that a full disk wrote nothing, so a power cut must not bring those bytes back.
     fn undo(
         &self,
         file: &dyn DiskFile,

@@ -24,7 +24,8 @@ pub struct Page {
     pub batches: Vec<Bytes>,
     /// Oldest offset the log held when the page was read.
     pub start: Offset,
-    /// The page comes from a compacted part of the log, so batches and records may be missing anywhere in it.
+    /// Whether the page comes from a compacted part of the log, so that batches and records may be missing anywhere in
+    /// it.
     pub is_sparse: bool,
     /// The offset for the next read. Every record from the requested offset up to it is in the page or was compacted
     /// away.
@@ -35,13 +36,13 @@ pub struct Page {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadRefused {
     /// Retention has removed that offset.
-    #[error("offset is below the start of the log, {oldest}")]
+    #[error("cannot read before the log's first offset, {oldest}")]
     BelowStart {
         /// Oldest offset held.
         oldest: Offset,
     },
     /// The offset is past the end of the log.
-    #[error("offset is past the end, {end}")]
+    #[error("cannot read past the end of the log, which is at offset {end}")]
     PastEnd {
         /// One past the newest offset readable (exclusive).
         end: Offset,
@@ -78,7 +79,7 @@ pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// The most attempts at a read. It starts over when a segment was removed or its index was wrong.
+/// The maximum number of attempts at a read. It starts over when a segment was removed or its index was wrong.
 const ATTEMPTS: usize = 8;
 
 /// The smallest read. A smaller one would be no faster.
@@ -105,7 +106,7 @@ impl LogReader {
         self.mending(|| self.read_page(from, max_bytes, until))
     }
 
-    /// Repeats a read that met damage, if the damage can be mended.
+    /// Runs a read. If it finds damage that can be repaired from another replica, repairs it and reads again.
     fn mending<T>(&self, read: impl Fn() -> Result<T, ReadRefused>) -> Result<T, ReadRefused> {
         match read() {
             Err(ReadRefused::Damaged(_)) if self.mend().is_ok() => read(),
@@ -172,7 +173,8 @@ impl LogReader {
     /// See [`ReadRefused`]. Reading at the end offset is `PastEnd`, and records that do not decode are `Damaged`.
     pub fn record(&self, offset: Offset) -> Result<Option<Record>, ReadRefused> {
         match self.find_record(offset, 1)? {
-            // A larger read checks that the record is not hidden by a damaged offset.
+            // Retry with a larger read, which also checks the segment's offsets. A corrupt offset could be hiding the
+            // record.
             None => self.find_record(offset, READ_BYTES_MIN),
             found => Ok(found),
         }
@@ -265,7 +267,7 @@ impl LogReader {
     }
 
     /// Finds the first record below `until` (exclusive) whose time is at or after `time_ms`. Times need not be in
-    /// order. Control batches are skipped, but their times are in the index, so the search may have to read on past
+    /// order. Control batches never match, but the time index includes them, so the search may have to continue past
     /// one.
     pub fn offset_for_time(
         &self,
@@ -426,7 +428,8 @@ impl LogReader {
             .unwrap_or(-1)
     }
 
-    /// The largest time of a record in `offsets`, without control batches, or -1. It reads every segment that may hold it.
+    /// The largest time of a record in `offsets`, or -1. Control batches do not count. Reads every segment that may
+    /// hold that record.
     pub fn max_record_time(&self, offsets: Range<Offset>) -> Result<i64, ReadRefused> {
         const PAGE_BYTES: usize = 1024 * 1024;
         let mut segments = Vec::from_iter(self.shared.segments().iter().cloned());
@@ -452,7 +455,7 @@ impl LogReader {
         Ok(max)
     }
 
-    /// Damage that was found since the log was opened, until it is mended or leaves the log.
+    /// Damage that was found since the log was opened, unless it has been repaired or removed from the log.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.shared.damage()
@@ -473,7 +476,7 @@ struct Found {
 
 /// Why a segment was not read.
 enum Refused {
-    /// Retention removed it in the meantime, or compaction put another into its place.
+    /// Retention removed the segment in the meantime, or compaction replaced it.
     Gone,
     /// Its index had a wrong entry.
     WrongIndex,

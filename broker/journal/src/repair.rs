@@ -39,13 +39,13 @@ pub enum RepairRefused {
         nearest: u64,
     },
     /// There is no such segment.
-    #[error("there is no segment {segment}")]
+    #[error("the log has no segment that starts at offset {segment}")]
     NoSegment {
         /// First offset asked for.
         segment: Offset,
     },
     /// There is damage before the position, so cutting there would not help.
-    #[error("there is earlier damage: {0}")]
+    #[error("cannot cut there, because the log has earlier damage: {0}")]
     DamagedBefore(Damage),
     /// The disk failed. A second call finishes the repair.
     #[error(transparent)]
@@ -139,7 +139,7 @@ fn damaged(dir: &Path, base: u64, position: u64, offset: u64, kind: DamageKind) 
     })
 }
 
-/// Lowers the mark and then removes segments newest first, so that a crash part-way never leaves a hole.
+/// Lowers the durable mark and then removes segments newest first, so that a crash part-way never leaves a hole.
 fn apply(
     disk: &dyn Disk,
     dir: &Path,

@@ -33,10 +33,10 @@ pub use survivors::Survivors;
 /// Why a replica's log was not truncated.
 #[derive(Debug, thiserror::Error)]
 pub enum CutFailed {
-    /// It cannot be opened.
+    /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenRefused),
-    /// It cannot be cut there.
+    /// The log cannot be truncated at that offset.
     #[error(transparent)]
     Truncate(#[from] TruncateRefused),
     /// The part that stays cannot be copied.
@@ -47,7 +47,8 @@ pub enum CutFailed {
     Io(#[from] DiskError),
 }
 
-/// Cuts the closed log in `dir` so that it ends at `end`. Zero replaces it by an empty log, even if it is damaged.
+/// Truncates the closed log in `dir` so that it ends at `end`. If `end` is zero, replaces the log with an empty one,
+/// even if it is damaged.
 pub fn truncate(disk: &Arc<dyn Disk>, dir: &Path, end: Offset) -> Result<(), CutFailed> {
     if end == Offset::ZERO {
         let staged = begin_replacement(disk.as_ref(), dir)?;
@@ -56,7 +57,8 @@ pub fn truncate(disk: &Arc<dyn Disk>, dir: &Path, end: Offset) -> Result<(), Cut
     }
     let (mut log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
     match log.truncate_to(end) {
-        // A compacted segment may end with uncommitted records, and cannot be cut in place.
+        // A compacted segment may end with uncommitted records, but cannot be truncated in place. Copy the part to keep
+        // instead.
         Err(TruncateRefused::Compacted { .. }) if end >= log.reader().cleaned_to() => {
             let staged = begin_replacement(disk.as_ref(), dir)?;
             backup::copy(&log.reader(), disk.as_ref(), &staged, end)?;
@@ -84,7 +86,7 @@ pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> 
     let ready = dir.with_added_extension("ready");
     match disk.list(&ready) {
         Ok(_) => {
-            // A killed process may have left the commit unflushed.
+            // Sync the rename that committed the replacement, because a killed process may not have done so.
             durable::create_dirs(disk, &ready)?;
             durable::remove_log(disk, dir)?;
             durable::rename(disk, &ready, dir)
@@ -96,21 +98,22 @@ pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> 
     }
 }
 
-/// The path at which an abandoned log is kept until its replacement has caught up.
+/// The path at which a damaged log is kept until its replacement has caught up with the leader.
 #[must_use]
 pub fn damaged_copy(dir: &Path) -> PathBuf {
     dir.with_added_extension("damaged")
 }
 
-/// Moves the closed log in `dir` to [`damaged_copy`]. If an earlier copy is there, it stays, because its replacement
-/// never caught up.
+/// Moves the closed log in `dir` to [`damaged_copy`]. If an earlier damaged log is already there, keeps that one
+/// instead, because the log in `dir` never caught up with it.
 pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let kept = damaged_copy(dir);
     if disk.list(&kept).is_ok() || disk.list(dir).is_err() {
         return Ok(());
     }
     match durable::rename(disk, dir, &kept) {
-        // An overlay file system cannot rename a directory of an image layer, which keeps its own copy.
+        // An overlay file system cannot rename a directory of a container image. The image keeps its own copy of the
+        // log anyway.
         Err(error) if error.kind == std::io::ErrorKind::CrossesDevices => Ok(()),
         renamed => renamed,
     }

@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 
-/// A file that differs from its spare in at most this many bytes counts as damaged, not as a newer version.
+/// A file that differs from its spare copy in at most this many bytes counts as damaged, not as a newer version.
 const DAMAGED_BYTES_MAX: usize = 4;
 
-/// Like [`durable::replace`], and writes the spare.
+/// Like [`durable::replace`], but also writes a spare copy of the file.
 ///
 /// # Errors
 /// Any I/O error on the file itself. A failure to write the spare is only logged.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
-    // A crash must not leave the old spare beside the new file.
+    // Remove the old spare copy first, so that a crash cannot leave it beside the new file.
     durable::unlink(disk, &spare_path(path))?;
     durable::replace(disk, path, bytes)?;
     refresh(disk, path, bytes);
@@ -31,7 +31,8 @@ pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     durable::unlink(disk, path)
 }
 
-/// Reads the file, or its spare if the two differ and `is_damaged(file, spare)`. Changes nothing.
+/// Reads the file. Returns its spare copy instead if the two differ and `is_damaged(file, spare)` is true. Changes
+/// nothing.
 pub fn read(
     disk: &dyn Disk,
     path: &Path,
@@ -44,7 +45,7 @@ pub fn read(
         && spare != file
         && is_damaged(&file, &spare)
     {
-        tracing::warn!(file = %path.display(), "a damaged file is read from its spare; check this disk");
+        tracing::warn!(file = %path.display(), "a damaged file is read from its spare copy; check this disk");
         return Ok(Some(spare));
     }
     Ok(Some(file))
@@ -66,14 +67,17 @@ pub fn is_near(file: &[u8], spare: &[u8]) -> bool {
     file.len() == spare.len() && differing.count() <= DAMAGED_BYTES_MAX
 }
 
-/// Makes the file and its spare hold `bytes`, which [`read`] returned and the caller has checked. At most one of the two
-/// differs, so each can be written in place. A failure is logged, because the other copy still serves.
+/// Writes `bytes` to whichever of the file and its spare copy differs. `bytes` must come from [`read`], checked by the
+/// caller. The other copy is then intact, so it is safe to write in place and to only log a failure.
 pub fn refresh(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
     let spare = [bytes, &crc32c::crc32c(bytes).to_be_bytes()].concat();
     let written =
         overwrite(disk, path, bytes).and_then(|()| overwrite(disk, &spare_path(path), &spare));
     if let Err(error) = written {
-        tracing::warn!(%error, "a file has only one intact copy until it is next opened");
+        tracing::warn!(
+            %error,
+            "cannot write the second copy of a file; it has only one intact copy until it is next opened"
+        );
     }
 }
 

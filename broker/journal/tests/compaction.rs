@@ -133,7 +133,7 @@ fn readers_in_the_middle_of_a_page_are_not_disturbed_by_compaction() {
     let inside = std::sync::atomic::AtomicBool::new(false);
     disk.set_hook(Some(Arc::new(move |call| {
         use std::sync::atomic::Ordering::SeqCst;
-        // Readers are locked out during the rename.
+        // Skip the rename, because readers are locked out during it.
         if !call.kind.changes()
             || call.kind == felix_journal::disk::CallKind::Rename
             || inside.swap(true, SeqCst)

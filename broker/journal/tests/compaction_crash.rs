@@ -17,9 +17,9 @@ const KEYS: u64 = 7;
 #[derive(Clone, Debug, Default)]
 struct Confirmed {
     written: Written,
-    /// Everything below was appended.
+    /// Everything below this offset was appended.
     end: u64,
-    /// Everything below was synced.
+    /// Everything below this offset was synced.
     durable: u64,
     /// The log may be compacted up to this offset.
     may_clean: u64,
@@ -59,7 +59,7 @@ fn run_workload(disk: &SimDisk, confirmed: &mut Confirmed) -> Option<()> {
     log.close().ok()
 }
 
-/// Opens after a crash and checks every promise; then compacts again, writes on, and opens once more.
+/// Opens the log after a crash and checks that no confirmed result was lost. Then compacts, appends and reopens it.
 fn check(disk: &SimDisk, confirmed: &Confirmed, at_least: u64, context: &str) {
     let report = inspect(disk, &dir());
     let opened = Log::open(Arc::new(disk.clone()), &dir(), small());
@@ -75,9 +75,12 @@ fn check(disk: &SimDisk, confirmed: &Confirmed, at_least: u64, context: &str) {
     let (start, end) = (log.start().0, log.end().0);
     assert!(
         end >= at_least,
-        "{context}: ends at {end}, {at_least} was promised"
+        "{context}: the log ends at {end}, but had confirmed writes up to {at_least}"
     );
-    assert!(start <= confirmed.start_max, "{context}: starts at {start}");
+    assert!(
+        start <= confirmed.start_max,
+        "{context}: retention removed too much; the log starts at {start}"
+    );
     let cleaned = log.reader().cleaned_to().0;
     assert!(
         (confirmed.cleaned..=confirmed.may_clean).contains(&cleaned),
@@ -97,7 +100,7 @@ fn check(disk: &SimDisk, confirmed: &Confirmed, at_least: u64, context: &str) {
     let least = from_start(written.left(confirmed.may_clean));
     assert!(
         found.is_subset(&most),
-        "{context}: {:?} came back",
+        "{context}: the compacted offsets {:?} reappeared",
         found.difference(&most)
     );
     assert!(

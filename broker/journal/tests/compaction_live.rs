@@ -162,7 +162,7 @@ fn closing_a_log_stops_its_compaction() {
     let done = compacting.join().unwrap().unwrap();
     assert_eq!((done.segments, done.cleaned_to), (0, Offset(0)));
     assert_eq!(*failures.0.lock().unwrap(), []);
-    // A closed log is left alone.
+    // Compaction does not change a closed log.
     let after = log.compact(slowly(Offset(LARGE)), &mut Asked(None), &mut go_on);
     assert_eq!(after.unwrap(), Compacted::default());
     let (log, _) = open(&journal, "/a", 1 << 20);

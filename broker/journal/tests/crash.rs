@@ -12,9 +12,9 @@ use felix_model::{Offset, TimeMs};
 /// The results that the log had reported before the crash.
 #[derive(Clone, Copy, Debug, Default)]
 struct Confirmed {
-    /// Everything below was appended.
+    /// Everything below this offset was appended.
     written: u64,
-    /// Everything below was synced.
+    /// Everything below this offset was synced.
     durable: u64,
     /// Retention was never allowed past this offset.
     start_max: u64,
@@ -64,19 +64,19 @@ fn run_workload(disk: &SimDisk, sync_every: u64, confirmed: &mut Confirmed) -> O
     log.close().ok()
 }
 
-/// Opens after a crash and checks every promise; then goes on writing and opens once more.
+/// Opens the log after a crash and checks that no confirmed result was lost. Then appends to it and reopens it.
 fn check(disk: &SimDisk, confirmed: Confirmed, at_least: u64, context: &str) {
     let opened = Log::open(Arc::new(disk.clone()), &dir(), small());
     let (mut log, recovered) = opened.unwrap_or_else(|refused| panic!("{context}: {refused}"));
     let at_least = confirmed.cut_to.unwrap_or(at_least).min(at_least);
     assert!(
         log.end().0 >= at_least,
-        "{context}: ends at {}, {at_least} was promised",
+        "{context}: the log ends at {}, but had confirmed writes up to {at_least}",
         log.end()
     );
     assert!(
         log.start().0 <= confirmed.start_max,
-        "{context}: starts at {}",
+        "{context}: retention removed too much; the log starts at {}",
         log.start()
     );
     let (start, end) = (log.start(), log.end());

@@ -112,7 +112,7 @@ fn a_flipped_bit_is_never_delivered() {
                     seen[1] += 1;
                 }
                 Ok((log, _)) => {
-                    // The generation of the newest batch is under no checksum until its segment is sealed.
+                    // No checksum covers the generation of the newest batch until its segment is sealed.
                     let single = batch(39, 1).len() as u64;
                     let in_generation = path == last_file && (12..16).contains(&(bit / 8 % single));
                     assert!(!is_log || in_generation, "{context}");
@@ -406,7 +406,8 @@ fn a_dropped_log_leaves_nothing_however_often_it_is_interrupted() {
     }
 }
 
-/// After a power cut, a good batch may follow a torn one beyond the mark. Recovery must not treat that as damage.
+/// After a power cut, the unsynced part of a log may have a good batch after a torn one. Recovery must not treat that
+/// as damage.
 #[test]
 fn a_log_opens_after_a_power_cut_whatever_lies_past_the_mark() {
     for seed in 0..100 {

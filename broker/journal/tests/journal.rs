@@ -101,7 +101,7 @@ fn write(handle: &LogHandle, offsets: std::ops::Range<u64>) {
     }
 }
 
-/// Blocks disk calls until the test opens it, to simulate a slow disk.
+/// Blocks disk calls until the test releases them, to simulate a slow disk.
 #[derive(Default)]
 struct Gate {
     closed: Mutex<bool>,
@@ -175,7 +175,8 @@ fn everything_queued_during_a_sync_goes_out_in_one_write_and_one_sync() {
     let before = disk.calls();
     gate.open();
     told.wait(|event| *event == Event::Flushed(50));
-    // The waiting sync and its mark, then one write, one sync, one mark.
+    // Expect at most five calls: the blocked sync and its `durable.mark` update, then one write, one sync and one more
+    // update.
     assert!(disk.calls() - before <= 5, "{}", disk.calls() - before);
     let flushes: Vec<Event> = told
         .all()
@@ -445,7 +446,7 @@ fn retention_and_copies_run_beside_the_writes() {
         max_age_ms: None,
     };
     let start = loop {
-        // Segments that are still being sealed wait for a later sweep.
+        // Segments that are still being sealed are left for a later retention pass.
         let start = handle.retain(policy, TimeMs(0), Offset(200)).unwrap();
         if handle.reader().bytes() < 6_000 {
             break start;

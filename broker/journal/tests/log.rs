@@ -321,7 +321,7 @@ fn a_clean_open_writes_and_syncs_nothing() {
     let before = disk.calls();
     let (_, recovered) = open(&disk, small());
     assert!(recovered.clean);
-    // The one call is the attempt to remove a seal of the newest segment, which has none.
+    // The only disk change is an attempt to remove the newest segment's seal file, which does not exist.
     assert_eq!(disk.calls() - before, 1);
 }
 

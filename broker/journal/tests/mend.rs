@@ -1,4 +1,4 @@
-//! A damaged log is mended from another copy of it.
+//! Tests repairing a damaged log from another copy of it.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 

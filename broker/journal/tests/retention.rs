@@ -1,4 +1,4 @@
-//! Bounds by size and age hold, however a log is written and whenever the machine stops.
+//! Tests that retention limits on size and age hold for any write pattern, and across crashes.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -31,7 +31,10 @@ fn a_slowly_written_log_keeps_its_age_bound_whatever_the_timestamps() {
             assert_eq!(sweep(&mut log, MINUTE, round * 10), round.saturating_sub(6));
             assert!(round - log.start().0 <= 8);
         }
-        assert!(on_disk(&disk) < 6_000, "old append times are removed too");
+        assert!(
+            on_disk(&disk) < 6_000,
+            "retention must also remove old append times"
+        );
     }
 }
 

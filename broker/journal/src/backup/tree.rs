@@ -13,7 +13,7 @@ use crate::disk::{Disk, DiskError, Doing, RealDisk};
 use crate::durable;
 use crate::log::mark_file;
 
-/// The largest file outside a log. Such files are read into memory.
+/// The size limit for a file that is not part of a log. Such files are read into memory.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// The logs and files of a tree, by their paths below its root.
@@ -23,7 +23,8 @@ pub struct Contents {
     pub logs: BTreeMap<PathBuf, (u64, u64)>,
     /// The CRC-32C of each file outside a log.
     pub files: BTreeMap<PathBuf, u32>,
-    /// The CRC-32C of each segment. The checksums of its batches leave out their offsets and generations.
+    /// The CRC-32C of each whole segment. It is needed because a batch's own checksum does not cover its offset or
+    /// generation.
     #[serde(default)]
     pub segments: BTreeMap<PathBuf, u32>,
     /// The size of all files.
@@ -98,7 +99,8 @@ impl Walk<'_> {
                 return Err(unreadable(&entry.path(), "it is not a regular file"));
             }
         }
-        // A durable mark alone also identifies a log, so that a log that lost all its segments is refused.
+        // A folder with only a `durable.mark` file also counts as a log, so that a log that lost all its segments is
+        // refused.
         let mark = mark_file(folder);
         let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "log");
         if files.iter().any(|(it, _)| *it == mark || is_segment(it)) {

@@ -114,7 +114,7 @@ impl Disk for RealDisk {
     fn modified(&self, path: &Path) -> Option<TimeMs> {
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let since = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
-        // Some archives and images set every time to zero.
+        // Treat a time of zero as unknown, because some archives and images set every file time to zero.
         u64::try_from(since.as_millis())
             .ok()
             .filter(|ms| *ms > 0)
@@ -198,7 +198,7 @@ impl DiskFile for RealFile {
 /// Most buffers the kernel takes in one call (`IOV_MAX` on Linux).
 const IO_VECTORS_MAX: usize = 1024;
 
-/// Writes one call's worth of buffers. A short write is finished buffer by buffer.
+/// Writes as many buffers as one system call takes. After a short write, it writes the rest one buffer at a time.
 fn write_group(file: &File, group: &[IoSlice<'_>], position: u64) -> io::Result<u64> {
     let total: u64 = group.iter().map(|buffer| buffer.len() as u64).sum();
     let written = loop {
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_cannot_be_synced_is_not_an_error() {
-        // Syncing a pipe fails with `EINVAL`, as it does on those mounts.
+        // Syncing a pipe fails with `EINVAL`, just as syncing a directory does on mounts that do not support it.
         let file = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
         assert!(file.sync_all().is_err());
         assert!(sync_if_supported(&file).is_ok());

@@ -66,7 +66,7 @@ impl CallKind {
     }
 }
 
-/// One call, as a hook sees it.
+/// A disk call, as it is passed to a [`Hook`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The kind of call.
@@ -188,7 +188,7 @@ impl SimDisk {
         self.guard().hook = hook;
     }
 
-    /// Flips one bit of a file, on the medium and in the cache.
+    /// Flips one bit of a file, both in its synced bytes and in the bytes that a process reads.
     ///
     /// # Errors
     /// `NotFound` when there is no such file; `UnexpectedEof` when it is shorter.
@@ -290,7 +290,7 @@ impl SimDisk {
         Ok((inner, fault))
     }
 
-    /// Like [`SimDisk::enter`], for atomic calls.
+    /// Like [`SimDisk::enter`], for calls that take effect completely or not at all.
     fn enter_whole(&self, kind: CallKind, path: &Path) -> io::Result<MutexGuard<'_, Inner>> {
         let (mut inner, fault) = self.enter(kind, path, None)?;
         match fault {

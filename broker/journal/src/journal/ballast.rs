@@ -1,14 +1,15 @@
-//! Keeps some of the disk allocated, so that the broker can still write when another program has taken all the rest.
+//! The ballast: preallocated emergency space that lets the broker write when another program has filled the disk.
 
 use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 
-/// The directory of the ballast, inside the data directory.
+/// The subdirectory of the data directory that holds the ballast files.
 const DIRECTORY: &str = "reserve";
 
-/// The ballast is released piece by piece, because a program that is still writing would take all the freed space.
+/// The number of ballast files. They are released one at a time, because another program that is filling the disk would
+/// take all the freed space.
 const PIECES: u64 = 16;
 
 /// Empty files with space preallocated past their end. They cost nothing to copy, and may be deleted at any time.
@@ -20,13 +21,13 @@ pub(super) struct Ballast {
 }
 
 impl Ballast {
-    /// Takes over the pieces of an earlier run. It needs no space.
+    /// Adopts the ballast files that an earlier run left. This works even on a full disk.
     pub(super) fn open(disk: &dyn Disk, root: &Path, bytes: u64) -> Self {
         let piece_bytes = (bytes / PIECES).max(1);
         let paths = (0..PIECES).map(|piece| root.join(DIRECTORY).join(piece.to_string()));
         let (held, released) = paths.partition(|path| {
-            // A piece that was copied from another disk has no space allocated yet. Ignore a failure: a full XFS also
-            // refuses to reserve space that is already allocated.
+            // A file that was copied from another disk has no space allocated yet, so allocate it. Ignore a failure,
+            // because a full XFS refuses even to reserve space that is already allocated.
             let opened = disk.open(path);
             opened.map(|file| drop(file.reserve(piece_bytes))).is_ok()
         });
@@ -41,24 +42,24 @@ impl Ballast {
         self.piece_bytes * self.held.len() as u64
     }
 
-    /// Whether no piece is missing.
+    /// Whether all ballast files are allocated.
     pub(super) fn is_whole(&self) -> bool {
         self.released.is_empty()
     }
 
-    /// Frees one piece, and returns whether there was one.
+    /// Deletes one ballast file to free its space. Returns `false` if none was left.
     pub(super) fn release(&mut self, disk: &dyn Disk) -> bool {
         let Some(path) = self.held.pop() else {
             return false;
         };
         if let Err(error) = durable::unlink_derived(disk, &path) {
-            tracing::warn!(%error, "reserved disk space could not be released");
+            tracing::warn!(%error, "cannot release reserved disk space");
         }
         self.released.push(path);
         true
     }
 
-    /// Allocates the missing pieces that fit into `available` bytes, and leaves the size of one piece free.
+    /// Recreates as many missing ballast files as fit into `available` bytes, while leaving one file's size free.
     pub(super) fn refill(&mut self, disk: &dyn Disk, available: u64) {
         for _ in 1..available.checked_div(self.piece_bytes).unwrap_or(0) {
             let Some(path) = self.released.pop() else {
@@ -68,7 +69,7 @@ impl Ballast {
                 self.held.push(path);
                 continue;
             };
-            // An empty piece would count as held after a restart.
+            // Remove the file, or after a restart it would be counted as allocated although it holds no space.
             let _ = durable::unlink_derived(disk, &path);
             if error.is_full() {
                 return self.released.push(path);

@@ -8,7 +8,8 @@ use crate::log::{CompactFailed, CompactOptions, Compacted};
 use crate::replica::Survivors;
 
 impl LogHandle {
-    /// Like [`LogHandle::compact`], but also calls `pause` once after waiting for its turn, before it changes anything.
+    /// Like [`LogHandle::compact`], but also calls `pause` once before it changes anything, after waiting for any other
+    /// log's compaction.
     pub fn compact_to(
         &self,
         mut survivors: Survivors,

@@ -1,4 +1,5 @@
-//! A disk that counts what is written to the data directory, and releases ballast when a write finds no space.
+//! A disk wrapper that counts the bytes written to the data directory. When a write finds no space, it releases
+//! preallocated emergency space (the ballast).
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -25,7 +26,8 @@ struct MeteredFile {
     is_temporary: bool,
 }
 
-/// The disk for a data directory without a journal. It keeps a small ballast there, which writes may use. Blocking.
+/// Wraps the disk of a data directory that has no journal. It preallocates a little emergency space there, which writes
+/// may use when the disk is full. Blocking.
 ///
 /// # Errors
 /// If the free space cannot be read.
@@ -35,7 +37,8 @@ pub fn disk_with_ballast(inner: Arc<dyn Disk>, root: &Path) -> Result<Arc<dyn Di
     Ok(Arc::new(MeteredDisk { inner, room }))
 }
 
-/// Repeats a call that found no space, as long as there is ballast to release. Never use it for a sync.
+/// Retries a call that found no space, releasing more preallocated space (ballast) each time, until none is left. Never
+/// use it for a sync, which must not be retried.
 fn with_ballast<T>(room: &Room, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -158,7 +161,8 @@ impl DiskFile for MeteredFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.inner.sync_data().inspect_err(|error| {
-            // Some file systems allocate space only at the sync. Free some for the caller's next attempt.
+            // Some file systems allocate space only at the sync. Release some preallocated space for the caller's next
+            // attempt.
             if is_full(error.kind()) {
                 self.room.release_ballast();
             }

@@ -25,7 +25,7 @@ pub(super) struct Pool {
     room: Arc<Room>,
     writes: Queue<Arc<QueuedLog>>,
     chores: Agenda<Chore>,
-    /// Urgent chores use this as their due time, which sorts them before all others.
+    /// When the pool started. Urgent background jobs use it as their due time, so that they sort before all others.
     started: Instant,
     /// Held during a compaction, so that only one runs at a time.
     compacting: Mutex<()>,
@@ -41,7 +41,7 @@ pub(super) enum Chore {
     Flush(Arc<QueuedLog>),
     /// Create the next segment's file.
     Prepare(Arc<QueuedLog>, PrepareJob),
-    /// Seal a finished segment.
+    /// Sync a finished segment, and write its indexes and summary file.
     Seal(Arc<QueuedLog>, SealJob),
     /// Close an idle log's files and free its memory.
     Rest(Arc<QueuedLog>),
@@ -88,7 +88,8 @@ impl Pool {
         &self.room
     }
 
-    /// Whether one more log may keep its files open until its [`Chore::Rest`].
+    /// Takes one of the limited slots for logs that keep their files open between writes. Returns `false` if none is
+    /// free.
     pub(super) fn try_stay_awake(&self) -> bool {
         let take = |left: usize| left.checked_sub(1);
         self.awake_left
@@ -104,7 +105,8 @@ impl Pool {
         self.chores.push(due, chore);
     }
 
-    /// Schedules a chore before all others. A writer has to wait if its next segment is not ready in time.
+    /// Schedules a background job before all others, because a writer has to wait if its next segment is not ready in
+    /// time.
     pub(super) fn plan_urgent(&self, chore: Chore) {
         self.chores.push(self.started, chore);
     }
@@ -117,7 +119,7 @@ impl Pool {
     /// Closes a log whose handles are gone. If the journal's threads have stopped, it closes the log on this thread.
     pub(super) fn close_later(self: &Arc<Self>, queued_log: &Arc<QueuedLog>) {
         if self.chores.is_stopped() {
-            // The log's completions have already received any error.
+            // Ignore the error, because it was already reported through the log's `Completions`.
             let _ = queued_log.close(self);
         } else {
             self.plan(Instant::now(), Chore::Close(Arc::clone(queued_log)));
@@ -170,7 +172,7 @@ impl Pool {
 
 const LOOK_AGAIN: Duration = Duration::from_millis(limits::SPACE_CHECK_MS);
 
-/// The running threads. Dropping them stops them once what is queued is done.
+/// The running threads. Dropping this stops them after they finish the queued work.
 #[derive(Debug)]
 pub(super) struct Threads {
     pool: Arc<Pool>,
@@ -209,7 +211,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // Stop the writers first, because their writes may schedule more chores.
+        // Stop the writers first, because their writes may schedule more background jobs.
         self.pool.writes.stop();
         for thread in self.writers.drain(..) {
             let _ = thread.join();

@@ -1,4 +1,4 @@
-//! The pool's two queues: one for logs with batches to write, and one for scheduled chores.
+//! The thread pool's two queues: one for logs with batches to write, and one for scheduled background jobs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ struct State<T> {
 #[derive(Debug, Default)]
 pub(super) struct Worker {
     wake: Arc<Condvar>,
-    /// Whether its last item came so soon that spinning would have caught it.
+    /// Whether the thread should spin before it sleeps. True if its last item arrived within the spin time.
     should_spin: bool,
 }
 
@@ -54,7 +54,7 @@ impl<T> Queue<T> {
         let mut state = self.state.lock();
         state.items.push_back(item);
         self.waiting.store(state.items.len(), Ordering::Release);
-        // A spinning thread takes the first item.
+        // Wake a sleeping thread, unless this is the only item and a spinning thread will take it.
         if (state.items.len() > 1 || !self.spinning.load(Ordering::Acquire))
             && let Some(sleeper) = state.sleeping.pop()
         {

@@ -27,8 +27,8 @@ pub(super) struct QueuedLog {
     pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
     rest_planned: AtomicBool,
-    /// Whether the log is closed. A thread that works on the log's files without holding `writer` holds this for
-    /// reading. That keeps it from touching a closed log, whose directory may have been reopened.
+    /// Whether the log is closed. A thread that works on the log's files without the `writer` lock takes a read lock on
+    /// this. It then cannot touch a closed log, whose directory may have been reopened.
     closed: RwLock<bool>,
     /// The exclusive claim on the log's directory, held until the log is closed.
     claim: Mutex<Option<Claim>>,
@@ -117,7 +117,7 @@ impl QueuedLog {
         WriterGuard(self.writer())
     }
 
-    /// Writes one group, and returns whether more is queued.
+    /// Writes one group of queued batches, and returns whether more are queued.
     pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>) -> bool {
         let mut writer = self.writer();
         let group = self.take();
@@ -210,7 +210,7 @@ impl QueuedLog {
         let Some(_open) = self.stay_open() else {
             return;
         };
-        // The log's completions report any failure.
+        // Ignore the error, because it is reported through the log's `Completions`.
         let _ = self.flush_open();
     }
 
@@ -235,7 +235,7 @@ impl QueuedLog {
         self.writer().log.finish_prepare(result);
     }
 
-    /// Seals a finished segment.
+    /// Syncs a finished segment, and writes its indexes and summary file.
     pub(super) fn seal(&self, job: &crate::log::SealJob) {
         if let Some(_open) = self.stay_open() {
             self.seal_open(job);
@@ -283,7 +283,8 @@ impl QueuedLog {
         for job in seals {
             self.seal_open(&job);
         }
-        // Rolling opened the files of an idle log, and no chore would close them.
+        // Starting a new segment opened this idle log's files. Close them here, because no background job is scheduled
+        // to do so.
         let mut writer = self.writer();
         if !self.rest_planned.load(Ordering::Acquire) {
             writer.rest();
@@ -431,13 +432,14 @@ impl Writer {
 
     fn append_failed(&mut self, failed: &AppendFailed) {
         match failed {
-            // If a failed write could not be undone, recovery may find it. So report poisoning, whatever the cause.
+            // Report a poisoned log as such, whatever caused the failure. The failed write may not have been undone, so
+            // recovery could still find it.
             _ if self.log.is_poisoned() => self.poisoned(),
             AppendFailed::Poisoned => self.poisoned(),
             AppendFailed::Full => self.fail(WriteFailure::Full),
             AppendFailed::Io(_) => self.fail(WriteFailure::Io),
             AppendFailed::NotContiguous { .. } | AppendFailed::Malformed(_) => {
-                tracing::error!(error = %failed, dir = %self.log.dir().display(), "batch cannot be appended");
+                tracing::error!(error = %failed, dir = %self.log.dir().display(), "cannot append a batch to the log");
                 self.fail(WriteFailure::Io);
             }
         }

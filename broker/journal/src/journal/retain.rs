@@ -18,8 +18,8 @@ impl LogHandle {
         self.sweep(plan, |sweep| self.remove(sweep))
     }
 
-    /// Like [`LogHandle::retain`], but removes nothing. The caller can make the new start durable first, and then
-    /// call [`LogHandle::forget_before`].
+    /// Returns the first offset that [`LogHandle::retain`] would keep, but removes nothing. The caller can make that
+    /// offset durable first, and then call [`LogHandle::forget_before`].
     pub fn first_retained(
         &self,
         policy: RetentionPolicy,
@@ -51,7 +51,7 @@ impl LogHandle {
         if sweep.rolls
             && let Err(error) = queued_log.roll_open()
         {
-            tracing::warn!(%error, "segment not rolled for retention");
+            tracing::warn!(%error, "retention cannot start a new segment");
         }
         finish(&sweep)
     }

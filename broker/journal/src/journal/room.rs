@@ -32,13 +32,14 @@ use crate::{data_dir, limits};
 pub struct Room {
     disk: Arc<dyn Disk>,
     root: PathBuf,
-    /// False for the control plane, which refuses no write for lack of space and has no timer that measures the disk.
+    /// Whether the directory holds logs. False for the control plane, which never refuses a write for lack of space and
+    /// does not measure the disk periodically.
     holds_records: bool,
-    /// Held while the disk is measured.
+    /// The preallocated emergency space. Its lock is also held while the disk is measured.
     ballast: Mutex<Ballast>,
     total: AtomicU64,
     available: AtomicU64,
-    /// `available` plus the ballast.
+    /// The free bytes at the last measurement, including the preallocated emergency space.
     measured: AtomicU64,
     /// Bytes written since the measurement.
     unmeasured: AtomicU64,
@@ -62,7 +63,7 @@ impl fmt::Debug for Room {
 pub(super) struct Claim<'a> {
     room: &'a Room,
     bytes: u64,
-    /// How many batches it covers.
+    /// The number of batches that the claimed space is for.
     pub(super) batches: usize,
 }
 
@@ -96,7 +97,7 @@ impl Room {
         })
     }
 
-    /// Keeps a ballast in the data directory from now on. Blocking.
+    /// Preallocates the emergency space (ballast) in the data directory, and maintains it from now on. Blocking.
     pub fn keep_ballast(&self) {
         *self.ballast() = Ballast::open(self.disk.as_ref(), &self.root, self.ballast_bytes());
         self.look();
@@ -107,34 +108,35 @@ impl Room {
         self.on_change.get_or_init(|| Box::new(wake));
     }
 
-    /// Whether only the reserve is left.
+    /// Whether free space is so low that new records must be refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full.load(Relaxed)
     }
 
-    /// Whether `bytes` more of records fit well below the point where record writes fail. This stays true for a short
-    /// while after the disk becomes full.
+    /// Whether `bytes` more of records can be written with plenty of space left before record writes fail. This stays
+    /// true for a short while after the disk starts to count as full.
     #[must_use]
     pub fn has_margin(&self, bytes: u64) -> bool {
         self.fits_records(bytes, 4)
     }
 
-    /// Whether the reserve is nearly used up. The rest should then be kept for positions and for writes that free
-    /// space.
+    /// Whether even the reserved space is nearly used up. The rest should then be kept for consumer groups' positions
+    /// and for writes that free space.
     #[must_use]
     pub fn is_nearly_exhausted(&self) -> bool {
         self.free() < self.ballast_bytes() / 4 * 3
     }
 
-    /// The free bytes, including the ballast.
+    /// The free bytes, including the preallocated emergency space.
     #[must_use]
     pub fn free(&self) -> u64 {
         let measured = self.measured.load(Relaxed);
         measured.saturating_sub(self.unmeasured.load(Relaxed))
     }
 
-    /// Caps a segment size, or a limit on bytes in flight, so that it fits the reserve of a small disk.
+    /// Caps a segment size, or a limit on bytes in flight, so that it fits into the space that a small disk keeps in
+    /// reserve.
     #[must_use]
     pub fn limit(&self, bytes: u64) -> u64 {
         match self.reserve() {
@@ -188,7 +190,8 @@ impl Room {
             return true;
         }
         let is_group_log = dir == data_dir::group_log_beside(dir);
-        // Retention cannot free space until its own record is written. In a group log, only those records have no key.
+        // Always allow retention's own records, because it cannot free space until they are written. In a group log,
+        // they are the only records without a key.
         let has_no_key = |record: Result<Record, _>| record.is_ok_and(|it| it.key.is_none());
         if is_group_log && Records::new(batch).is_ok_and(|mut records| records.all(has_no_key)) {
             return true;
@@ -206,7 +209,8 @@ impl Room {
         fits
     }
 
-    /// Whether `bytes` more of records would use at most `1 / share` of the reserve, or else of the ballast.
+    /// Whether `bytes` more of records would use at most `1 / share` of the reserved space, or, failing that, of the
+    /// preallocated emergency space.
     fn fits_records(&self, bytes: u64, share: u64) -> bool {
         let (left, reserve, ballast) =
             (self.left_after(bytes), self.reserve(), self.ballast_bytes());
@@ -219,7 +223,8 @@ impl Room {
         self.free().saturating_sub(claimed + bytes)
     }
 
-    /// Whether a shard's file may grow by this much. A large copy must fail before it starves the small writes.
+    /// Whether a shard's file may grow by `bytes`. A large copy must fail before it uses up the space that small writes
+    /// need.
     pub(super) fn can_grow(&self, bytes: u64) -> bool {
         self.free().saturating_sub(bytes) >= (8 * bytes).min(self.ballast_bytes() / 4)
     }
@@ -241,7 +246,7 @@ impl Room {
         }
     }
 
-    /// Frees a piece of the ballast after a write found no space. Returns whether there was one.
+    /// Frees some preallocated emergency space after a write found no space. Returns `false` if none was left.
     pub(super) fn release_ballast(&self) -> bool {
         let mut ballast = self.ballast();
         let is_released = ballast.release(self.disk.as_ref());
@@ -249,12 +254,12 @@ impl Room {
         is_released
     }
 
-    /// The bytes of ballast that are held now.
+    /// The bytes of emergency space that are currently preallocated.
     pub(super) fn ballast_held(&self) -> u64 {
         self.ballast().bytes()
     }
 
-    /// Restores the ballast as far as there is space, and measures the disk.
+    /// Preallocates any missing emergency space that fits, and measures the disk.
     pub(super) fn look(&self) {
         let mut ballast = self.ballast();
         if !ballast.is_whole()
@@ -269,7 +274,7 @@ impl Room {
         self.measure_with(&self.ballast());
     }
 
-    /// Keeps the previous measurement if the disk cannot be measured.
+    /// Measures the free space, or keeps the previous measurement if that fails.
     fn measure_with(&self, ballast: &Ballast) {
         self.unmeasured.store(0, Relaxed);
         let Space { total, available } = match self.disk.space(&self.root) {
@@ -287,7 +292,8 @@ impl Room {
         }
         // Hysteresis keeps a disk at the threshold from flipping between full and not full.
         let margin = u64::from(self.is_full()) * reserve(total) / 16;
-        // The measurement misses an exhausted quota, but the ballast then cannot be restored.
+        // The free space does not show an exhausted disk quota. So the disk also counts as full while the emergency
+        // space cannot be fully preallocated.
         let full = free < reserve(total) + margin || !ballast.is_whole();
         if self.full.swap(full, Relaxed) != full {
             self.overdraft.store(0, Relaxed);
@@ -329,7 +335,7 @@ fn reserve(total: u64) -> u64 {
     share.clamp(floor, limits::LOW_DISK_REFUSE_BYTES)
 }
 
-/// Whether a cache's batch only makes older records obsolete.
+/// Whether a cache's batch adds no data, and only makes older records obsolete.
 fn only_frees(batch: &Bytes) -> bool {
     Records::new(batch).is_ok_and(|mut records| {
         records.all(|record| {

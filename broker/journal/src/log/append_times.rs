@@ -38,8 +38,8 @@ impl LogReader {
         times.before(time).map(Offset)
     }
 
-    /// Samples of when the log reached offsets above `above`, oldest first. Each time is accurate to an eighth of its
-    /// age, so about a hundred samples cover a year.
+    /// Samples the times at which the log reached offsets above `above`, oldest first. Each time is accurate to an
+    /// eighth of its age, so about a hundred samples cover a year.
     pub fn append_times(
         &self,
         above: Offset,
@@ -63,7 +63,7 @@ impl LogReader {
 pub(super) struct AppendTimes<'a> {
     disk: &'a dyn Disk,
     path: PathBuf,
-    /// Created with the first entry.
+    /// The file, which is created when the first entry is written.
     file: Option<Arc<dyn DiskFile>>,
     entries: u64,
 }
@@ -109,7 +109,7 @@ impl<'a> AppendTimes<'a> {
         Ok(())
     }
 
-    /// Durably removes the entries beyond the log's end: they would make its next records look old.
+    /// Durably removes the entries beyond the log's end. Otherwise new records at those offsets would look old.
     pub(super) fn truncate(&mut self, end: u64) -> Result<(), DiskError> {
         let (kept, _) = self.search(|entry| entry.next <= end)?;
         if let Some(file) = self.file.as_ref().filter(|_| kept < self.entries) {
@@ -120,7 +120,7 @@ impl<'a> AppendTimes<'a> {
         Ok(())
     }
 
-    /// Removes the entries below the log's start, once they are half of the file.
+    /// Removes the entries below the log's start, once they make up half of the file.
     pub(super) fn prune(self, start: u64) -> Result<(), DiskError> {
         let (obsolete, _) = self.search(|entry| entry.next < start)?;
         if obsolete < PRUNED_MIN.max(self.entries / 2) {

@@ -11,19 +11,19 @@ use super::{Kind, Log, Segment, Shared, SyncFailed, durable, names, segment};
 use crate::disk::{DiskError, DiskFile, Doing};
 use crate::limits;
 
-/// A rolled segment that has no seal yet.
+/// A finished segment whose seal (summary file) is not written yet.
 #[derive(Debug)]
 pub(crate) struct Unsealed {
     pub(crate) segment: Arc<Segment>,
-    /// See `seal`. `None` if it must be computed by reading the segment.
+    /// The checksum of the segment's batch headers. `None` if it must be computed by reading the segment.
     pub(crate) headers_crc: Option<u32>,
     /// Generation of its last batch.
     pub(crate) last_generation: u32,
-    /// Whether a job is under way.
+    /// Whether a job is already sealing the segment.
     pub(crate) sealing: bool,
 }
 
-/// Makes the file that the next roll will rename.
+/// A job that creates the next segment's file in advance.
 #[derive(Debug)]
 pub struct PrepareJob {
     shared: Arc<Shared>,
@@ -49,7 +49,7 @@ impl PrepareJob {
     }
 }
 
-/// Syncs a rolled segment and writes its indexes and seal.
+/// A job that syncs a finished segment, and writes its indexes and its seal (summary file).
 #[derive(Debug)]
 pub struct SealJob {
     shared: Arc<Shared>,
@@ -87,7 +87,7 @@ impl SealJob {
             self.shared.sync(|| file.sync_data().doing("sync", &path))?;
         }
         if let Err(error) = self.write_derived() {
-            tracing::warn!(%error, "segment not sealed; the next open will read it");
+            tracing::warn!(%error, "cannot write the segment's summary file; the next open will rebuild it");
         }
         Ok(())
     }
@@ -184,12 +184,15 @@ impl Log {
         })
     }
 
-    /// Stores the prepared file. A failure only makes the next roll slower.
+    /// Keeps the file that was prepared for the next segment. If preparing failed, starting that segment is only
+    /// slower.
     pub fn finish_prepare(&mut self, result: Result<Arc<dyn DiskFile>, DiskError>) {
         self.preparing = false;
         match result {
             Ok(file) => self.prepared = Some(file),
-            Err(error) => tracing::warn!(%error, "next segment not prepared"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot create the next segment's file in advance")
+            }
         }
     }
 
@@ -271,7 +274,8 @@ impl Log {
         Ok(())
     }
 
-    /// Syncs, seals, writes the indexes, and releases files and memory. The next append reopens them.
+    /// Puts an idle log to rest: syncs it, writes its seals and indexes, and releases its files and memory. The next
+    /// append reopens the files.
     pub fn rest(&mut self) -> Result<(), SyncFailed> {
         self.sync()?;
         if self.prepared.take().is_some() {
@@ -308,8 +312,11 @@ impl Log {
         if let Some(mark) = self.mark_file.take()
             && let Err(error) = mark.sync_data()
         {
-            // The mark is a hint; the records themselves are durable.
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "durable mark not synced");
+            // Only log the failure. The mark file is just a hint for recovery, and the records themselves are durable.
+            tracing::warn!(
+                %error, dir = %self.shared.dir.display(),
+                "cannot sync the durable.mark file; the records themselves are synced"
+            );
         }
         *self.active.live() = segment::Live::default();
         Ok(())

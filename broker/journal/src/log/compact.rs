@@ -41,8 +41,8 @@ pub trait Keep {
     /// kept.
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>);
 
-    /// An offset above every dropped tombstone that was its key's newest record. Below it, the log may no longer show
-    /// that a key was deleted.
+    /// Returns an offset above every tombstone that was dropped while it was its key's newest record. Below this
+    /// offset, the log may no longer show that a key was deleted.
     fn deletions_below(&self) -> Offset {
         Offset::ZERO
     }
@@ -51,7 +51,7 @@ pub trait Keep {
 /// How far to compact, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactOptions {
-    /// Only records below this offset are compacted. It must not exceed the committed mark.
+    /// Only records below this offset are compacted. They must all be committed.
     pub below: Offset,
     /// The limit on bytes read per second. `None` means no limit.
     pub bytes_per_second: Option<u64>,
@@ -78,7 +78,9 @@ pub struct Compacted {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactFailed {
     /// There is no room for the new file beside the old ones.
-    #[error("{needed} bytes are needed and {available} are available")]
+    #[error(
+        "not enough disk space to compact: {needed} bytes are needed and {available} are available"
+    )]
     Full {
         /// The bytes needed.
         needed: u64,
@@ -268,7 +270,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Compacts the first segments of `row` into one, and returns how many it took.
+    /// Compacts one or more leading segments of `row` into a single segment, and returns how many it consumed.
     fn group(&mut self, row: &[Arc<Segment>]) -> Result<usize, Ended> {
         let base = row.first().map_or(0, |segment| segment.base);
         let mut output: Option<Output> = None;
@@ -315,7 +317,7 @@ impl Run<'_> {
             return false;
         }
         match output {
-            // No record was dropped so far, so a rewrite only pays for small segments.
+            // No record was dropped so far, so merging is worthwhile only if the segments are small.
             None => read <= target / 2,
             Some(output) => {
                 let bytes = output.bytes() + next.bytes();
@@ -406,7 +408,7 @@ impl Run<'_> {
         self.manifest.cleaned_to = self.manifest.cleaned_to.max(next);
     }
 
-    /// Saves any progress that no commit has saved, and returns the statistics.
+    /// Saves any compaction progress that is not yet in the manifest, and returns the statistics.
     fn finish(mut self, ended: Result<(), Ended>) -> Result<Compacted, CompactFailed> {
         let shared = &self.job.shared;
         self.done.records_dropped = self.sifter.dropped();

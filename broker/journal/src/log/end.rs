@@ -11,11 +11,11 @@ pub(crate) struct End {
     pub(crate) segment: u64,
     /// Bytes before the boundary.
     pub(crate) bytes: u64,
-    /// First offset after it.
+    /// The first offset after the boundary.
     pub(crate) next: u64,
-    /// Largest record time before it in this segment, or -1.
+    /// The largest record time in this segment before the boundary, or -1.
     pub(crate) max_timestamp: i64,
-    /// Generation of the last batch before it.
+    /// The generation of the last batch before the boundary.
     pub(crate) generation: u32,
 }
 
@@ -39,7 +39,7 @@ impl End {
         self.generation = u32::try_from(found.header.leader_epoch).unwrap_or(0);
     }
 
-    /// Encodes a durable mark at this boundary.
+    /// Encodes the `durable.mark` file, which says that the log is synced up to this boundary.
     pub(crate) fn mark(&self, disk: &dyn Disk) -> [u8; MARK_BYTES] {
         let mark = Mark {
             boot: disk.boot(),

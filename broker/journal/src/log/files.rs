@@ -20,7 +20,7 @@ pub struct OpenFiles {
     capacity: usize,
     next_id: AtomicU64,
     cache: Mutex<Cache>,
-    /// The earliest time at which a single-batch read may check a whole segment again.
+    /// Rate limit: until this time, a read of a single batch may not trigger a check of its whole segment.
     next_check: Mutex<Instant>,
 }
 
@@ -60,7 +60,8 @@ impl OpenFiles {
         &self.disk
     }
 
-    /// Whether a read of a single batch may check a segment now. If so, no other may until `pause` has passed.
+    /// Whether a read of a single batch may check its whole segment now. If so, the next such check is allowed only
+    /// after `pause`.
     pub(crate) fn take_check(&self, pause: Duration) -> bool {
         let mut next = self.next_check.lock();
         let now = Instant::now();

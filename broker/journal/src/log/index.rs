@@ -25,7 +25,7 @@ pub(crate) struct Point {
 /// An entry of the time index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
-    /// The largest time so far.
+    /// The largest timestamp in the segment up to this entry.
     pub(crate) timestamp: i64,
     /// The last offset of the batch with that time, relative to the segment's base.
     pub(crate) last: u32,
@@ -37,13 +37,13 @@ const MOMENT_BYTES: usize = 12;
 /// Both indexes of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
-    /// Sparse offsets, increasing.
+    /// The entries of the offset index, in increasing order.
     pub(crate) points: Vec<Point>,
-    /// Sparse running maxima, increasing.
+    /// The entries of the time index, in increasing order.
     pub(crate) moments: Vec<Moment>,
-    /// The position of the newest point's batch, or zero if there is no point yet.
+    /// The byte position of the batch in the newest offset index entry, or zero if there is no entry yet.
     indexed: u64,
-    /// The running maximum and where it was reached.
+    /// The largest timestamp so far, and the batch that has it.
     highest: Option<Moment>,
 }
 
@@ -86,7 +86,7 @@ impl Index {
         self.note_time();
     }
 
-    /// Adds the running maximum to the time index if it has grown.
+    /// Adds the largest timestamp so far to the time index, if it has grown since the last entry.
     fn note_time(&mut self) {
         let Some(highest) = self.highest else { return };
         let newer = self
@@ -103,13 +103,13 @@ impl Index {
         self.note_time();
     }
 
-    /// The point at which a search for `offset` starts: the newest one whose batch ends at or before it.
+    /// The index entry at which a search for `offset` starts: the newest one whose batch ends at or before `offset`.
     pub(crate) fn before(&self, offset: u32) -> Option<Point> {
         let after = self.points.partition_point(|point| point.last <= offset);
         self.points.get(after.checked_sub(1)?).copied()
     }
 
-    /// The newest moment before `timestamp`. All records up to it are earlier than `timestamp`.
+    /// The newest time index entry before `timestamp`. All records up to that entry are earlier than `timestamp`.
     pub(crate) fn earlier(&self, timestamp: i64) -> Option<Moment> {
         let after = self
             .moments
@@ -117,7 +117,7 @@ impl Index {
         self.moments.get(after.checked_sub(1)?).copied()
     }
 
-    /// The last point. A scan for batches that are not indexed yet starts there.
+    /// The last entry of the offset index. A scan for batches that are not indexed yet starts there.
     pub(crate) fn tail(&self) -> Option<Point> {
         self.points.last().copied()
     }

@@ -17,7 +17,7 @@ pub(crate) struct ListedSegment {
     pub(crate) bytes: u64,
     /// The part that compaction wrote.
     pub(crate) sparse: Option<Sparse>,
-    /// The serial in the file's temporary name, if compaction committed it but has not renamed it yet.
+    /// The serial number in the file's temporary name, if compaction committed the file but has not renamed it yet.
     pub(crate) swap: Option<u64>,
 }
 
@@ -69,7 +69,8 @@ impl Listing {
             }
         }
         let leftovers = entries.iter().filter(|entry| found.is_leftover(entry));
-        // Remove markers last. Without its marker, the segments that a trim replaced would be part of the log again.
+        // Remove the `.start` marker files last. Without them, the old segments that retention replaced with a trimmed
+        // copy would be part of the log again.
         let leftovers = leftovers.chain(markers);
         Ok(Self {
             leftovers: leftovers.map(|entry| entry.name.clone()).collect(),
@@ -84,9 +85,9 @@ impl Listing {
 /// The files that can be segments.
 struct Found {
     logs: BTreeMap<u64, ListedSegment>,
-    /// The length of each file that compaction wrote, by base and serial.
+    /// The length of each file that compaction wrote, by first offset and serial number.
     cleaned: BTreeMap<(u64, u64), u64>,
-    /// Segments that compaction or a trim replaced by one of another name.
+    /// Segments that compaction or trimming replaced with a file of another name.
     replaced: BTreeSet<u64>,
 }
 
@@ -113,7 +114,8 @@ impl Found {
         found
     }
 
-    /// Applies the manifest. If a segment in it has no file, retention has removed that segment since.
+    /// Applies the compaction manifest to the listing. If a segment in the manifest has no file, retention has removed
+    /// it.
     fn follow(&mut self, manifest: &Manifest) {
         for entry in &manifest.entries {
             let written = self.cleaned.remove(&(entry.base, entry.serial));
@@ -140,7 +142,8 @@ impl Found {
         }
     }
 
-    /// Applies a start marker, if the trimmed segment was already renamed into place.
+    /// Applies a `.start` marker file, which makes the segment at `base` the log's first. Does nothing unless that
+    /// segment exists.
     fn start_at(&mut self, base: u64) {
         if self.logs.contains_key(&base) {
             let kept = self.logs.split_off(&base);

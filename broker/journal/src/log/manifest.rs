@@ -23,8 +23,8 @@ const HEAD_BYTES: usize = 36;
 const ENTRY_BYTES: usize = 32;
 const SUM_BYTES: usize = 4;
 
-/// The compacted front of a segment, in which offsets may be missing. The batch after the first `bytes` starts at
-/// `next`, wherever the previous batch ended. The rest of the segment has no gaps.
+/// The compacted first part of a segment, in which offsets may be missing. The first batch after this part starts at
+/// offset `next`, even if the previous batch ended earlier. The rest of the segment has no gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sparse {
     /// Its length in bytes.
@@ -39,14 +39,14 @@ pub(crate) struct Entry {
     /// Its first offset, and the name of its file.
     pub(crate) base: u64,
     pub(crate) sparse: Sparse,
-    /// Distinguishes its file from others written for the same base; see [`names::cleaned`].
+    /// A serial number that distinguishes its file from others with the same first offset; see [`names::cleaned`].
     pub(crate) serial: u64,
 }
 
 /// The manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// The serial of the newest committed segment. Serials are never reused.
+    /// The serial number of the newest compacted segment. Serial numbers are never reused.
     pub(crate) serial: u64,
     /// The log is compacted below this offset (exclusive).
     pub(crate) cleaned_to: u64,
@@ -79,7 +79,7 @@ impl Manifest {
         spare::replace(disk, &dir.join(names::MANIFEST), &self.encode())
     }
 
-    /// Rewrites the file or its spare if one of them is damaged.
+    /// Rewrites the manifest file or its spare copy if one of them is damaged.
     pub(crate) fn refresh(&self, disk: &dyn Disk, dir: &Path) {
         if !self.is_blank() {
             spare::refresh(disk, &dir.join(names::MANIFEST), &self.encode());

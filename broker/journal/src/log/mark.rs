@@ -24,15 +24,15 @@ pub(crate) const MARK_BYTES: usize = 64;
 /// A position in the log up to which everything has been synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// The boot during which the mark was written.
+    /// The id of the machine's boot during which this position was recorded.
     pub(crate) boot: Option<Boot>,
     /// The segment's first offset. All older segments are fully durable.
     pub(crate) segment: u64,
     /// Durable bytes of that segment.
     pub(crate) bytes: u64,
-    /// First offset after them.
+    /// The first offset after the durable bytes.
     pub(crate) next: u64,
-    /// Largest record time among those bytes, or -1.
+    /// The largest record time among the durable bytes, or -1.
     pub(crate) max_timestamp: i64,
     /// The newest generation that may have appended batches, even if none of them remains.
     pub(crate) last_generation: u32,

@@ -26,17 +26,17 @@ pub(crate) enum Kind {
     Index,
     /// The time index.
     TimeIndex,
-    /// The seal.
+    /// The seal, which summarises a finished segment.
     Seal,
 }
 
-/// Name of the durable mark.
+/// The name of the file that records how far the log has been synced.
 pub(crate) const MARK: &str = "durable.mark";
 
 /// Name of a prepared segment.
 pub(crate) const NEXT: &str = "next.log";
 
-/// Name of the append times.
+/// The name of the file that records when the log reached its offsets.
 pub(crate) const APPEND_TIMES: &str = "append.times";
 
 /// The temporary name of a trimmed segment's copy.
@@ -56,12 +56,12 @@ pub(crate) fn parse_start_marker(name: &str) -> Option<u64> {
 /// Name of the compaction manifest.
 pub(crate) const MANIFEST: &str = "compacted.manifest";
 
-/// The temporary path of a segment that compaction writes. Each has a unique serial.
+/// The temporary path of a segment that compaction writes. The serial number makes it unique.
 pub(crate) fn cleaned(dir: &Path, base: u64, serial: u64) -> PathBuf {
     dir.join(format!("{base:020}.{serial}.cleaned"))
 }
 
-/// Parses the base and serial from a compacted segment's temporary name.
+/// Parses the first offset and the serial number from a compacted segment's temporary name.
 pub(crate) fn parse_cleaned(name: &str) -> Option<(u64, u64)> {
     let (digits, rest) = name.split_once('.')?;
     let (base, _) = parse(&format!("{digits}.log"))?;

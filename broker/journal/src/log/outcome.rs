@@ -12,7 +12,7 @@ use crate::limits;
 pub struct LogOptions {
     /// Size in bytes at which a segment is rolled; a larger batch gets a segment to itself.
     pub segment_bytes: u64,
-    /// How many bytes of log, newest first, are checked at open beyond what recovery needs. `u64::MAX` checks all.
+    /// How many of the log's newest bytes are verified on open, beyond what recovery needs. `u64::MAX` verifies all.
     pub verify_bytes: u64,
 }
 
@@ -32,8 +32,8 @@ pub struct Recovered {
     pub start: Offset,
     /// One past the newest offset held (exclusive). Everything below it is durable.
     pub end: Offset,
-    /// The newest generation that may have appended batches, or zero for a new log. After an unclean open, the next
-    /// generation is already stored in the durable mark.
+    /// The newest generation that may have appended batches, or zero for a new log. If the log was not closed cleanly,
+    /// recovery has already stored the next generation in the `durable.mark` file.
     pub last_generation: Generation,
     /// Largest record time in unix ms, or -1 for an empty log.
     pub max_timestamp: i64,
@@ -116,11 +116,13 @@ pub enum AppendFailed {
     /// The disk failed the write.
     #[error(transparent)]
     Io(DiskError),
-    /// An earlier failure poisoned the log. It refuses writes until it is opened again.
+    /// An earlier disk failure left the log in an unknown state. It refuses writes until it is opened again.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
     /// The caller's batches do not continue the log.
-    #[error("batch starts at {found}, but the log ends at {expected}")]
+    #[error(
+        "cannot append a batch that starts at offset {found}; the log's next offset is {expected}"
+    )]
     NotContiguous {
         /// The log's end.
         expected: Offset,
@@ -138,7 +140,7 @@ pub enum SyncFailed {
     /// The disk failed this sync.
     #[error(transparent)]
     Io(DiskError),
-    /// An earlier failure poisoned the log.
+    /// An earlier disk failure left the log in an unknown state.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
 }

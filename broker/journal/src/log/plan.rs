@@ -42,8 +42,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// How many synced bytes are lost, either to the cut or because the file ends before its mark. The journal never
-    /// causes this itself, because it lowers the mark before it truncates.
+    /// How many synced bytes are lost, because recovery cuts them off or the file is shorter than the durable mark
+    /// says. The journal never causes this itself, because it lowers the durable mark before it truncates.
     pub(crate) fn lost_durable_bytes(&self) -> u64 {
         match (&self.cut, self.mark, self.segments.last()) {
             (Some(cut), _, _) => cut.durable_bytes,
@@ -61,12 +61,12 @@ pub(crate) struct Planned {
     pub(crate) base: u64,
     /// The part that compaction wrote.
     pub(crate) sparse: Option<Sparse>,
-    /// The serial in the file's temporary name, if it has not been renamed yet.
+    /// The serial number in the file's temporary name, if compaction has not renamed the file yet.
     pub(crate) swap: Option<u64>,
-    /// Its extent after the cut.
+    /// Its length, end offset and largest timestamp, once any torn tail is cut off.
     pub(crate) reach: Reach,
     pub(crate) last_generation: u32,
-    /// Its seal, if that is valid.
+    /// Its seal (summary file), if that is valid.
     pub(crate) seal: Option<Seal>,
     /// Its indexes and the checksum of its headers, if the whole segment was read.
     pub(crate) read: Option<(Index, u32)>,
@@ -79,7 +79,7 @@ pub(crate) struct Cut {
     pub(crate) segment: u64,
     /// The byte at which its good batches end.
     pub(crate) position: u64,
-    /// Bytes cut, later segments included.
+    /// The number of bytes to cut off, including later segments.
     pub(crate) bytes: u64,
     /// How many of those bytes had been durable.
     pub(crate) durable_bytes: u64,
@@ -89,7 +89,7 @@ pub(crate) struct Cut {
     pub(crate) why: DamageKind,
 }
 
-/// Reads the mark of a log.
+/// Reads a log's durable mark, the file that records how far the log has been synced.
 pub(crate) fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, DiskError> {
     let path = dir.join(names::MARK);
     let Some(bytes) = durable::read(disk, &path)? else {
@@ -102,7 +102,7 @@ pub(crate) fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, Dis
     Ok(mark)
 }
 
-/// Reads a segment's seal. `None` unless it matches the file's base and length.
+/// Reads a segment's seal (summary file). `None` unless it matches the segment's first offset and length.
 pub(crate) fn read_seal(
     disk: &dyn Disk,
     dir: &Path,
@@ -173,7 +173,7 @@ enum Walked {
 }
 
 impl Planner<'_> {
-    /// Fails if the mark lies beyond the newest segment, which means that segments were lost.
+    /// Fails if the log was synced beyond its newest segment, which means that segments were lost.
     fn check_no_segment_is_lost(&self) -> Result<(), OpenRefused> {
         let Some(mark) = self.mark else { return Ok(()) };
         let newest = self.logs.last().map(|held| held.base);
@@ -203,7 +203,11 @@ impl Planner<'_> {
                 Walked::Whole(planned) => segments.push(planned),
                 Walked::Broken(planned, why) => {
                     let cut = self.cut(at, &planned, why)?;
-                    tracing::debug!(segment = base, position = cut.position, "log ends here");
+                    tracing::debug!(
+                        segment = base,
+                        position = cut.position,
+                        "the log ends with an incomplete write at this position"
+                    );
                     segments.push(planned);
                     return Ok((segments, Some(cut)));
                 }
@@ -212,7 +216,8 @@ impl Planner<'_> {
         Ok((segments, None))
     }
 
-    /// Reads the part of a segment that its seal or the mark does not cover, or all of it if it is to be verified.
+    /// Reads the part of a segment that is not known to be good from its seal or the durable mark. Reads all of it if
+    /// it is among the segments to verify.
     fn segment(&self, at: usize, before: Option<&Planned>) -> Result<Walked, OpenRefused> {
         let Some(held) = self.logs.get(at).copied() else {
             return Err(self.io("read", self.dir, std::io::ErrorKind::NotFound));
@@ -227,7 +232,8 @@ impl Planner<'_> {
         }
         let next_base = self.logs.get(at + 1).map(|held| held.base);
         let seal = read_seal(self.disk, self.dir, base, length)?;
-        // If the compacted file is not renamed yet, the seal belongs to the old file.
+        // Ignore the seal (summary file) while the compacted file still has its temporary name, because it describes
+        // the old file.
         let seal = seal
             .filter(|seal| held.swap.is_none() && next_base.is_none_or(|next| next == seal.next));
         let path = held.path(self.dir);
@@ -377,8 +383,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether a power cut may have corrupted this position: it is past the mark, and the machine has rebooted since.
-    /// Without a mark, or within the same boot, recovery assumes that no write was lost.
+    /// Whether a power cut may have corrupted this position: it was not known to be synced, and the machine has
+    /// rebooted since. Without a durable mark, or without a reboot, recovery assumes that no write was lost.
     fn power_was_lost_before(&self, segment: u64, position: u64) -> bool {
         let Some(mark) = self.mark else { return false };
         let same_run = mark.boot.is_some() && mark.boot == self.disk.boot();
@@ -401,7 +407,7 @@ impl Planner<'_> {
     }
 }
 
-/// Reads a segment from where `planned` ends.
+/// Scans a segment's batches, starting after the part that `planned` already covers.
 fn scan(file: &dyn DiskFile, mut planned: Planned, length: u64) -> std::io::Result<Walked> {
     let Reach { bytes, next, .. } = planned.reach;
     let mut scan = Scan::new(file, bytes, next, length).sparse(planned.sparse);

@@ -1,4 +1,4 @@
-//! Notices segments that something other than the broker has removed, replaced or cut.
+//! Detects segment files that something other than the broker has removed, replaced or truncated.
 //!
 //! A log without its oldest segment looks as if retention had run. So a replica keeps an empty file, `first.<base>`, which
 //! retention renames before it removes the segment of that base.
@@ -15,8 +15,8 @@ use crate::durable;
 const PREFIX: &str = "first.";
 
 impl Log {
-    /// Poisons the log if another program removed, replaced or truncated `file`. The slower check by path runs only
-    /// after a flush, or to confirm the result of the quick check.
+    /// Stops all writes to the log if another program removed, replaced or truncated `file`. The slower check by path
+    /// runs only after a flush, or to confirm the result of the quick check.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
         let (shared, bytes) = (&self.shared, self.active.bytes());
         let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
@@ -45,7 +45,7 @@ impl Shared {
         let (bytes, path) = (active.bytes(), active.path(self));
         let open = active.live().file.clone();
         let file = open.or_else(|| self.files.disk().open_read_only(&path).ok());
-        // Once it is no longer the newest, compaction may have replaced it.
+        // The change counts only if this is still the newest segment. Compaction may replace an older one.
         file.is_some_and(|file| file.was_changed(bytes, Some(&path)))
             && self.segments().last().is_some_and(|it| it.id == active.id)
     }
@@ -63,7 +63,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Moves the marker, if there is one, past a segment that is about to be removed.
+    /// Renames the `first.<base>` file, if there is one, to name the next segment before `segment` is removed.
     pub(super) fn unmark(&self, segment: &Segment) -> Result<(), DiskError> {
         let from = marker(&self.dir, segment.base);
         let to = marker(&self.dir, segment.next().min(self.start()));
@@ -74,7 +74,8 @@ impl Shared {
     }
 }
 
-/// The former start of the closed log in `dir`, if something other than retention removed its oldest segment.
+/// If something other than retention removed the oldest segment of the closed log in `dir`, returns the offset at which
+/// the log used to start.
 pub fn missing_start(disk: &dyn Disk, dir: &Path) -> Result<Option<Offset>, DiskError> {
     let is_gone = |base: &u64| is_missing(disk, &names::path(dir, *base, Kind::Log));
     Ok(marked(disk, dir)?.into_iter().find(is_gone).map(Offset))

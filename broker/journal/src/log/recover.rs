@@ -70,7 +70,8 @@ pub(super) fn open(
         None => {}
     }
     if let Some(newest) = plan.segments.last() {
-        // This segment will grow, and a stale seal could later match different batches of the same length.
+        // Remove the seal (summary file). This segment will grow, and a stale seal could later match different batches
+        // of the same length.
         durable::unlink(disk, &names::path(dir, newest.base, Kind::Seal))?;
     }
     plan.manifest.refresh(disk, dir);
@@ -86,7 +87,7 @@ fn finish_swap(disk: &dyn Disk, dir: &Path, planned: &mut Planned) -> Result<(),
         return Ok(());
     };
     tracing::info!(dir = %dir.display(), segment = planned.base, "finishing an interrupted compaction");
-    // Remove the old seal first, because it could match the new file by chance.
+    // Remove the old seal (summary file) first, because it could match the new file by chance.
     durable::unlink(disk, &names::path(dir, planned.base, Kind::Seal))?;
     let written = names::cleaned(dir, planned.base, serial);
     durable::rename(disk, &written, &names::path(dir, planned.base, Kind::Log))
@@ -105,7 +106,7 @@ pub(crate) fn open_existing(
     Ok(Some(assemble(files, dir, options, &plan)?.reader()))
 }
 
-/// The mark of an empty log.
+/// The durable mark (synced position) of an empty log.
 fn blank(disk: &dyn Disk) -> Mark {
     Mark {
         boot: disk.boot(),
@@ -147,13 +148,13 @@ fn apply(disk: &dyn Disk, dir: &Path, cut: &Cut, plan: &Plan) -> Result<(), Disk
         tracing::error!(
             dir = %dir.display(), segment = cut.segment, position = cut.position, bytes = cut.bytes,
             durable_bytes = cut.durable_bytes, why = %cut.why,
-            "cutting off a torn end that had been synced; the disk lost data, so check it"
+            "cutting off a torn end of the log that had been synced; the disk lost data, so check the disk"
         );
         durable::replace(disk, &dir.join(names::MARK), &mark_of(disk, last).encode())?;
     } else {
         tracing::warn!(
             dir = %dir.display(), segment = cut.segment, position = cut.position, bytes = cut.bytes,
-            why = %cut.why, "cutting off a torn end"
+            why = %cut.why, "cutting off a torn end (an incomplete last write)"
         );
     }
     for base in cut.dropped.iter().rev() {
@@ -168,7 +169,7 @@ fn apply(disk: &dyn Disk, dir: &Path, cut: &Cut, plan: &Plan) -> Result<(), Disk
     file.sync_data().doing("sync", &path)
 }
 
-/// A durable mark at the end of the newest segment.
+/// Builds a durable mark that says that the log is synced to the end of its newest segment.
 fn mark_of(disk: &dyn Disk, newest: &Planned) -> Mark {
     Mark {
         boot: disk.boot(),
@@ -272,8 +273,8 @@ impl Log {
         let lost_durable_bytes = plan.lost_durable_bytes();
         let newest = plan.segments.pop();
         let here = newest.as_ref().map(|newest| mark_of(disk.as_ref(), newest));
-        // An open after a reboot is never clean. Everything after the mark may have vanished without a trace, including
-        // its offsets and its generation.
+        // After a reboot, never treat the log as cleanly closed. Unsynced batches may have vanished without a trace, so
+        // their offsets and generation may already have been used.
         let clean = plan.cut.is_none()
             && plan.mark.zip(here).is_some_and(|(mark, here)| {
                 here.boot.is_some()
@@ -282,7 +283,7 @@ impl Log {
                         ..mark
                     } == here
             });
-        // The mark may hold a newer generation than any remaining batch.
+        // The durable mark file may record a newer generation than any remaining batch has.
         let last_generation = plan.mark.map_or(0, |mark| mark.last_generation);
         let last_generation = last_generation.max(self.last_generation);
         self.last_generation = last_generation;
@@ -338,7 +339,7 @@ impl Log {
             let file = disk.open(&path).doing("open", &path)?;
             if mark.is_none_or(|mark| mark.boot == disk.boot()) {
                 let durable = match mark {
-                    // Compaction syncs before it commits.
+                    // A compacted part is already durable, because compaction syncs before it commits.
                     _ if planned
                         .sparse
                         .is_some_and(|sparse| sparse.bytes == planned.reach.bytes) =>
@@ -357,8 +358,8 @@ impl Log {
         durable::sync_later(disk, &self.shared.dir)
     }
 
-    /// Writes the mark, and syncs it if it raises the generation. Readers may see records of the new generation before
-    /// those records are durable.
+    /// Writes the durable mark file. If it raises the generation, also syncs it, because readers may see records of the
+    /// new generation before those records are durable.
     fn write_mark(&self, mark: &Mark, is_raised: bool) -> Result<(), DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::MARK);
@@ -374,7 +375,8 @@ impl Log {
                 .doing("write", &path)
         };
         if is_raised {
-            // Leave out the boot id until the sync succeeds, so that the log stays unclean if it fails.
+            // Leave out the boot id until the sync succeeds. If the sync fails, the next open then does not treat the
+            // log as cleanly closed.
             write(Mark {
                 boot: None,
                 ..*mark
@@ -402,7 +404,7 @@ impl Log {
         }
     }
 
-    /// Seals a rolled segment that the crash left without a seal.
+    /// Writes the seal (summary file) of a finished segment that the crash left without one.
     fn seal_planned(&self, planned: &Planned) {
         let segments = self.shared.segments();
         let Some(segment) = segments
@@ -420,7 +422,7 @@ impl Log {
             planned.last_generation,
         );
         if let Err(error) = job.run() {
-            tracing::warn!(%error, "segment not sealed; the next open will read it");
+            tracing::warn!(%error, "cannot write the segment's summary file; the next open will rebuild it");
         }
     }
 }

@@ -16,31 +16,31 @@ use crate::disk::{DiskError, Doing};
 /// Why a log was not truncated. Unless the disk failed, nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TruncateRefused {
-    /// The log begins after that offset.
-    #[error("the log begins at {start}")]
+    /// The requested offset is before the log's first offset.
+    #[error("cannot truncate before the log's first offset, {start}")]
     BelowStart {
-        /// Its start.
+        /// The log's first offset.
         start: Offset,
     },
     /// The offset is in the middle of a batch.
-    #[error("offset is inside the batch that begins at {base}")]
+    #[error("cannot truncate in the middle of the batch that begins at offset {base}")]
     InsideBatch {
         /// First offset of that batch.
         base: Offset,
     },
     /// The offset is in the compacted part. Those records were committed, so they must not be removed.
-    #[error("the log was compacted up to {next}")]
+    #[error("cannot truncate below offset {next}, because that part of the log is compacted")]
     Compacted {
         /// The lowest offset at which the log can be truncated.
         next: Offset,
     },
-    /// The log is damaged before that offset.
+    /// The log is damaged before the requested offset.
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// The disk failed; the log takes no more writes until it is opened again.
     #[error(transparent)]
     Io(#[from] DiskError),
-    /// An earlier disk failure poisoned the log.
+    /// An earlier disk failure left the log in an unknown state.
     #[error("the log takes no more writes after an earlier disk failure")]
     Poisoned,
 }
@@ -67,7 +67,7 @@ impl Log {
             });
         }
         self.sync()?;
-        // Holding the manifest lock keeps compaction out.
+        // Hold the manifest lock, so that no compaction runs meanwhile.
         let shared = Arc::clone(&self.shared);
         let _unchanged = shared.manifest();
         let Some(target) = self.shared.segment_of(end.0) else {
@@ -141,7 +141,7 @@ impl Log {
         let disk = Arc::clone(self.shared.files.disk());
         AppendTimes::open(disk.as_ref(), &self.shared.dir)?.truncate(place.reach.next)?;
         self.dated_to = 0;
-        // Lower the mark first, so that it never covers bytes that are gone.
+        // Lower the durable mark first, so that it never claims that removed bytes are synced.
         self.last_generation = place.generation.unwrap_or(self.last_generation);
         let mark = self.mark_at(target.base, place.reach);
         self.lower_mark(&mark)?;
@@ -163,7 +163,8 @@ impl Log {
         let file = disk.open(&path).doing("open", &path)?;
         file.set_len(place.reach.bytes).doing("cut", &path)?;
         file.sync_data().doing("sync", &path)?;
-        // Remove these durably: a stale seal could later match different batches of the same length.
+        // Remove the indexes and the seal (summary file) durably. A stale seal could later match different batches of
+        // the same length.
         for kind in names::DERIVED {
             durable::unlink(disk.as_ref(), &self.shared.path(target.base, kind))?;
         }

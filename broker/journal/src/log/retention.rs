@@ -16,7 +16,7 @@ use crate::limits::{RETAINED_SEGMENT_BYTES_MIN, RETAINED_SEGMENTS};
 /// The bounds on a log's size and age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionPolicy {
-    /// Keep at least this many bytes, and at most an eighth or one batch more.
+    /// Keep at least this many bytes. The log may exceed the limit by an eighth of it, or by one batch.
     pub max_bytes: Option<u64>,
     /// Keep records this long after they were appended. Their own timestamps do not count.
     pub max_age_ms: Option<u64>,
@@ -29,7 +29,7 @@ pub(crate) struct Sweep {
     pub(super) expired: u64,
     max_bytes: Option<u64>,
     pub(super) never_past: u64,
-    /// The active segment is to be closed first.
+    /// Whether the active segment must be closed first, so that its records can be removed.
     pub(crate) rolls: bool,
 }
 
@@ -57,7 +57,7 @@ impl Sweep {
             && is_worth_freeing(bytes_below(self.never_past), bytes)
     }
 
-    /// The first offset that stays, without removing anything.
+    /// Computes the first offset that retention would keep, without removing anything.
     pub(crate) fn first_kept(&self, shared: &Shared) -> Result<Offset, DiskError> {
         let segments = shared.segments().clone();
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
@@ -108,8 +108,8 @@ impl Sweep {
         }
     }
 
-    /// Removes and trims the files, which does not need the log's lock. Returns the first offset that readers should
-    /// see.
+    /// Removes and trims the segment files, and returns the first offset that readers should see. It does not need the
+    /// log's lock.
     pub(crate) fn finish(&self, shared: &Arc<Shared>) -> Result<Offset, DiskError> {
         RetainJob::of(shared).run()?;
         trim::oldest_segment(shared, self)?;
@@ -195,7 +195,7 @@ impl Log {
         if sweep.rolls
             && let Err(error) = self.close_segment()
         {
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "segment not rolled for retention");
+            tracing::warn!(%error, dir = %self.shared.dir.display(), "retention cannot start a new segment");
         }
         sweep
     }
@@ -207,15 +207,15 @@ impl Log {
         now: TimeMs,
         never_past: Offset,
     ) -> Sweep {
-        // A bound of zero is a one-time purge, so it must not shrink future segments.
+        // A size limit of zero is a one-time purge, so it must not reduce the size of future segments.
         let share = policy.max_bytes.filter(|max| *max > 0).unwrap_or(u64::MAX) / RETAINED_SEGMENTS;
         self.options.segment_bytes = share
             .max(RETAINED_SEGMENT_BYTES_MIN)
             .min(self.segment_bytes_max);
         let never_past = never_past.min(self.end()).0;
-        // A full disk must not keep retention from making room.
+        // Only log a failure here, because retention must still free space on a full disk.
         if let Err(error) = self.record_append_times(now, never_past) {
-            tracing::warn!(%error, "append times not recorded; the next sweep tries again");
+            tracing::warn!(%error, "cannot record when records were appended; the next retention pass tries again");
         }
         let older_than = |age: u64| {
             self.appended_before(TimeMs(now.0.saturating_sub(age)))
@@ -276,19 +276,22 @@ impl Log {
         times
             .and_then(|times| times.before(time))
             .unwrap_or_else(|error| {
-                tracing::warn!(%error, "append times not read; nothing expires for now");
+                tracing::warn!(
+                    %error,
+                    "cannot read when records were appended; no records expire in this retention pass"
+                );
                 0
             })
     }
 
-    /// Hides the segments that the sweep removes from readers, and returns a job that removes their files.
+    /// Hides the removable segments from readers, and returns a job that deletes their files.
     pub(crate) fn drop_segments(&mut self, sweep: &Sweep) -> Option<RetainJob> {
         let mut segments = self.shared.segments_mut();
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
         let closed = segments.iter().take(segments.len().saturating_sub(1));
         let forgotten = closed
             .take_while(|segment| {
-                // A segment that is still being sealed or compacted is left for the next sweep.
+                // A segment that is still being sealed or compacted is left for the next retention pass.
                 let is_busy = segment.is_busy()
                     || self
                         .unsealed

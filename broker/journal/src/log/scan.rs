@@ -29,7 +29,7 @@ impl Found {
         u64::try_from(self.header.base_offset).unwrap_or(0)
     }
 
-    /// First offset after it.
+    /// The first offset after the batch.
     pub(crate) fn next(&self) -> u64 {
         self.header.next_offset().0
     }
@@ -90,7 +90,8 @@ impl<'file> Scan<'file> {
         self
     }
 
-    /// After the compacted front, expects the offset that the manifest gives, wherever the previous batch ended.
+    /// Once the scan passes the compacted part of the segment, sets the expected offset from the manifest. The last
+    /// compacted batch may have ended earlier.
     fn leave_sparse(&mut self) {
         if let Some(sparse) = self.sparse.filter(|sparse| self.position >= sparse.bytes) {
             self.expected = self.expected.max(sparse.next);
@@ -121,18 +122,20 @@ impl<'file> Scan<'file> {
         }
         let left = usize::try_from(self.end - self.position).unwrap_or(usize::MAX);
         if left < HEADER_BYTES {
-            return Err(bad(format!("{left} bytes are too few for a batch")));
+            return Err(bad(format!(
+                "incomplete batch: only {left} bytes are left in the file"
+            )));
         }
         let header = parse(self.bytes(HEADER_BYTES).map_err(Stop::Io)?)?;
         let total = header.total_bytes();
         if total > left {
             return Err(bad(format!(
-                "a batch of {total} bytes, but only {left} are left"
+                "incomplete batch: it needs {total} bytes, but only {left} are left in the file"
             )));
         }
         if total > BATCH_BYTES_MAX {
             return Err(bad(format!(
-                "a batch of {total} bytes is larger than any that is written"
+                "the batch length of {total} bytes exceeds the maximum"
             )));
         }
         let crc_before = self.headers_crc;
@@ -157,7 +160,7 @@ impl<'file> Scan<'file> {
         Ok(Some(found))
     }
 
-    /// The `count` bytes at the position.
+    /// Reads `count` bytes at the scan's position.
     fn bytes(&mut self, count: usize) -> io::Result<&[u8]> {
         let from = usize::try_from(self.position - self.buffer_at).unwrap_or(usize::MAX);
         if from.saturating_add(count) > self.buffer.len() {
@@ -216,7 +219,7 @@ pub(crate) fn valid_after(
 
 /// A cheap test of whether these bytes could be a later batch's header. It rejects nearly all other bytes.
 fn plausible(header: &[u8], expected: u64) -> bool {
-    // The magic byte first: it alone rules out runs of zeros and most payload bytes.
+    // Check the magic byte first, because it alone rules out runs of zeros and most payload bytes.
     if header.get(16) != Some(&2) {
         return false;
     }

@@ -19,7 +19,8 @@ const VERSION: u16 = 1;
 /// Length of the file.
 pub(crate) const SEAL_BYTES: usize = 68;
 
-/// Bytes at the start of a batch that its own checksum does not cover, the checksum included.
+/// The number of bytes at the start of a batch that its checksum does not cover. They include the checksum field
+/// itself.
 pub(crate) const UNCOVERED_BYTES: usize = 21;
 
 /// The summary of a finished segment.
@@ -27,7 +28,7 @@ pub(crate) const UNCOVERED_BYTES: usize = 21;
 pub(crate) struct Seal {
     /// First offset.
     pub(crate) base: u64,
-    /// First offset after it.
+    /// The first offset after the segment.
     pub(crate) next: u64,
     /// Length of the `.log` file.
     pub(crate) bytes: u64,

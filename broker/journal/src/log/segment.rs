@@ -25,10 +25,10 @@ pub(crate) struct Segment {
     pub(crate) id: u64,
     /// First offset.
     pub(crate) base: u64,
-    /// The part of it that compaction wrote.
+    /// The part of the segment that compaction wrote, in which offsets may be missing.
     pub(crate) sparse: Option<Sparse>,
-    /// The serial in the file's temporary name, if it has not been renamed yet. Only set in a log that was opened
-    /// without recovery.
+    /// The serial number in the file's temporary name, if compaction has not renamed the file yet. Only set in a log
+    /// that was opened without recovery.
     pub(crate) swap: Option<u64>,
     /// Compaction replaced this segment, so its path now leads to another file.
     replaced: AtomicBool,
@@ -40,14 +40,15 @@ pub(crate) struct Segment {
     /// The checksums of its index files, once it is sealed.
     pub(crate) sums: OnceLock<(FileSum, FileSum)>,
     live: Mutex<Live>,
-    /// When a read last checked all of its offsets.
+    /// When a read last verified all the offsets in this segment.
     checked_at: Mutex<Option<Instant>>,
 }
 
 /// The file and index that the writer keeps open.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    /// Kept open from the first write until the last sync. Closing a dirty file could lose a write error.
+    /// The file stays open from the first write until the last sync, because closing it with unsynced data could hide a
+    /// write error.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// The indexes while they grow.
     pub(crate) index: Option<Index>,
@@ -58,7 +59,7 @@ pub(crate) struct Live {
 pub(crate) struct Reach {
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// First offset after it.
+    /// The first offset after the segment.
     pub(crate) next: u64,
     /// Largest record time, or -1.
     pub(crate) max_timestamp: i64,
@@ -175,8 +176,8 @@ impl Segment {
                 error => SearchFailed::Io(error),
             }
         })?;
-        // Compaction sets the flag before it renames, and we check it after opening. If it is clear, we have the right
-        // file.
+        // Compaction sets `replaced` before it renames a new file to this path, and we check it after opening. So if it
+        // is still false, we opened the right file.
         if self.replaced.load(Ordering::SeqCst) {
             shared.files.forget(self.id);
             return Err(SearchFailed::Gone);
@@ -216,7 +217,7 @@ impl Segment {
         self.with_index(shared, |index| index.before(relative))
     }
 
-    /// About how many of its bytes lie below an offset, by the index.
+    /// Estimates from the index how many of the segment's bytes lie below an offset.
     pub(crate) fn bytes_below(&self, shared: &Shared, offset: u64) -> u64 {
         match offset {
             _ if offset <= self.base => 0,
@@ -235,7 +236,7 @@ impl Segment {
             if self.sums.get().is_some() {
                 return Ok(index);
             }
-            // An index without a seal may be incomplete. Extend it from its last point.
+            // The index of an unsealed segment may be incomplete, so extend it from its last entry.
             if let Some(index) = self.extend(index, file.as_ref()) {
                 return Ok(index);
             }
@@ -257,7 +258,7 @@ impl Segment {
         Ok(Index::decode(&points, &moments, self.bytes()))
     }
 
-    /// Indexes the batches after the index's last point. `None` if that point is wrong.
+    /// Indexes the batches after the index's last entry. `None` if that entry is wrong.
     fn extend(&self, mut index: Index, file: &dyn DiskFile) -> Option<Index> {
         let (position, expected) = match index.tail() {
             None => (0, self.base),
@@ -306,7 +307,7 @@ impl Segment {
 
     /// Logs a warning and rebuilds an index that had a wrong entry.
     pub(crate) fn rebuild_index(&self, shared: &Shared) -> Result<(), SearchFailed> {
-        tracing::warn!(segment = %self.path(shared).display(), "index is wrong and is rebuilt");
+        tracing::warn!(segment = %self.path(shared).display(), "the segment's index has a wrong entry; rebuilding it");
         self.reindex(shared)
     }
 
@@ -332,8 +333,8 @@ impl Segment {
         }
     }
 
-    /// Checks a compacted segment's headers against its seal, after a full scan. No other check detects a damaged
-    /// offset that falls into a gap.
+    /// After a full scan of a compacted segment, checks its batch headers against the checksum in its seal. Compaction
+    /// leaves gaps between offsets, and no other check detects a corrupt offset that falls into one.
     pub(crate) fn check_headers(&self, shared: &Shared, scan: &Scan<'_>) -> Result<(), Damage> {
         let disk = shared.files.disk().as_ref();
         if self.sparse.is_some()
@@ -347,7 +348,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Records damage, so that it is reported and mended, and returns it.
+    /// Records damage, so that it is reported and repaired, and returns it.
     pub(crate) fn damage(
         &self,
         shared: &Shared,
@@ -355,7 +356,7 @@ impl Segment {
         offset: u64,
         kind: DamageKind,
     ) -> Damage {
-        // The offset may come from a damaged header.
+        // Clamp the offset to this segment, because it may come from a damaged header.
         let offset = offset.min(self.next().saturating_sub(1)).max(self.base);
         let damage = Damage {
             file: self.path(shared),

@@ -23,7 +23,7 @@ pub(crate) struct Shared {
     pub(crate) dir: PathBuf,
     /// The cache through which its files are opened.
     pub(crate) files: Arc<OpenFiles>,
-    /// Oldest first; never empty.
+    /// The segments, oldest first. There is always at least one.
     segments: RwLock<Vec<Arc<Segment>>>,
     /// First offset not written.
     end: AtomicU64,
@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     /// Removed segments whose files still exist, oldest first. The files are always deleted in this order, so that a
     /// crash never leaves a hole in the log.
     forgotten: Mutex<Vec<Arc<Segment>>>,
-    /// Held while files are synced; see [`Shared::sync`].
+    /// Held while files are synced, so that only one sync runs at a time; see [`Shared::sync`].
     syncing: Mutex<()>,
     /// The compaction manifest. Everything that changes the closed segments holds this lock, except retention.
     manifest: Mutex<Manifest>,
@@ -43,9 +43,9 @@ pub(crate) struct Shared {
     tombstone_floor: AtomicU64,
     /// The latest damage that a read ran into.
     damage: Mutex<Option<Damage>>,
-    /// Supplies intact batches while the log is an open replica.
+    /// Fetches intact batches from other replicas to repair damage. Set only while the log is open as a replica.
     source: RwLock<Option<Arc<dyn Source>>>,
-    /// Held while damage is mended. Stores the time and reason of the last failed attempt.
+    /// Held while damage is repaired. Stores the time and reason of the last failed attempt.
     mending: Mutex<Option<(Instant, NotMended)>>,
     itself: Weak<Self>,
 }
@@ -104,7 +104,7 @@ impl Shared {
         }
     }
 
-    /// Clears the damage after its segment was mended, unless damage in another segment was found meanwhile.
+    /// Clears the recorded damage after its segment was repaired, unless damage in another segment was found meanwhile.
     pub(crate) fn clear_damage(&self, mended: &Damage) {
         let mut damage = self.damage.lock();
         damage.take_if(|damage| damage.file == mended.file);
@@ -122,7 +122,7 @@ impl Shared {
         self.mending.lock()
     }
 
-    /// Damage that a read ran into, while it is still part of the log.
+    /// The latest damage that a read found, unless the damaged part has since left the log.
     pub(crate) fn damage(&self) -> Option<Damage> {
         let held = self.start()..self.end();
         let mut damage = self.damage.lock();
@@ -220,7 +220,7 @@ impl Shared {
         self.segments().iter().map(|segment| segment.bytes()).sum()
     }
 
-    /// The segment that holds `offset`, or would.
+    /// The segment whose offset range covers `offset`, even if no record has that offset.
     pub(crate) fn segment_of(&self, offset: u64) -> Option<Arc<Segment>> {
         let segments = self.segments();
         let after = segments.partition_point(|segment| segment.base <= offset);

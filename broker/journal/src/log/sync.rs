@@ -15,7 +15,7 @@ use crate::disk::{DiskError, DiskFile, Doing};
 #[derive(Debug)]
 pub struct SyncJob {
     shared: Arc<Shared>,
-    /// Oldest first, so that a durable segment never follows one that is not.
+    /// The files to sync, oldest first, so that a durable segment never follows one that is not.
     files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
     /// The count of directory changes that this sync covers. `None` if the directory needs no sync.
     entries: Option<u64>,
@@ -36,7 +36,7 @@ impl SyncJob {
             if self.entries.is_some() {
                 durable::sync_later(self.shared.files.disk().as_ref(), &self.shared.dir)?;
             }
-            // A sync that began later may have finished first. Do not overwrite its higher mark.
+            // A sync that began later may have finished first. Do not overwrite the higher position that it recorded.
             if self.mark.next >= self.shared.durable() {
                 self.write_mark();
             }
@@ -44,11 +44,15 @@ impl SyncJob {
         })
     }
 
-    /// The mark is only a hint for recovery. If the write fails, the previous mark stays valid.
+    /// Writes the durable mark file, which is only a hint for recovery. If the write fails, the previous contents stay
+    /// valid.
     fn write_mark(&self) {
         let Some(file) = &self.mark_file else { return };
         if let Err(error) = file.write_at(&[IoSlice::new(&self.mark.encode())], 0) {
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "durable mark not written");
+            tracing::warn!(
+                %error, dir = %self.shared.dir.display(),
+                "cannot update the durable.mark file; the records themselves are synced"
+            );
         }
     }
 }
@@ -129,14 +133,14 @@ impl Log {
         Ok(self.durable_end())
     }
 
-    /// Poisons the log after a failed sync.
+    /// Makes the log refuse further writes after a failed sync.
     pub(crate) fn sync_failed(&self, error: DiskError) -> SyncFailed {
         tracing::error!(%error, durable = self.shared.durable(), "sync failed; the log takes no more writes");
         self.shared.poison();
         SyncFailed::Io(error)
     }
 
-    /// A durable mark at the given extent of a segment.
+    /// Builds a durable mark that says that the log is synced up to `reach` in `segment`.
     pub(crate) fn mark_at(&self, segment: u64, reach: segment::Reach) -> Mark {
         Mark {
             boot: self.shared.files.disk().boot(),
@@ -148,7 +152,8 @@ impl Log {
         }
     }
 
-    /// Writes and syncs a lower mark. Call it before truncating bytes that the old mark covers.
+    /// Moves the durable mark back, and syncs it. Call this before truncating bytes that the old mark records as
+    /// synced.
     pub(crate) fn lower_mark(&mut self, mark: &Mark) -> Result<(), DiskError> {
         let path = self.shared.dir.join(names::MARK);
         let file = self.shared.files.disk().open(&path).doing("open", &path)?;
@@ -159,12 +164,15 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a higher mark without a sync. If the write fails, the previous mark stays valid.
+    /// Moves the durable mark forward, without a sync. If the write fails, the previous mark stays valid.
     pub(crate) fn raise_mark(&self, mark: &Mark) {
         if let Some(file) = &self.mark_file
             && let Err(error) = file.write_at(&[IoSlice::new(&mark.encode())], 0)
         {
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "durable mark not written");
+            tracing::warn!(
+                %error, dir = %self.shared.dir.display(),
+                "cannot update the durable.mark file; the records themselves are synced"
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{Kind, SealJob, SearchFailed, Segment, Shared, Stop, durable, names};
 use crate::backup::copy_bytes;
 use crate::disk::{DiskError, DiskFile};
 
-/// Trims the oldest segment if it is closed and the sweep finds that worthwhile.
+/// Removes the front of the oldest segment, if the segment is closed and that frees enough space.
 pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), DiskError> {
     let old = match shared.segments().as_slice() {
         [oldest, _, ..] => Arc::clone(oldest),
@@ -29,7 +29,7 @@ pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), 
     if !is_ready || !sweep.is_worth_trimming(shared, &old, shared.bytes()) {
         return Ok(());
     }
-    // Keeps compaction, truncation and other sweeps out.
+    // Hold the manifest lock, so that no compaction, truncation or other trim runs meanwhile.
     let _alone = shared.manifest();
     if !is_oldest(&shared.segments(), &old) {
         return Ok(());
@@ -56,7 +56,7 @@ pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), 
     replaced.and(removed)
 }
 
-/// The position of the first batch to keep, and the end of the last. `None` if all batches stay, or none does.
+/// The byte position of the first batch to keep, and the end of the last. `None` if all batches would be kept, or none.
 fn find_rest(
     shared: &Shared,
     sweep: &Sweep,

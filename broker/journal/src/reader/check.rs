@@ -12,7 +12,7 @@ use crate::disk::{DiskError, DiskFile};
 use crate::limits::VERIFY_BYTES;
 use crate::log::{Damage, DamageKind, SearchFailed, Segment, Stop};
 
-/// Keeps the checks before reads to about one percent of the time.
+/// The pause between two checks of a segment, per byte checked. It limits such checks to about one percent of the time.
 const CHECK_PAUSE_NANOS_PER_BYTE: u64 = 100;
 
 impl LogReader {
@@ -57,7 +57,8 @@ impl LogReader {
             .filter(|_| self.shared.source().is_some())
     }
 
-    /// Notes which segment of a replica's open log is the oldest, for [`crate::replica::missing_start`].
+    /// Records on disk which segment of a replica's open log is the oldest, so that [`crate::replica::missing_start`]
+    /// can detect its loss.
     pub fn mark_first(&self) -> Result<(), DiskError> {
         self.shared.mark_first()
     }
@@ -78,7 +79,7 @@ impl LogReader {
     }
 
     /// Checks the offsets in a replica's small compacted segment before a read, unless they were checked recently.
-    /// Single-batch reads touch many segments, so they share one rate limit across all logs.
+    /// Reads of single batches touch many segments, so their checks share one rate limit across all logs.
     pub(super) fn check_offsets(
         &self,
         segment: &Segment,
@@ -104,7 +105,7 @@ impl LogReader {
                 Err(Stop::Bad(kind @ DamageKind::Gap { .. })) => {
                     return Err(segment.damage(shared, scan.position, scan.expected, kind));
                 }
-                // Only the reads that need this batch fail.
+                // Stop checking, but report no error. Only the reads that need the bad batch should fail.
                 Err(Stop::Bad(_) | Stop::Io(_)) => break,
             }
         }

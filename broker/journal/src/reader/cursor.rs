@@ -17,7 +17,8 @@ pub(super) struct Cursor<'a> {
     file: &'a dyn DiskFile,
     /// The byte position of the next batch.
     position: u64,
-    /// The offset at which the next batch should start. `None` right after an index lookup, which gives `promised`.
+    /// The offset at which the next batch should start. `None` right after an index lookup, when only `promised` is
+    /// known.
     expected: Option<u64>,
     /// The last offset of the next batch, according to the index.
     promised: Option<u64>,
@@ -25,7 +26,7 @@ pub(super) struct Cursor<'a> {
     buffer: Bytes,
     /// Length of the segment when the cursor was made.
     end: u64,
-    /// Empty unless the log is a replica.
+    /// The first offset of each generation, used to validate batches. Empty unless the log is a replica.
     generations: Generations,
 }
 
@@ -64,7 +65,8 @@ impl<'a> Cursor<'a> {
         Ok(cursor)
     }
 
-    /// After the compacted front, expects the offset that the manifest gives, wherever the previous batch ended.
+    /// Once the cursor passes the compacted part of the segment, sets the expected offset from the manifest. The last
+    /// compacted batch may have ended earlier.
     fn leave_sparse(&mut self) {
         if let Some(sparse) = self.segment.sparse
             && self.position >= sparse.bytes

@@ -17,7 +17,7 @@ impl LogReader {
         let (mut low, mut high, mut end) = (range.start, range.end, range.end);
         while low < high {
             let middle = Offset(low.0.midpoint(high.0));
-            // In a compacted part, this returns the next remaining batch.
+            // If compaction removed the batch at `middle`, this read returns the next remaining one.
             let page = self.read(middle, 1, self.end())?;
             match page
                 .batches

@@ -1,4 +1,4 @@
-//! Keeps the records that are about to be cut from a replica's log.
+//! Saves a copy of the records that are about to be truncated from a replica's log.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -44,7 +44,7 @@ pub fn set_aside(
     durable::create_dirs(disk, to)?;
     durable::unlink(disk, &unfinished)?;
     if let Err(error) = copy(&log, from, disk, &unfinished) {
-        // On a full disk, the part that was written would take the space that the broker needs.
+        // Remove the partial copy. On a full disk it would take space that the broker needs.
         durable::unlink(disk, &unfinished)?;
         return Err(error);
     }

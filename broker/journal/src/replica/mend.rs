@@ -22,7 +22,7 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
-/// How long a failed attempt is cached, because each attempt scans a segment.
+/// How long a failed repair is remembered instead of retried, because each attempt scans a whole segment.
 const FAILURE_KEPT: Duration = Duration::from_millis(500);
 
 /// The other replicas of a log.
@@ -30,21 +30,22 @@ pub trait Source: Debug + Send + Sync {
     /// The generations that this replica's batches must have.
     fn generations(&self) -> Generations;
 
-    /// Batches from `from` on, from the first replica that has one which `fits`. Blocking.
+    /// Fetches batches starting at offset `from`, from the first replica that has a batch that `fits` accepts.
+    /// Blocking.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended>;
 
     /// Reports damage in the open log, so that the source calls [`LogReader::mend`] later. It must not block.
     fn damage_found(self: Arc<Self>, log: LogReader);
 }
 
-/// Why damage was not mended.
+/// Why damage was not repaired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotMended {
-    /// Another attempt may succeed.
+    /// No intact copy is available now, but a later attempt may succeed.
     #[error("no reachable replica has an intact copy")]
     Unavailable,
-    /// Only a new copy of the whole log helps.
-    #[error("the other replicas cannot supply the damaged part")]
+    /// The damaged part cannot be repaired. The whole log must be copied again.
+    #[error("the other replicas cannot supply the damaged part of the log")]
     Gone,
     /// The disk failed.
     #[error(transparent)]
@@ -52,12 +53,12 @@ pub enum NotMended {
 }
 
 impl LogReader {
-    /// Sets the source of replacements for damaged batches. After a call with `None`, mending writes nothing more.
+    /// Sets the source of replacements for damaged batches. After a call with `None`, no repair writes to the log.
     pub fn set_source(&self, source: Option<Arc<dyn Source>>) {
         self.shared().set_source(source);
     }
 
-    /// Mends the segment in which [`LogReader::damage`] lies, while reads and writes go on. Blocking.
+    /// Repairs the segment that [`LogReader::damage`] reports, while reads and writes continue. Blocking.
     ///
     /// # Errors
     /// See [`NotMended`]. A log without a source is `Unavailable`.
@@ -100,7 +101,8 @@ impl LogReader {
         };
         let mut is_changed = false;
         let scan = target.mend(source, &mut |batch, position| {
-            // Held during the write, because a closed log may be truncated and written again.
+            // Hold this guard during the write, so that the log stays open. A closed log may be truncated and written
+            // again.
             let attached = shared.source();
             attached.as_ref().ok_or(NotMended::Unavailable)?;
             is_changed = true;
@@ -108,19 +110,21 @@ impl LogReader {
         });
         if is_changed {
             shared.sync(|| file.sync_data().doing("sync", &path))?;
-            // An index built before the mend ends at the damage. If this rebuild fails, reads are only slower.
+            // Rebuild the index, because one built before the repair stops at the damage. If this fails, reads are only
+            // slower.
             let _ = segment.reindex(shared);
         }
         if segment.check_headers(shared, &scan?).is_err() {
-            // The seal can locate only a single wrong bit. Let the source decide whether to abandon this copy.
+            // The headers still fail their checksum, which can locate only a single wrong bit. Make a fetch that
+            // accepts no batch, so that the source decides whether to abandon this copy of the log.
             source.fetch(Offset(segment.base), &|_| false)?;
         }
         Ok(())
     }
 }
 
-/// Mends the first segment of the closed log in `dir` that prevents it from opening or has lost flushed data. If there
-/// is none, mends the segment that holds `suspect`. Returns `Ok` only if something changed.
+/// Repairs one segment of the closed log in `dir`: the first that prevents the log from opening or has lost flushed
+/// data, or else the one that holds `suspect`. Returns `Ok` only if something changed.
 pub fn mend(
     disk: &dyn Disk,
     dir: &Path,
@@ -164,14 +168,14 @@ pub fn mend(
     let (scan, seal) = (mended?, target.seal);
     let is_proved = segment.sparse.is_none() && source.generations().is_exact(segment.base);
     if is_proved && seal.is_some_and(|seal| seal.headers_crc != scan.headers_crc) {
-        // The seal was computed from a damaged header that has been mended since.
+        // Remove the seal (summary file), because it was computed from a damaged header that has now been repaired.
         let seal = segment_path(dir, segment.base, Kind::Seal);
         return Ok(durable::unlink(disk, &seal)?);
     }
     Err(NotMended::Gone)
 }
 
-/// A segment file that is being mended.
+/// A segment file that is being repaired.
 struct Target<'a> {
     file: &'a dyn DiskFile,
     path: &'a Path,
@@ -270,7 +274,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether two batches differ in exactly one of: the offset, the other fields up to the checksum, and the rest.
+/// Whether two batches differ in exactly one of three parts: the offset, the other header fields before the checksum,
+/// or the remaining bytes.
 fn resemble(intact: &[u8], damaged: &[u8]) -> bool {
     let parts = [0..8, 8..21, 21..intact.len()].into_iter();
     let differing = parts.filter(|part| intact.get(part.clone()) != damaged.get(part.clone()));

@@ -22,8 +22,8 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 const PART: u8 = 0;
 const LAST: u8 = 1;
 
-/// A log up to its last compacted segment, or just its start if there is none. The files are held open, so later
-/// compaction and retention do not change it.
+/// The compacted first part of a log, or just its start offset if nothing is compacted. The files are held open, so
+/// later compaction and retention do not change it.
 #[derive(Debug)]
 pub struct Prefix {
     dir: PathBuf,
@@ -41,13 +41,13 @@ struct Part {
 }
 
 impl Prefix {
-    /// The most space that this many chunks take.
+    /// The most bytes that this many chunks can take.
     #[must_use]
     pub fn bytes_of(chunks: u32) -> u64 {
         u64::from(chunks) * CHUNK_BYTES
     }
 
-    /// The present prefix of a log. Waits for a running compaction.
+    /// Captures the part of a log that is compacted now. Waits for a running compaction.
     ///
     /// # Errors
     /// Any I/O error, or `NotFound` if retention removes a segment at that moment.
@@ -187,7 +187,7 @@ fn complete(disk: &dyn Disk, staged: &Path, mut table: &[u8]) -> Result<(), Disk
         durable::create(disk, &segment_path(staged, end, Kind::Log))?;
     }
     durable::replace(disk, &mark_file(staged), &End::empty(end).mark(disk))?;
-    // Damage on the sender's disk must not replace a good log.
+    // Verify every batch of the copy, because damage on the sender's disk must not replace a good log.
     let checked = crate::log::plan(disk, staged, u64::MAX);
     checked
         .map(drop)

@@ -12,13 +12,14 @@ use crate::log::{Listing, Scan, Stop, valid_after};
 /// The result of reading a replica's files at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Salvaged {
-    /// The batch that holds the offset, or the next one that compaction has left, and some that follow.
+    /// The batch that holds the offset, and some that follow. If compaction removed that batch, they start at the next
+    /// one.
     Batches(Vec<Bytes>),
-    /// Retention or compaction has removed it.
+    /// Retention or compaction has removed the offset.
     Gone,
-    /// The log ends before it.
+    /// The log ends before the offset.
     Behind,
-    /// It is damaged or cannot be read now.
+    /// The batch is damaged or cannot be read now.
     Unreadable,
 }
 

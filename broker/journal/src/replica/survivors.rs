@@ -14,7 +14,7 @@ use crate::reader::{LogReader, ReadRefused};
 
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// A list ends early at this size, which is enough for about 12 million runs.
+/// The size limit of an encoded list. It is enough for about 12 million runs of consecutive offsets.
 const LIST_BYTES_MAX: usize = 24 * 1024 * 1024;
 
 /// Keeps the records that another replica has kept.
@@ -27,8 +27,8 @@ pub struct Survivors {
 }
 
 impl Survivors {
-    /// Lists the records in the compacted part of a log. Compaction waits meanwhile: otherwise the list could have a
-    /// value but not its deletion.
+    /// Lists the records in the compacted part of a log. Compaction is blocked meanwhile, or the list could include a
+    /// key's value but not the tombstone that deleted it.
     pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
         let _unchanged = log.shared().manifest();
         let (mut next, below) = (log.start(), log.cleaned_to());
@@ -43,7 +43,7 @@ impl Survivors {
             page.batches.iter().for_each(|batch| runs.add_batch(batch));
             next = page.next;
         }
-        // The last run is open-ended.
+        // The last range has no end, so that all later records are kept.
         runs.add(next.0..Offset::MAX.0);
         runs.close();
         let head = [next.min(below).0, log.tombstone_floor().min(next).0].map(u64::to_be_bytes);
@@ -61,7 +61,7 @@ impl Survivors {
         })
     }
 
-    /// How far the list reaches (exclusive).
+    /// The list covers the offsets below this one.
     #[must_use]
     pub fn below(&self) -> Offset {
         self.below

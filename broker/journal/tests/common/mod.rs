@@ -53,7 +53,7 @@ pub fn open(disk: &SimDisk, options: LogOptions) -> (Log, Recovered) {
     Log::open(Arc::new(disk.clone()), &dir(), options).unwrap()
 }
 
-/// Small segments, so that everything happens within a few batches.
+/// Options with small segments, so that a few batches are enough to fill one.
 pub fn small() -> LogOptions {
     LogOptions {
         segment_bytes: 1024,

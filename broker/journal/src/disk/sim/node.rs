@@ -70,13 +70,13 @@ impl Link {
 /// A file or a directory.
 #[derive(Clone, Debug)]
 pub(super) enum Node {
-    /// A file. A process reads `now`, which is `medium` plus the `unsynced` changes.
+    /// A file. `medium` holds the synced bytes. A process reads `now`, which is `medium` plus the `unsynced` changes.
     File {
         now: Vec<u8>,
         medium: Vec<u8>,
         unsynced: Vec<Change>,
     },
-    /// A directory, with the same three views of its entries.
+    /// A directory. As for a file, `now` is the synced entries in `medium` plus the `unsynced` changes.
     Directory {
         now: BTreeMap<String, NodeId>,
         medium: BTreeMap<String, NodeId>,
@@ -141,7 +141,7 @@ impl Node {
         }
     }
 
-    /// Writes the unsynced changes to the medium.
+    /// Makes the unsynced changes durable.
     pub(super) fn sync(&mut self) {
         match self {
             Self::File {
@@ -162,7 +162,7 @@ impl Node {
         }
     }
 
-    /// Discards the unsynced changes. They never reach the medium, although a process can still read them.
+    /// Discards the unsynced changes. They never become durable, although a process can still read them.
     pub(super) fn sync_failed(&mut self) {
         match self {
             Self::File { unsynced, .. } => unsynced.clear(),
@@ -179,7 +179,7 @@ impl Node {
         else {
             return Err(io::Error::from(io::ErrorKind::IsADirectory));
         };
-        // Bit rot happens on the medium, so write the earlier changes to it first.
+        // The bit flips in the durable bytes, so make the earlier changes durable first.
         for change in unsynced.drain(..) {
             change.apply(medium);
         }

@@ -6,7 +6,7 @@ pub(in crate::disk::sim) struct Random(u64);
 
 impl Random {
     pub(in crate::disk::sim) fn new(seed: u64) -> Self {
-        // Neighbouring seeds must not start alike, and the state must not be zero.
+        // Scramble the seed, so that neighbouring seeds give different numbers. The state must not be zero.
         Self(seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 

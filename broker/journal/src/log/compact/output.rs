@@ -15,7 +15,7 @@ use super::super::{DiskError, durable, names};
 use super::CompactFailed;
 use crate::disk::{DiskFile, Doing};
 
-/// Bytes gathered for one write.
+/// The number of bytes to buffer before each write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
 /// Bytes written between two syncs, so that the final sync need not flush the whole segment.
@@ -145,7 +145,7 @@ impl Output {
         &self.path
     }
 
-    /// The segment's extent, given that the next segment begins at `next`.
+    /// The segment's length, end offset and largest timestamp, given that the next segment begins at `next`.
     pub(super) fn reach(&self, next: u64) -> Reach {
         Reach {
             bytes: self.bytes(),
@@ -154,7 +154,7 @@ impl Output {
         }
     }
 
-    /// Builds the segment's seal from the checksums of its index files.
+    /// Builds the segment's seal (summary file), which includes the checksums of its index files.
     pub(super) fn seal(&self, next: u64, generation: u32, sums: (FileSum, FileSum)) -> Seal {
         Seal {
             base: self.base,

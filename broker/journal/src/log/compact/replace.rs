@@ -34,7 +34,8 @@ impl Run<'_> {
             .manifest
             .write(shared.files.disk().as_ref(), &shared.dir)
             .and_then(|()| {
-                // Raise the floor before any reader can see the segment without its tombstones.
+                // Raise the tombstone floor, which warns readers that deletions may be missing, before they can see the
+                // new segment.
                 shared.raise_floor(self.manifest.tombstone_floor);
                 swap(shared, &output, sparse, taken)
             });
@@ -45,7 +46,7 @@ impl Run<'_> {
         self.done.bytes_before += taken.iter().map(|segment| segment.bytes()).sum::<u64>();
         self.done.bytes_after += output.bytes();
         if let Err(error) = write_derived(shared, &output, &segment, self.generation) {
-            tracing::warn!(%error, "compacted segment not sealed; the next open will read it");
+            tracing::warn!(%error, "cannot write the compacted segment's summary file; the next open will rebuild it");
         }
         let removed = remove(shared, taken);
         segment.set_busy(false);
@@ -76,7 +77,7 @@ fn swap(
     taken: &[Arc<Segment>],
 ) -> Result<Arc<Segment>, DiskError> {
     let disk = shared.files.disk().as_ref();
-    // Remove the old seal, which could match the new file by chance.
+    // Remove the old segment's seal (summary file), because it could match the new file by chance.
     durable::unlink(disk, &shared.path(output.base, Kind::Seal))?;
     let id = shared.files.new_id();
     let segment =
@@ -127,8 +128,8 @@ fn write_derived(
     Ok(())
 }
 
-/// Removes the replaced segments, except the first, which the rename overwrote. After a failure, retention removes them
-/// before it removes their replacement, so that they never become part of the log again.
+/// Deletes the files of the replaced segments, except the first, which the rename overwrote. If that fails, retention
+/// later deletes them before the new segment, so that they never become part of the log again.
 fn remove(shared: &Shared, taken: &[Arc<Segment>]) -> Result<(), DiskError> {
     let mut waiting: Vec<_> = taken.iter().skip(1).cloned().collect();
     let result = waiting.iter().try_for_each(|old| {

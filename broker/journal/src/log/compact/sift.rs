@@ -8,11 +8,11 @@ use super::Keep;
 
 /// The result of filtering a batch.
 pub(super) enum Sifted {
-    /// It stays as it is.
+    /// The batch is kept unchanged.
     Whole,
-    /// Some records stay.
+    /// Some records were dropped. This is the batch of the remaining ones.
     Thin(BatchHeader, Bytes),
-    /// Nothing stays.
+    /// All records were dropped.
     Gone,
 }
 
@@ -76,7 +76,10 @@ impl<'a> Sifter<'a> {
             Ok(())
         });
         if let Err(error) = &read {
-            tracing::warn!(%error, offset = header.base_offset, "batch cannot be read and stays as it is");
+            tracing::warn!(
+                %error, offset = header.base_offset,
+                "compaction cannot decode a batch, and keeps it unchanged"
+            );
         }
         read.is_ok()
     }
@@ -91,7 +94,10 @@ impl<'a> Sifter<'a> {
             Ok(Some((header, thinned))) => Sifted::Thin(header, thinned),
             Ok(None) => Sifted::Gone,
             Err(error) => {
-                tracing::warn!(%error, offset = header.base_offset, "batch cannot be thinned and stays as it is");
+                tracing::warn!(
+                    %error, offset = header.base_offset,
+                    "compaction cannot remove obsolete records from a batch, and keeps it unchanged"
+                );
                 Sifted::Whole
             }
         }
