@@ -249,7 +249,7 @@ mod tests {
     fn table(batches: impl IntoIterator<Item = KafkaProduced>) -> KafkaProducers {
         let mut table = KafkaProducers::new(4);
         for (base, produced) in (0..).zip(batches) {
-            // A batch is admitted before it is committed.
+            // Pass `base` as the committed mark: the earlier batches are committed, and this one is still in flight.
             table.admit(at(produced, base), Offset(base));
         }
         table

@@ -97,7 +97,7 @@ pub(crate) const CONNECTIONS_PER_IP_MAX: usize = 512;
 /// How long a draining broker waits for accepted writes to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Verified tokens remembered per connection, so that forty streams cost one signature check.
+/// The most verified tokens remembered per connection. Streams that use the same token share one signature check.
 pub(crate) const TOKENS_REMEMBERED_MAX: usize = 64;
 
 /// Tokens whose principals are cached for all connections to share: one for each possible connection.

@@ -61,9 +61,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Appends the records that the shard does not have yet. `producer` is `LINEAGE:DESTINATION`; see the module's
-    /// docs.
-    /// Cancel-safe.
+    /// Appends the records that the shard does not have yet. `producer` has the form `LINEAGE:DESTINATION`, where the
+    /// lineage is the source partition's random deduplication id. Cancel-safe.
     pub async fn append(&mut self, log: &dyn Log, producer: &str, records: &[Record]) -> Outcome {
         for _ in 0..REFUSALS_MAX {
             let written = self.position(log, producer).await?;

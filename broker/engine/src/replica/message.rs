@@ -48,7 +48,7 @@ pub enum Downstream {
 /// A message from the receiver of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Upstream {
-    /// Asks to be sent the log, with the receiver's [`Answer::run`].
+    /// Asks the sender to start sending its log. The number is the receiver's current [`Answer::run`].
     Hello(u64),
     /// Answers [`Downstream::Fence`].
     Promised(Answer),

@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// Delivers one batch to a cursor that was pulled.
+    /// Answers a pull on `feed` with its next batch. If there is none yet, parks the feed until one is appended.
     fn deliver(&mut self, feed: FeedId) {
         let Some((position, pulled)) = self.feeds.get_mut(&feed) else {
             return;

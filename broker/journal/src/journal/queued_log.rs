@@ -27,8 +27,8 @@ pub(super) struct QueuedLog {
     pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
     rest_planned: AtomicBool,
-    /// Whether the log is closed. A thread that works on the log's files without the `writer` lock takes a read lock on
-    /// this. It then cannot touch a closed log, whose directory may have been reopened.
+    /// Whether the log is closed. A thread that uses the log's files without the `writer` lock must hold a read lock on
+    /// this flag, which makes `close` wait. After `close`, another log may open the same directory.
     closed: RwLock<bool>,
     /// The exclusive claim on the log's directory, held until the log is closed.
     claim: Mutex<Option<Claim>>,

@@ -60,8 +60,8 @@ impl OpenFiles {
         &self.disk
     }
 
-    /// Whether a read of a single batch may check its whole segment now. If so, the next such check is allowed only
-    /// after `pause`.
+    /// Rate-limits the whole-segment offset checks that single-batch reads trigger. Returns `true` if a check may run
+    /// now, and then returns `false` until `pause` has passed.
     pub(crate) fn take_check(&self, pause: Duration) -> bool {
         let mut next = self.next_check.lock();
         let now = Instant::now();

@@ -105,7 +105,8 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
     leading.chain(probes.filter_map(skip_at)).collect()
 }
 
-/// Returns where the log was cut, if it has lost any record that it held below `offset` in `generation`. Blocking.
+/// Checks whether the log still reaches `offset` as it did in `generation`. If it was truncated below `offset` since
+/// then, returns the offset of the cut. Blocking.
 pub(super) fn cut_below(
     log: &LogReader,
     generation: Generation,

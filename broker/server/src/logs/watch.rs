@@ -71,7 +71,8 @@ impl Store {
         }
     }
 
-    /// Records any new losses from a restore or from take-overs, and lists all losses. Blocking.
+    /// Lists this broker's data losses. It first adds any new ones that were caused by restoring the disk, or found
+    /// when this broker took over as a shard's leader. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
         if let Some(cluster) = self.cluster.get() {
             let mut restored = cluster.restored_single_copies();

@@ -95,7 +95,7 @@ impl Answers {
         self.lock().ending.clone()
     }
 
-    /// Counts a call that was read.
+    /// Adds a newly received call to the count of unanswered calls.
     pub(crate) fn call_begins(&self) {
         self.lock().calls += 1;
     }

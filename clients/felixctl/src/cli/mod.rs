@@ -245,7 +245,7 @@ pub enum Command {
     /// Run one broker of `felixctl dev --nodes`
     #[command(hide = true)]
     DevBroker {
-        /// The file that `felixctl dev` wrote for it
+        /// The broker's settings file, written by `felixctl dev`
         plan: PathBuf,
     },
     /// Create the first tenant and credentials of a development installation

@@ -76,7 +76,7 @@ async fn google_signs_in_with_its_secret_and_a_role_for_the_principal() {
     device.says(0, &["/activate"]);
 }
 
-/// A development node that trusts a stand-in, and lets its group `writers` publish.
+/// A development node that trusts a mock identity provider, and lets the provider's group `writers` publish.
 struct Tenant {
     node: Node,
     issuer: String,

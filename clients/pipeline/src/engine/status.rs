@@ -29,7 +29,7 @@ pub(crate) struct Status {
     /// Present while the source cannot be reached. It blocks every partition too.
     #[serde(default)]
     pub(crate) source_down: Option<Blocked>,
-    /// The newest losses and resets of the source.
+    /// The latest warnings that the source removed unread records, was truncated, or was recreated.
     #[serde(default)]
     pub(crate) warnings: Vec<Warning>,
 }

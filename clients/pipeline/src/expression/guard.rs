@@ -37,7 +37,8 @@ pub(super) enum Guard {
     Number,
     /// Refuses a list that holds a number with more digits than a double.
     Numbers,
-    /// Charges for every step of a loop. It sorts the keys of a map, so that the result is the same every time.
+    /// Counts all of a loop's steps against the record's cost limit. For a loop over a map, it also sorts the keys, so
+    /// that their order is the same every time.
     Loop,
     /// Charges in advance for the work that a method will do on its operands.
     Estimate,

@@ -33,8 +33,8 @@ pub(super) struct QueueFeed {
     next: Option<u64>,
     /// Set when the position is lost, and cleared once the consumer has been moved.
     lost: Option<Lost>,
-    /// The offset that the consumer last had to seek away from. A fetch that was in flight may report one more offset
-    /// reset there, which is ignored.
+    /// The offset at which the consumer last lost its position and restarted from the oldest record. A fetch that was
+    /// already in flight may report another offset reset at this offset; that report is ignored.
     handled: Option<u64>,
     /// Records taken from the queue, held until librdkafka's log is checked for an offset reset or a recreated topic.
     held: Vec<Record>,

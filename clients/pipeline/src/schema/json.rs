@@ -42,7 +42,8 @@ impl JsonSchema {
             while let Some(deeper) = cause.causes.first() {
                 cause = deeper;
             }
-            // The library's other messages can quote record contents.
+            // Use the validator's own message only for these three kinds of error. Its messages for other kinds can
+            // quote record contents.
             let why = match (&cause.kind, cause.kind.keyword_path()) {
                 (
                     ErrorKind::Type { .. }

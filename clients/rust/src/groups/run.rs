@@ -53,7 +53,8 @@ impl WorkerOptions {
     /// After `stop`, handlers that outlast the [grace period](Self::grace) are cancelled, and their attempts do not count.
     ///
     /// # Errors
-    /// [`CallFailed`] when the worker cannot join, or waiting will not help. It stops cleanly first.
+    /// [`CallFailed`] when the worker cannot join the group, or a poll fails with an error that retrying cannot fix.
+    /// After a failed poll, the worker shuts down as it does after `stop`, and then returns the error.
     pub async fn run_until<F, E>(
         self,
         stop: impl Future<Output = ()>,

@@ -15,7 +15,8 @@ pub(crate) struct Disks(Mutex<Reports>);
 #[derive(Debug, Default)]
 struct Reports {
     known: DiskReports,
-    /// Reports received here since they were last shared. Sharing older reports again would overwrite newer ones.
+    /// Reports that this instance received and has not yet shared with the other instances. Each is shared only once,
+    /// because sharing it again could overwrite a newer report.
     unshared: DiskReports,
 }
 

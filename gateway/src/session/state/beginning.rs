@@ -81,8 +81,9 @@ impl Session {
             return Ok(*sub);
         }
         let taken = self.scope.streams.len() + self.slots.len();
-        if taken >= SUBSCRIPTIONS_MAX.max(self.scope.streams.len()) {
-            let message = format!("a session may have at most {SUBSCRIPTIONS_MAX} subscriptions");
+        let limit = SUBSCRIPTIONS_MAX.max(self.scope.streams.len());
+        if taken >= limit {
+            let message = format!("a session may have at most {limit} subscriptions");
             return Err(Fault::new(Code::SubscribeFailed, message));
         }
         let sub = u32::try_from(taken).unwrap_or(u32::MAX);

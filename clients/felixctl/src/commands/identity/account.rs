@@ -168,7 +168,8 @@ async fn make(
     show_key(app, name, &create.key, &issued)
 }
 
-/// Creates the file of `--out` or `--credentials` first, so that nothing is issued when it cannot be saved.
+/// Issues a key, and saves it to the file named by `--out` or `--credentials`, if any. The file is created first, so
+/// that no key is issued if the file cannot be created.
 async fn save_key(
     app: &App,
     api: &Api,

@@ -31,7 +31,7 @@ impl SchemaNamespaceValidator for AnyName {
     }
 }
 
-/// The text to give to the library.
+/// Rewrites a schema's JSON text into a form that `apache_avro` accepts.
 pub(super) fn adapt(text: &str) -> Outcome<String> {
     // Only the first call in a process installs the validators, so ignore the error from later calls.
     let _ = validator::set_schema_name_validator(Box::new(AnyName));
