@@ -49,7 +49,13 @@ impl<V> KeyMap<V> {
             by_hash: HashTable::with_capacity(entries.len()),
             ..Self::default()
         };
-        let slots: Vec<u32> = entries.map(|(key, value)| map.store(key, value)).collect();
+        let mut hashes = Vec::with_capacity(entries.len());
+        for (key, value) in entries {
+            hashes.push(map.hash(&key));
+            map.slots.push((key, value));
+        }
+        // In a loop of their own, the inserts wait for memory together.
+        let slots: Vec<u32> = hashes.into_iter().map(|it| map.add_hash(it)).collect();
         map.pages = slots.chunks(PAGE_SLOTS).map(<[u32]>::to_vec).collect();
         map
     }
@@ -90,7 +96,8 @@ impl<V> KeyMap<V> {
             "the key must not be in the map yet"
         );
         let (page, position) = self.locate(|other| other < &*key);
-        let slot = self.store(key, value);
+        let slot = self.add_hash(self.hash(&key));
+        self.slots.push((key, value));
         let Some(slots) = self.pages.get_mut(page) else {
             return self.pages.push(vec![slot]);
         };
@@ -163,12 +170,11 @@ impl<V> KeyMap<V> {
         (page, slots.map_or(0, |it| it.partition_point(is_before)))
     }
 
-    /// Stores an entry in the next slot, and adds it to the hash table.
-    fn store(&mut self, key: Key, value: V) -> u32 {
-        let (slot, hash) = (self.len() as u32, self.hash(&key));
+    /// Enters the next slot in the hash table, and returns its number.
+    fn add_hash(&mut self, hash: u32) -> u32 {
+        let slot = self.len() as u32;
         self.by_hash
             .insert_unique(spread(hash), (slot, hash), |&(_, hash)| spread(hash));
-        self.slots.push((key, value));
         slot
     }
 
