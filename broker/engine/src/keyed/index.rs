@@ -65,8 +65,7 @@ impl Packed {
 
 /// An ordered map from keys to entries, which also tracks their expiry order.
 ///
-/// Besides its key, an entry takes about 100 bytes when keys are inserted in order, and less otherwise. An entry that
-/// expires takes a third more. `tests/keyed_memory.rs` measures both.
+/// Besides its key, an entry takes about 90 bytes, or 140 if it expires. `tests/keyed_memory.rs` measures both.
 #[derive(Debug, Default)]
 pub struct Index {
     entries: KeyMap<Packed>,

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 /// The addresses of a development node. Port 0 lets the system choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// Clients (QUIC).
+    /// Clients (QUIC and TCP).
     pub broker: SocketAddr,
     /// The broker's metrics and administration.
     pub broker_admin: SocketAddr,

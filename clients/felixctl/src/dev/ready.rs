@@ -93,7 +93,7 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
     };
     let broker = ready.brokers.join(",");
     let lines = [
-        ("broker", format!("{broker} (QUIC)")),
+        ("broker", format!("{broker} (QUIC and TCP)")),
         (
             "Kafka",
             format!("{} (TCP, no login)", ready.kafka_bootstrap),
