@@ -30,7 +30,7 @@ pub enum AppendRefused {
         tail: Offset,
     },
     /// The producer skipped a sequence number.
-    #[error("the batch is out of sequence; expected sequence number {expected} from this producer")]
+    #[error("the batch is out of sequence; the next sequence of this producer is {expected}")]
     SequenceGap {
         /// The next sequence number.
         expected: u64,
@@ -66,7 +66,9 @@ pub enum AppendRefused {
         limit: u64,
     },
     /// A Kafka producer skipped a batch, or repeated one that is too old to recognise.
-    #[error("the batch is out of sequence; expected sequence number {expected} from this producer")]
+    ///
+    /// Released pipelines read the number from the last word of this message, so it must stay there.
+    #[error("the batch is out of sequence; the next sequence of this producer is {expected}")]
     KafkaSequence {
         /// The next sequence number.
         expected: i32,
@@ -167,4 +169,15 @@ pub enum ReaderEnd {
         /// The first offset that was not delivered: where to resume.
         resume: Offset,
     },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kafka_sequence_refusal_ends_with_the_number_that_pipelines_read() {
+        let message = AppendRefused::KafkaSequence { expected: 45 }.to_string();
+        assert_eq!(message.rsplit(' ').next(), Some("45"));
+    }
 }
