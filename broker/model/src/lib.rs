@@ -21,6 +21,7 @@ mod retry;
 mod revoked;
 pub mod routing;
 mod suggest;
+pub mod transaction;
 
 pub use batch::{
     ATTR_INTERNAL, BatchBuilder, BatchHeader, BatchOptions, BatchRefused, Compression,

@@ -247,14 +247,30 @@ impl StreamId {
         }
     }
 
-    /// Like [`Self::new`], but also accepts the internal stream. Use it for the names of directories on disk.
+    /// The internal stream that stores the state of transactions. It is as unreachable as [`Self::kafka_groups`].
+    #[must_use]
+    pub fn transactions() -> Self {
+        Self {
+            stream: StreamName(Arc::from("_transactions")),
+            ..Self::kafka_groups()
+        }
+    }
+
+    /// Whether this is `_groups` or `_transactions`.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.tenant == *"_felix"
+    }
+
+    /// Like [`Self::new`], but also accepts the internal streams. Use it for the names of directories on disk.
     ///
     /// # Errors
     /// The first part that is not a name.
     pub fn on_disk(tenant: &str, namespace: &str, stream: &str) -> Result<Self, BadName> {
-        let own = Self::kafka_groups();
-        if own.tenant == *tenant && own.namespace == *namespace && own.stream == *stream {
-            return Ok(own);
+        for own in [Self::kafka_groups(), Self::transactions()] {
+            if own.tenant == *tenant && own.namespace == *namespace && own.stream == *stream {
+                return Ok(own);
+            }
         }
         Self::new(tenant, namespace, stream)
     }

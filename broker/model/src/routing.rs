@@ -92,6 +92,15 @@ pub fn kafka_group_shard(tenant: &str, group: &str) -> ShardIndex {
     ShardIndex(u32::try_from(shard).unwrap_or(0))
 }
 
+/// Shards of the stream that holds transactions. Changing it would separate ids from their state.
+pub const TRANSACTION_SHARDS: u32 = KAFKA_GROUP_SHARDS;
+
+/// The shard that coordinates a tenant's transactional id.
+#[must_use]
+pub fn transaction_shard(tenant: &str, id: &str) -> ShardIndex {
+    kafka_group_shard(tenant, id)
+}
+
 /// The native hash of a key: FNV-1a over 64 bits, then a finaliser that spreads it over all bits,
 /// because FNV alone leaves the low bits of short keys regular.
 #[must_use]

@@ -145,7 +145,7 @@ impl BatchBuilder {
         self.finish_with(0)
     }
 
-    fn finish_with(self, attributes: i16) -> Result<BytesMut, BuildRefused> {
+    pub(crate) fn finish_with(self, attributes: i16) -> Result<BytesMut, BuildRefused> {
         if self.records == 0 {
             return Err(BuildRefused::Empty);
         }

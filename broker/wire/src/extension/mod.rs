@@ -15,6 +15,7 @@ pub mod raw;
 mod reauth;
 mod records;
 pub mod requests;
+pub mod transactions;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 

@@ -78,7 +78,7 @@ errors! {
     45 OutOfOrderSequence "out_of_order_sequence_number",
     /// A newer producer has taken the id over.
     47 InvalidProducerEpoch "invalid_producer_epoch",
-    /// Transactions are not served.
+    /// The batch does not fit the state of its transaction.
     48 InvalidTxnState "invalid_txn_state",
     /// The disk failed; the outcome is unknown.
     56 StorageError "kafka_storage_error",

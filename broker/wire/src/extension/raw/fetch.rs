@@ -222,7 +222,10 @@ impl FetchHead {
 }
 
 /// Patches the lengths in a frame whose last field is still empty, so that `more` bytes can follow.
-pub(super) fn lengthen(frame: &mut BytesMut, more: usize) -> Result<(), PublishTooLong> {
+pub(in crate::extension) fn lengthen(
+    frame: &mut BytesMut,
+    more: usize,
+) -> Result<(), PublishTooLong> {
     let length = frame.len() - HEADER_BYTES + more;
     let limit = PAYLOAD_BYTES_MAX;
     let too_long = PublishTooLong::Frame { length, limit };

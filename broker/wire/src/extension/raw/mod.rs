@@ -24,6 +24,7 @@ pub use self::consumer::{
     ConsumerMember, ConsumerTopic,
 };
 pub use self::error::RawError;
+pub(super) use self::fetch::lengthen;
 pub use self::fetch::{
     FetchHead, FetchShard, FetchStream, FetchedShard, Pieces, RawFetch, RawFetched,
 };

@@ -61,6 +61,12 @@ use super::raw::{
     RawAppended, RawDeleteRecords, RawDescribe, RawDescribed, RawEpochEnd, RawEpochEnded, RawFetch,
     RawFetched, RawOffsets, RawOffsetsFound, RawProducerGiven, RawProducerId, RawRecordsDeleted,
 };
+use super::transactions::{
+    KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl, ShardAbort,
+    ShardProducers, ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAnswer,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionInit, TransactionKnown,
+    TransactionList, TransactionListed, TransactionOffsets,
+};
 use super::{Extension, HEADER_BYTES, known_flags, put_header};
 use crate::cursor::{Cursor, Malformed};
 use crate::limits::PAYLOAD_BYTES_MAX;
@@ -307,6 +313,34 @@ calls! {
     0x0351 ConsumerHeartbeat => ConsumerHeld,
     /// Describes KIP-848 groups.
     0x0352 ConsumerDescribe => ConsumerDescribed,
+    /// Takes a transactional id.
+    0x0361 TransactionInit => TransactionAnswer,
+    /// Opens a transaction, and adds shards to it.
+    0x0362 TransactionAdd => TransactionAnswer,
+    /// Commits or aborts a transaction.
+    0x0363 TransactionEnd => TransactionAnswer,
+    /// Aborts a transaction for an operator.
+    0x0364 TransactionAbort => TransactionAnswer,
+    /// Appends a record batch in a transaction.
+    0x0365 TransactionAppend => RawAppended,
+    /// Commits positions of a Kafka group in a transaction.
+    0x0366 TransactionOffsets => KafkaCommits,
+    /// Lists transactional ids.
+    0x0367 TransactionList => TransactionListed,
+    /// Describes a transactional id.
+    0x0368 TransactionDescribe => TransactionListed,
+    /// Lists a shard's producers.
+    0x0369 ShardProducers => ShardProducersListed,
+    /// Aborts a hanging transaction on one shard.
+    0x036a ShardAbort => ParticipantAnswer,
+    /// Fetches record batches, including aborted ones.
+    0x036b KafkaFetch => KafkaFetched,
+    /// Looks up offsets as Kafka counts them.
+    0x036c KafkaListOffsets => RawOffsetsFound,
+    /// Begins or ends a transaction on a participant.
+    0x0371 ParticipantControl => ParticipantAnswer,
+    /// Asks whether a transaction is unfinished.
+    0x0372 TransactionKnown => ParticipantAnswer,
 }
 
 impl CallKind {

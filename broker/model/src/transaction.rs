@@ -1,0 +1,292 @@
+//! The control records that begin and end a transaction in a participant's log, and the limits of transactions.
+//!
+//! Each is a control batch with the transactional bit, the producer and the epoch. It holds one record. The key and
+//! the value are Kafka's, so Kafka clients recognise markers and skip `Begin`.
+//!
+//! ```text
+//! key:            version i16 (0) | type i16 (0 abort, 1 commit, 101 begin)
+//! value:          version i16 (0) | the coordinator's generation i32
+//! header `felix`: version u8 (1) | coordinator u32 | number | position | for begin: id hash [16] | timeout_ms u32
+//! number, position: generation u32 | end u64
+//! ```
+
+use std::fmt;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::batch::{
+    ATTR_CONTROL, ATTR_TRANSACTIONAL, BatchBuilder, BatchHeader, BatchOptions, BuildRefused,
+    ProducerStamp, Records, control_batch, put_header, seal,
+};
+use crate::{Generation, Offset, ProducerId, ShardIndex};
+
+/// Longest transactional id. Kafka Streams, Flink and Connect build theirs from a name and a UUID or two numbers.
+pub const ID_BYTES_MAX: usize = 512;
+
+/// Longest timeout of a transaction: one hour, which is Flink's default.
+pub const TIMEOUT_MS_MAX: u32 = 3_600_000;
+
+/// Most shards in one transaction. The coordinator writes the whole list again whenever it grows.
+pub const PARTICIPANTS_MAX: usize = 4096;
+
+/// Most bytes of cache writes in one transaction, and of acknowledgements. They travel in the commit's frame.
+pub const WRITES_BYTES_MAX: usize = 1024 * 1024;
+
+const ABORT: u8 = 0;
+const COMMIT: u8 = 1;
+const BEGIN: u8 = 101;
+/// Stands in for an aborted batch in a reply. It is never stored.
+const PLACEHOLDER: i16 = 102;
+
+const HEADER: &[u8] = b"felix";
+const VERSION: u8 = 1;
+
+/// A position in a coordinator's log: the generation and the end of one record. Later records compare greater, even
+/// after the log has lost its tail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stamp {
+    /// The generation in which the record was written.
+    pub generation: Generation,
+    /// The offset after the record.
+    pub end: Offset,
+}
+
+impl Stamp {
+    /// Appends the stamp's twelve bytes.
+    pub fn put(self, to: &mut impl BufMut) {
+        to.put_u32(self.generation.0);
+        to.put_u64(self.end.0);
+    }
+
+    /// Reads a stamp. `None` if too few bytes remain.
+    pub fn read(from: &mut impl Buf) -> Option<Self> {
+        Some(Self {
+            generation: Generation(from.try_get_u32().ok()?),
+            end: Offset(from.try_get_u64().ok()?),
+        })
+    }
+}
+
+impl fmt::Display for Stamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.generation, self.end)
+    }
+}
+
+/// One run of a transactional producer. A higher epoch fences the lower ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ProducerEpoch {
+    /// The producer.
+    pub id: ProducerId,
+    /// The epoch; never negative.
+    pub epoch: i16,
+}
+
+/// The hash of a tenant and a transactional id. A write must name the id, because producer ids are public.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdHash(pub [u8; 16]);
+
+/// How a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Outcome {
+    /// None of its writes take effect.
+    Abort,
+    /// All of its writes take effect.
+    Commit,
+}
+
+/// What a control record does to its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Opens it on this shard.
+    Begin {
+        /// The id that its writes must name.
+        id: IdHash,
+        /// How long it may stay open, in milliseconds.
+        timeout_ms: u32,
+    },
+    /// Ends it on this shard.
+    Marker(Outcome),
+}
+
+/// A coordinator's message to a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Control {
+    /// The transaction's producer.
+    pub producer: ProducerEpoch,
+    /// The shard of `_transactions` that coordinates it.
+    pub coordinator: ShardIndex,
+    /// The transaction's number: the position of the record that opened it.
+    pub number: Stamp,
+    /// For a marker, the position of the decision. For `Begin`, a committed position at which it was undecided.
+    pub position: Stamp,
+    /// Whether it begins or ends.
+    pub step: Step,
+}
+
+impl Control {
+    /// Encodes it as a control batch at offset 0.
+    ///
+    /// # Errors
+    /// If the producer id is out of range.
+    pub fn batch(&self, timestamp_ms: i64) -> Result<BytesMut, BuildRefused> {
+        let mut header = vec![VERSION];
+        header.put_u32(self.coordinator.0);
+        self.number.put(&mut header);
+        self.position.put(&mut header);
+        let kind = match self.step {
+            Step::Marker(Outcome::Abort) => ABORT,
+            Step::Marker(Outcome::Commit) => COMMIT,
+            Step::Begin { id, timeout_ms } => {
+                header.put_slice(&id.0);
+                header.put_u32(timeout_ms);
+                BEGIN
+            }
+        };
+        let [a, b, c, d] = self.position.generation.0.to_be_bytes();
+        let mut batch = BatchBuilder::new(BatchOptions {
+            producer: Some(ProducerStamp {
+                id: self.producer.id,
+                epoch: self.producer.epoch,
+                base_sequence: -1,
+            }),
+            ..BatchOptions::default()
+        });
+        let (key, value) = ([0, 0, 0, kind], [0, 0, a, b, c, d]);
+        let headers = [(HEADER, Some(header.as_slice()))];
+        batch.push(timestamp_ms, Some(&key), Some(&value), &headers)?;
+        batch.finish_with(ATTR_CONTROL | ATTR_TRANSACTIONAL)
+    }
+
+    /// Reads a batch. `None` unless [`Self::batch`] wrote it.
+    #[must_use]
+    pub fn parse(batch: &Bytes) -> Option<Self> {
+        let mut records = Records::new(batch).ok()?;
+        let header = *records.header();
+        if !header.is_control() || !header.is_transactional() {
+            return None;
+        }
+        let record = records.next()?.ok()?;
+        let (_, own) = record.headers.iter().find(|(name, _)| name == HEADER)?;
+        let mut from = own?;
+        if from.try_get_u8().ok()? != VERSION {
+            return None;
+        }
+        Some(Self {
+            producer: ProducerEpoch {
+                id: header.producer()?,
+                epoch: header.producer_epoch,
+            },
+            coordinator: ShardIndex(from.try_get_u32().ok()?),
+            number: Stamp::read(&mut from)?,
+            position: Stamp::read(&mut from)?,
+            step: match *record.key? {
+                [0, 0, 0, ABORT] => Step::Marker(Outcome::Abort),
+                [0, 0, 0, COMMIT] => Step::Marker(Outcome::Commit),
+                [0, 0, 0, BEGIN] => Step::Begin {
+                    id: IdHash(from.try_get_u128().ok()?.to_be_bytes()),
+                    timeout_ms: from.try_get_u32().ok()?,
+                },
+                _ => return None,
+            },
+        })
+    }
+}
+
+/// Sets or clears the transactional bit of a whole batch, and recomputes its checksum if the bit changes.
+pub fn set_transactional(batch: &mut [u8], is_transactional: bool) {
+    if let Ok(mut header) = BatchHeader::parse(batch)
+        && header.is_transactional() != is_transactional
+    {
+        header.attributes ^= ATTR_TRANSACTIONAL;
+        replace_header(batch, &header);
+    }
+}
+
+/// A control batch with the offsets of an aborted one. It lets a reader that knows nothing of transactions move on.
+///
+/// # Errors
+/// If the batch cannot be built.
+pub fn placeholder(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
+    let mut batch = control_batch(PLACEHOLDER, aborted.max_timestamp, &[0; 6])?;
+    if let Ok(own) = BatchHeader::parse(&batch) {
+        let header = BatchHeader {
+            base_offset: aborted.base_offset,
+            leader_epoch: aborted.leader_epoch,
+            last_offset_delta: aborted.last_offset_delta,
+            ..own
+        };
+        replace_header(&mut batch, &header);
+    }
+    Ok(batch)
+}
+
+fn replace_header(batch: &mut [u8], header: &BatchHeader) {
+    let mut front = BytesMut::new();
+    put_header(&mut front, header);
+    if let Some(place) = batch.get_mut(..front.len()) {
+        place.copy_from_slice(&front);
+        seal(batch);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verify;
+
+    fn control(step: Step) -> Control {
+        let stamp = |generation, end| Stamp {
+            generation: Generation(generation),
+            end: Offset(end),
+        };
+        Control {
+            producer: ProducerEpoch {
+                id: ProducerId(7),
+                epoch: 3,
+            },
+            coordinator: ShardIndex(15),
+            number: stamp(1, 40),
+            position: stamp(2, 44),
+            step,
+        }
+    }
+
+    #[test]
+    fn every_control_record_reads_back() {
+        let begin = Step::Begin {
+            id: IdHash([9; 16]),
+            timeout_ms: 60_000,
+        };
+        let markers = [Outcome::Abort, Outcome::Commit].map(Step::Marker);
+        for control in markers.into_iter().chain([begin]).map(control) {
+            let batch = control.batch(5).unwrap().freeze();
+            verify(&batch).unwrap();
+            assert_eq!(Control::parse(&batch), Some(control));
+        }
+    }
+
+    #[test]
+    fn a_marker_has_the_key_and_value_that_kafka_clients_parse() {
+        let marker = control(Step::Marker(Outcome::Commit));
+        let batch = marker.batch(5).unwrap().freeze();
+        let record = Records::new(&batch).unwrap().next().unwrap().unwrap();
+        assert_eq!(*record.key.unwrap(), [0, 0, 0, 1]);
+        assert_eq!(*record.value.unwrap(), [0, 0, 0, 0, 0, 2]);
+    }
+
+    #[test]
+    fn a_placeholder_covers_the_offsets_of_the_aborted_batch() {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        (0..3).for_each(|_| builder.push(5, None, Some(b"x"), &[]).unwrap());
+        let mut batch = builder.finish().unwrap();
+        crate::patch(&mut batch, Offset(10), Generation(4));
+        set_transactional(&mut batch, true);
+        let aborted = verify(&batch).unwrap();
+        assert!(aborted.is_transactional());
+
+        let header = verify(&placeholder(&aborted).unwrap()).unwrap();
+        assert!(header.is_control() && !header.is_transactional());
+        assert_eq!(header.base()..header.next_offset(), Offset(10)..Offset(13));
+    }
+}
