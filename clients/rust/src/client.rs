@@ -1,5 +1,6 @@
 //! The client handle that applications hold.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +10,10 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::message::Message;
 use felix_wire::negotiate::Features;
 use felix_wire::publish::Names;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use crate::address::Address;
 use crate::brokers::Brokers;
 use crate::calls::{MessageCall, Routes};
 use crate::config::{BadConfig, Config};
@@ -37,6 +40,8 @@ pub(crate) struct Inner {
     /// The call channel to the broker in this process, opened by the first call.
     pub(crate) near: tokio::sync::Mutex<Option<Line>>,
     pub(crate) routes: Routes,
+    /// The leaders to which calls of transactions were redirected, by name and shard. A coordinator's name is empty.
+    pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
     slots: AtomicUsize,
 }
 
@@ -160,6 +165,7 @@ impl Inner {
             routes: Routes::new(Arc::clone(&brokers)),
             brokers,
             near: tokio::sync::Mutex::default(),
+            redirects: Mutex::default(),
             slots: AtomicUsize::new(0),
         }
     }

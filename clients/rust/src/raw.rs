@@ -4,6 +4,7 @@
 //! The calls and replies are the wire crate's types, and their fields are documented there. Calls are sent in the order
 //! in which [`RawStream::send_append`] returned, and may be answered in any order.
 
+mod coordinators;
 mod leaders;
 
 use std::collections::HashMap;
@@ -11,11 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use felix_wire::extension::raw::*;
+use felix_wire::extension::requests::{Ask, Reply};
 pub use felix_wire::extension::requests::{Asks, List, Text};
+pub use felix_wire::extension::transactions;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+pub use self::coordinators::Coordinated;
 use crate::address::Address;
 use crate::calls::{Dispatched, How, Repeat};
 use crate::client::Client;
@@ -41,9 +45,30 @@ pub struct RawStream {
 #[derive(Debug)]
 pub struct Appending {
     stream: RawStream,
-    append: RawAppend,
-    sent: Dispatched<RawAppend>,
+    append: Append,
+    sent: Dispatched<Append>,
     flight: Flight,
+}
+
+/// A `RawAppend` or a `TransactionAppend`. They have the same reply.
+#[derive(Clone, Debug)]
+struct Append(Ask);
+
+impl From<Append> for Ask {
+    fn from(append: Append) -> Self {
+        append.0
+    }
+}
+
+impl Asks for Append {
+    type Reply = RawAppended;
+
+    fn reply(reply: Reply) -> Option<RawAppended> {
+        let (Reply::RawAppend(appended) | Reply::TransactionAppend(appended)) = reply else {
+            return None;
+        };
+        Some(appended)
+    }
 }
 
 /// The appends of a stream that are not answered yet, by shard.
@@ -181,9 +206,13 @@ impl RawStream {
     /// Queues a batch behind the earlier ones as soon as there is room. If an earlier batch of its shard is being
     /// redirected, waits for that batch's answer first.
     pub async fn send_append(&self, append: RawAppend) -> Result<Appending, CallFailed> {
+        self.queue(append.shard, Append(append.into())).await
+    }
+
+    async fn queue(&self, shard: u32, append: Append) -> Result<Appending, CallFailed> {
         let how = self.raw.how(Repeat::Never, Duration::ZERO);
         let inner = &self.raw.client.inner;
-        let flight = self.underway.begin(append.shard).await;
+        let flight = self.underway.begin(shard).await;
         let sent = inner
             .dispatch(self.raw.broker.clone(), &self.names, append.clone(), how)
             .await?;

@@ -51,6 +51,22 @@ impl Inner {
         reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
     }
 
+    /// Like [`Self::ask_at`], for a call that only the leader of `shard` answers. It remembers where it was redirected.
+    pub(crate) async fn ask_leader<A: Asks>(
+        &self,
+        at: Option<Address>,
+        names: &Names,
+        shard: u32,
+        ask: A,
+        how: How,
+    ) -> Result<A::Reply, CallFailed> {
+        let mut request = LeaderCall {
+            call: BinaryCall::new(self, names, ask.into()),
+            shard: (names.clone(), shard),
+        };
+        reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
+    }
+
     /// Queues a call behind the earlier ones, without waiting for its answer. It is never retried or redirected.
     pub(crate) async fn dispatch<A: Asks>(
         &self,
@@ -143,6 +159,8 @@ impl Request for BinaryCall<'_> {
             wait.wait_ms = wait.wait_ms.min(wait_ms);
         } else if let Ask::RawFetch(fetch) = &mut self.call.ask {
             fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
+        } else if let Ask::KafkaFetch(fetch) = &mut self.call.ask {
+            fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
         }
     }
 
@@ -160,6 +178,43 @@ impl Request for BinaryCall<'_> {
             // Cannot happen: a subset of a received list is never too long.
             Err(_) => Reply::GroupSetAside(settled),
         }
+    }
+}
+
+/// A call that brokers redirect rather than forward.
+struct LeaderCall<'a> {
+    call: BinaryCall<'a>,
+    shard: (Names, u32),
+}
+
+impl Request for LeaderCall<'_> {
+    type Answer = Reply;
+
+    async fn attempt(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> Result<Attempt<Reply>, CallFailed> {
+        let redirects = &self.call.inner.redirects;
+        let at = at.or_else(|| redirects.lock().get(&self.shard).cloned());
+        let outcome = self.call.attempt(at, how, deadline).await;
+        match &outcome {
+            Ok(Attempt::Answered(_)) => {}
+            Ok(Attempt::Redirected(Some(leader), _)) => {
+                redirects.lock().insert(self.shard.clone(), leader.clone());
+            }
+            Ok(Attempt::Redirected(None, _)) | Err(_) => drop(redirects.lock().remove(&self.shard)),
+        }
+        outcome
+    }
+
+    fn is_read(&self) -> bool {
+        self.call.is_read()
+    }
+
+    fn shorten_wait(&mut self, wait_ms: u32) {
+        self.call.shorten_wait(wait_ms);
     }
 }
 

@@ -1,0 +1,137 @@
+//! Sends the calls of transactions, each to the broker that must answer it.
+
+use std::time::Duration;
+
+use felix_model::routing::transaction_shard;
+
+use super::transactions::{
+    KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ShardAbort, ShardProducers,
+    ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAppend, TransactionDescribe,
+    TransactionEnd, TransactionInit, TransactionList,
+};
+use super::{Append, Appending, Asks, Raw, RawAppended, RawOffsetsFound, RawStream};
+use crate::calls::Repeat;
+use crate::error::CallFailed;
+
+/// How long a coordinator may hold a call before it answers that the id is busy.
+const BUSY_WAIT: Duration = Duration::from_secs(5);
+
+/// A call that a transaction coordinator answers.
+pub trait Coordinated: Asks {
+    /// Whether the call changes nothing, so that it may be repeated after a lost answer.
+    const IS_READ: bool;
+
+    /// The shard of `_transactions` whose leader answers the call.
+    fn coordinator(&self, tenant: &str) -> u32;
+}
+
+macro_rules! by_id {
+    ($($call:ident is_read: $is_read:literal,)*) => {$(
+        impl Coordinated for $call {
+            const IS_READ: bool = $is_read;
+
+            fn coordinator(&self, tenant: &str) -> u32 {
+                transaction_shard(tenant, self.id.as_str()).0
+            }
+        }
+    )*};
+}
+
+by_id! {
+    TransactionInit is_read: false,
+    TransactionAdd is_read: false,
+    TransactionEnd is_read: false,
+    TransactionAbort is_read: false,
+    TransactionDescribe is_read: true,
+}
+
+impl Coordinated for TransactionList {
+    const IS_READ: bool = true;
+
+    fn coordinator(&self, _tenant: &str) -> u32 {
+        self.shard
+    }
+}
+
+impl Raw {
+    /// Sends a call to its transaction coordinator, which the client finds and remembers. A call that changes something
+    /// is repeated only while it is certain that nothing was applied. `TransactionOffsets` goes through [`Self::group`].
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the coordinator's own errors are in the reply.
+    pub async fn transaction<A: Coordinated>(&self, ask: A) -> Result<A::Reply, CallFailed> {
+        let inner = &self.client.inner;
+        let shard = ask.coordinator(inner.brokers.config.tenant.as_str());
+        let repeat = if A::IS_READ {
+            Repeat::Always
+        } else {
+            Repeat::Unapplied
+        };
+        let (names, how) = (self.names("", "")?, self.how(repeat, BUSY_WAIT));
+        let at = self.broker.clone();
+        inner.ask_leader(at, &names, shard, ask, how).await
+    }
+
+    /// Like [`Self::fetch`], with Kafka's view of transactions.
+    pub async fn kafka_fetch(&self, fetch: KafkaFetch) -> Result<KafkaFetched, CallFailed> {
+        let patience = Duration::from_millis(fetch.max_wait_ms.into());
+        self.ask(fetch, Repeat::Always, patience).await
+    }
+}
+
+impl RawStream {
+    /// Appends a batch of a transaction at the shard's leader, which the client finds and remembers. If the call names
+    /// the transaction's number, it is repeated after a lost answer, because the shard detects the duplicate. So wait
+    /// for the answer before you send the shard's next batch.
+    pub async fn transaction_append(
+        &self,
+        append: TransactionAppend,
+    ) -> Result<RawAppended, CallFailed> {
+        let repeat = match append.number {
+            Some(_) => Repeat::Always,
+            None => Repeat::Unapplied,
+        };
+        self.ask_leader(append.shard, append, repeat).await
+    }
+
+    /// Like [`Self::send_append`], for a batch of a transaction. It is never repeated.
+    pub async fn send_transaction_append(
+        &self,
+        append: TransactionAppend,
+    ) -> Result<Appending, CallFailed> {
+        self.queue(append.shard, Append(append.into())).await
+    }
+
+    /// Like [`Self::offsets`], with Kafka's view of transactions.
+    pub async fn kafka_offsets(
+        &self,
+        ask: KafkaListOffsets,
+    ) -> Result<RawOffsetsFound, CallFailed> {
+        self.ask(ask).await
+    }
+
+    /// Lists a shard's producers and open transactions.
+    pub async fn producers(&self, ask: ShardProducers) -> Result<ShardProducersListed, CallFailed> {
+        self.ask_leader(ask.shard, ask, Repeat::Always).await
+    }
+
+    /// Aborts a hanging transaction on one shard.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the shard's own errors are in the reply.
+    pub async fn abort_hanging(&self, ask: ShardAbort) -> Result<ParticipantAnswer, CallFailed> {
+        self.ask_leader(ask.shard, ask, Repeat::Unapplied).await
+    }
+
+    async fn ask_leader<A: Asks>(
+        &self,
+        shard: u32,
+        ask: A,
+        repeat: Repeat,
+    ) -> Result<A::Reply, CallFailed> {
+        let Self { raw, names, .. } = self;
+        let (at, how) = (raw.broker.clone(), raw.how(repeat, Duration::ZERO));
+        let inner = &raw.client.inner;
+        inner.ask_leader(at, names, shard, ask, how).await
+    }
+}
