@@ -82,6 +82,8 @@ actions! {
     TemplateUse = "template.use",
     /// Download every shard and the ledger, with every tenant's signing keys.
     BackupCreate = "backup.create",
+    /// Run, list and abort the transactions of a transactional id. Taking an id fences its previous user.
+    TransactionUse = "transaction.use",
 }
 
 impl Action {
@@ -114,7 +116,8 @@ impl Action {
             | Self::AuditView
             | Self::SessionManage
             | Self::QuotaManage
-            | Self::BackupCreate => &[],
+            | Self::BackupCreate
+            | Self::TransactionUse => &[],
         }
     }
 

@@ -231,7 +231,10 @@ fn near(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> V
 
 fn place_of_resource<'a>(resource: &Resource<'a>) -> Option<&'a str> {
     match *resource {
-        Resource::Cluster | Resource::Node(_) | Resource::Tenant(_) => None,
+        Resource::Cluster
+        | Resource::Node(_)
+        | Resource::Tenant(_)
+        | Resource::Transaction { .. } => None,
         Resource::Namespace { namespace, .. }
         | Resource::Stream { namespace, .. }
         | Resource::Group { namespace, .. }
@@ -243,7 +246,7 @@ fn place_of_resource<'a>(resource: &Resource<'a>) -> Option<&'a str> {
 
 fn place_of(object: &Object) -> Option<NamePattern> {
     match object {
-        Object::Cluster | Object::Node(_) | Object::Tenant(_) => None,
+        Object::Cluster | Object::Node(_) | Object::Tenant(_) | Object::Transaction { .. } => None,
         Object::Namespace { namespace, .. }
         | Object::Stream { namespace, .. }
         | Object::Cache { namespace, .. }

@@ -165,6 +165,7 @@ struct Rules {
     caches: Scoped,
     keys: Table<Table<Names>>,
     groups: Groups,
+    transactions: Names,
 }
 
 impl Rules {
@@ -173,6 +174,7 @@ impl Rules {
             Resource::Cluster => self.cluster,
             Resource::Node(node) => self.nodes.cover(texts, node),
             Resource::Tenant(_) => self.tenant,
+            Resource::Transaction { id, .. } => self.transactions.cover(texts, id),
             Resource::Namespace { namespace, .. } => self.namespaces.cover(texts, namespace),
             Resource::Stream {
                 namespace, stream, ..

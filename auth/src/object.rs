@@ -6,9 +6,11 @@
 //! stream:{t}/{ns}/{s|*|prefix*}     stream:{t}/*/*
 //! cache:{t}/{ns}/{c|*}              cache:{t}/*/*                  cache:{t}/{ns}/{c}/{key|prefix*}
 //! group:{t}/{ns}/{s|*}/{g|*}        group:{t}/*/*/*                (after a `*` only `*`)
+//! transaction:{t}/{id|*|prefix*}
 //! ```
 //!
-//! A prefix is a plain string prefix: `user:1*` covers `user:10`. Keys may contain `/` and `:`, names may not.
+//! A prefix is a plain string prefix: `user:1*` covers `user:10`. Keys and transactional ids may contain `/` and `:`,
+//! names may not.
 
 use std::fmt;
 
@@ -145,6 +147,13 @@ pub enum Object {
         /// `Any` or `Exact`.
         group: NamePattern,
     },
+    /// Transactional ids of a tenant. They belong to no namespace.
+    Transaction {
+        /// Tenant, always literal.
+        tenant: Box<str>,
+        /// Which ids.
+        id: NamePattern,
+    },
 }
 
 impl Object {
@@ -158,7 +167,8 @@ impl Object {
             | Self::Stream { tenant, .. }
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
-            | Self::Group { tenant, .. } => Some(tenant),
+            | Self::Group { tenant, .. }
+            | Self::Transaction { tenant, .. } => Some(tenant),
         }
     }
 
@@ -250,6 +260,9 @@ impl Object {
                     ..
                 },
             ) => space.covers(namespace) && of.covers(stream) && granted.covers(group),
+            (Self::Transaction { id: granted, .. }, Resource::Transaction { id, .. }) => {
+                granted.covers(id)
+            }
             _ => false,
         }
     }
@@ -391,6 +404,12 @@ impl Object {
                     ..
                 },
             ) => group_within(tenant, (space, of), (namespace, stream), group),
+            (Self::Transaction { tenant, id: a }, Self::Transaction { id: b, .. }) => {
+                Some(Self::Transaction {
+                    tenant: tenant.clone(),
+                    id: a.intersect(b)?,
+                })
+            }
             _ => None,
         }
     }
@@ -488,6 +507,7 @@ impl fmt::Display for Object {
             } => {
                 write!(out, "group:{tenant}/{namespace}/{stream}/{group}")
             }
+            Self::Transaction { tenant, id } => write!(out, "transaction:{tenant}/{id}"),
         }
     }
 }

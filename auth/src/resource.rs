@@ -70,6 +70,13 @@ pub enum Resource<'a> {
         /// The key prefix. An empty prefix means the whole cache.
         prefix: &'a str,
     },
+    /// One transactional id.
+    Transaction {
+        /// Tenant that owns the id.
+        tenant: &'a str,
+        /// The transactional id, which is any text.
+        id: &'a str,
+    },
 }
 
 impl<'a> Resource<'a> {
@@ -84,7 +91,8 @@ impl<'a> Resource<'a> {
             | Self::Group { tenant, .. }
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
-            | Self::CachePrefix { tenant, .. } => Some(tenant),
+            | Self::CachePrefix { tenant, .. }
+            | Self::Transaction { tenant, .. } => Some(tenant),
         }
     }
 }

@@ -132,8 +132,8 @@ fn add_intermediate_roles<'a>(
 
 /// Adds the grants implied by managing a tenant or namespace, and removes those that the audience has no use for.
 ///
-/// Managing a tenant includes its namespaces, sessions and quotas. Managing a namespace includes its streams and
-/// caches. Only the control plane uses the right to delegate, so tokens for brokers never carry it.
+/// Managing a tenant includes its namespaces, sessions, quotas and transactional ids. Managing a namespace includes its
+/// streams and caches. Only the control plane uses the right to delegate, so tokens for brokers never carry it.
 #[must_use]
 pub fn expand(held: &[Permission], audience: Audience) -> Vec<Permission> {
     let mut all: BTreeSet<Permission> = held.iter().cloned().collect();
@@ -149,6 +149,13 @@ pub fn expand(held: &[Permission], audience: Audience) -> Vec<Permission> {
                 });
                 all.extend(over(tenant, [Action::SessionManage, Action::QuotaManage]));
                 all.extend(within(tenant, &NamePattern::Any));
+                all.insert(Permission {
+                    action: Action::TransactionUse,
+                    object: Object::Transaction {
+                        tenant: tenant.clone(),
+                        id: NamePattern::Any,
+                    },
+                });
             }
             (Action::NamespaceManage, Object::Namespace { tenant, namespace }) => {
                 all.extend(within(tenant, namespace));

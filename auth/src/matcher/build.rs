@@ -26,6 +26,9 @@ pub(super) fn rules(grants: &[Grant<'_>], texts: &mut TextsDraft) -> Rules {
             Some(Shape::Cache { .. }) => rules.caches = scoped(shapes.filter_map(cache), texts),
             Some(Shape::CacheKey { .. }) => rules.keys = keys(shapes.filter_map(key), texts),
             Some(Shape::Group { .. }) => rules.groups = groups(shapes.filter_map(group), texts),
+            Some(Shape::Transaction { .. }) => {
+                rules.transactions = set(shapes.filter_map(transaction), texts);
+            }
         }
     }
     rules
@@ -89,6 +92,13 @@ const fn group(shape: Shape<'_>) -> Option<(Name<'_>, (Name<'_>, Name<'_>))> {
         return None;
     };
     Some((namespace, (stream, group)))
+}
+
+const fn transaction(shape: Shape<'_>) -> Option<Name<'_>> {
+    let Shape::Transaction { id, .. } = shape else {
+        return None;
+    };
+    Some(id)
 }
 
 /// Builds a set from sorted names: `Any` first, then prefixes, then exact names.

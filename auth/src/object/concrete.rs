@@ -73,6 +73,10 @@ impl Object {
                 stream: one(stream)?,
                 group: one(group)?,
             },
+            Self::Transaction { tenant, id } => Resource::Transaction {
+                tenant,
+                id: one(id)?,
+            },
         })
     }
 }

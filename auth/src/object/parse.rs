@@ -79,6 +79,7 @@ impl<'a> Shape<'a> {
             "stream" => parse_stream(rest),
             "cache" => parse_cache(rest),
             "group" => parse_group(rest),
+            "transaction" => parse_transaction(rest),
             _ => Err(BadObject::UnknownKind),
         }
     }
@@ -153,6 +154,15 @@ fn parse_group(rest: &str) -> Result<Shape<'_>, BadObject> {
         namespace,
         stream,
         group,
+    })
+}
+
+fn parse_transaction(rest: &str) -> Result<Shape<'_>, BadObject> {
+    // An id is everything after the first slash, slashes and colons included.
+    let (tenant, id) = cut(rest, b'/').ok_or_else(|| count::<2>(rest))?;
+    Ok(Shape::Transaction {
+        tenant: literal(tenant)?,
+        id: Name::parse(id, Prefixes::Allowed)?,
     })
 }
 

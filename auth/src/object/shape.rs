@@ -42,6 +42,10 @@ pub(crate) enum Shape<'a> {
         stream: Name<'a>,
         group: Name<'a>,
     },
+    Transaction {
+        tenant: &'a str,
+        id: Name<'a>,
+    },
 }
 
 impl Shape<'_> {
@@ -54,7 +58,8 @@ impl Shape<'_> {
             | Self::Stream { tenant, .. }
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
-            | Self::Group { tenant, .. } => Some(tenant),
+            | Self::Group { tenant, .. }
+            | Self::Transaction { tenant, .. } => Some(tenant),
         }
     }
 }
@@ -85,6 +90,10 @@ impl From<Shape<'_>> for Object {
             Shape::Cluster => Self::Cluster,
             Shape::Node(node) => Self::Node(node.into()),
             Shape::Tenant(tenant) => Self::Tenant(tenant.into()),
+            Shape::Transaction { tenant, id } => Self::Transaction {
+                tenant: tenant.into(),
+                id: id.into(),
+            },
             Shape::Namespace { tenant, namespace } => Self::Namespace {
                 tenant: tenant.into(),
                 namespace: namespace.into(),
@@ -139,6 +148,10 @@ impl<'a> From<&'a Object> for Shape<'a> {
             Object::Cluster => Self::Cluster,
             Object::Node(node) => Self::Node(node),
             Object::Tenant(tenant) => Self::Tenant(tenant),
+            Object::Transaction { tenant, id } => Self::Transaction {
+                tenant,
+                id: id.into(),
+            },
             Object::Namespace { tenant, namespace } => Self::Namespace {
                 tenant,
                 namespace: namespace.into(),

@@ -126,7 +126,8 @@ fn named(permissions: &Permissions, wanted: &str) -> BTreeMap<String, Option<Cac
         | Object::Tenant(_)
         | Object::Namespace { .. }
         | Object::Stream { .. }
-        | Object::Group { .. } => None,
+        | Object::Group { .. }
+        | Object::Transaction { .. } => None,
     };
     let grants = permissions.grants().iter();
     grants

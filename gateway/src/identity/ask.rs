@@ -112,7 +112,8 @@ pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
         | Object::Stream { .. }
         | Object::Cache { .. }
         | Object::CacheKey { .. }
-        | Object::Group { .. }) => rights.holds(wanted.action, object),
+        | Object::Group { .. }
+        | Object::Transaction { .. }) => rights.holds(wanted.action, object),
     }
 }
 

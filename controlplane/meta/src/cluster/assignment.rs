@@ -11,13 +11,19 @@ use super::{BrokerId, Move};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum ResourceId {
-    /// A stream, which may be [`StreamId::kafka_groups`].
+    /// A stream, which may be [internal](StreamId::is_internal).
     Stream(StreamId),
     /// A cache.
     Cache(CacheId),
 }
 
 impl ResourceId {
+    /// Whether this is `_groups` or `_transactions`.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        matches!(self, Self::Stream(id) if id.is_internal())
+    }
+
     /// Its kind (`stream` or `cache`), tenant, namespace and name.
     #[must_use]
     pub fn parts(&self) -> [&str; 4] {

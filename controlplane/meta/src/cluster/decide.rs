@@ -298,7 +298,7 @@ impl Catalogue {
     pub(super) fn demands(&self, cluster: &Cluster) -> impl Iterator<Item = Demand> {
         let streams = self.streams().map(|stream| Demand::of_stream(stream));
         let caches = self.caches().map(|cache| Demand::of_cache(cache));
-        std::iter::once(Demand::of_groups(cluster))
+        Demand::of_internal_streams(cluster)
             .chain(streams)
             .chain(caches)
     }
@@ -307,8 +307,8 @@ impl Catalogue {
     pub(super) fn demand(&self, resource: &ResourceId) -> Option<Demand> {
         let [_, tenant, namespace, name] = resource.parts();
         match resource {
-            ResourceId::Stream(id) if *id == felix_model::StreamId::kafka_groups() => {
-                Some(Demand::of_groups(&self.cluster))
+            ResourceId::Stream(id) if id.is_internal() => {
+                Demand::of_internal_streams(&self.cluster).find(|it| it.resource == *resource)
             }
             ResourceId::Stream(_) => self
                 .stream(tenant, namespace, name)

@@ -14,14 +14,28 @@ pub const DISK_RECOVERY: &str = "disk_recovery";
 /// Hosts keep their accounts in the [installation's tenant](crate::installation), and their authority can be rotated.
 pub const INSTALLATION_TENANT: &str = "installation_tenant";
 
+/// Brokers coordinate transactions in the internal stream `_transactions`, and store and exchange their records.
+pub const TRANSACTIONS: &str = "transactions";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 3] = [DISK_RECOVERY, INSTALLATION_TENANT, SHARD_MOVES];
+pub const FEATURES: [&str; 4] = [
+    DISK_RECOVERY,
+    INSTALLATION_TENANT,
+    SHARD_MOVES,
+    TRANSACTIONS,
+];
 
 impl Cluster {
     /// The features in use. A broker that lacks one cannot register.
     #[must_use]
     pub const fn enabled_features(&self) -> &BTreeSet<String> {
         &self.features
+    }
+
+    /// Whether a feature waits for `felixctl cluster finalize`. A standalone broker, which does not register, has all.
+    #[must_use]
+    pub fn awaits_finalize(&self, feature: &str) -> bool {
+        self.is_formed() && !self.features.contains(feature)
     }
 
     /// The features that every broker has. Brokers that are down count too, because they must be able to return.

@@ -1,9 +1,12 @@
 //! Chooses leaders and replica sets by liveness, zone and load.
 
+use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
 use super::observed::Incoming;
-use super::{Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId};
+use super::{
+    Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId, TRANSACTIONS,
+};
 use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
 
@@ -45,24 +48,34 @@ impl Demand {
         }
     }
 
-    pub(super) fn of_groups(cluster: &Cluster) -> Self {
-        let resource = ResourceId::Stream(StreamId::kafka_groups());
-        // Once `_groups` has several copies, removing a broker must not reduce it to one.
+    /// The demands of the internal streams. Older releases cannot read the name `_transactions`, so it waits for its
+    /// feature.
+    pub(super) fn of_internal_streams(cluster: &Cluster) -> impl Iterator<Item = Self> + use<> {
+        let groups = ResourceId::Stream(StreamId::kafka_groups());
+        // Once `_groups` has several copies, removing a broker must not reduce an internal stream to one.
         let has_copies = |shard: &Assignment| shard.replicas.len() > 1;
-        let is_replicated = cluster
-            .placement(&resource)
-            .is_some_and(|groups| groups.shards.iter().all(has_copies));
-        Self {
-            resource,
+        let is_replicated = |resource: &ResourceId| {
+            let placement = cluster.placement(resource);
+            placement.is_some_and(|placement| placement.shards.iter().all(has_copies))
+        };
+        let demand = |resource: ResourceId, shards| Self {
             incarnation: Incarnation(1),
-            shards: GROUPS_SHARDS,
-            copies: if is_replicated {
+            shards,
+            copies: if is_replicated(&groups) || is_replicated(&resource) {
                 REPLICATION_FACTOR_DEFAULT
             } else {
                 cluster.replication_factor_default()
             },
             durable: true,
-        }
+            resource,
+        };
+        let transactions = cluster.features.contains(TRANSACTIONS).then(|| {
+            demand(
+                ResourceId::Stream(StreamId::transactions()),
+                TRANSACTION_SHARDS,
+            )
+        });
+        std::iter::once(demand(groups.clone(), GROUPS_SHARDS)).chain(transactions)
     }
 }
 
@@ -138,7 +151,10 @@ impl Planner<'_> {
 
     fn first(&self, demand: &Demand) -> Option<Assignment> {
         let (founder, founded_at) = self.cluster.founder?;
-        if demand.incarnation.0 <= founded_at.0 {
+        // An internal stream that comes after the founding has no records on the founder, which may be long gone.
+        let groups = ResourceId::Stream(StreamId::kafka_groups());
+        let is_late = demand.resource.is_internal() && self.cluster.placement(&groups).is_some();
+        if demand.incarnation.0 <= founded_at.0 && !is_late {
             return Some(self.repair(demand, Assignment::alone(founder)));
         }
         let mut first = Assignment::alone(self.best_leader(self.all_brokers())?);

@@ -191,14 +191,12 @@ impl Subject<'_> {
     pub(super) fn too_few_brokers(self, wanted: u32) -> Problem {
         let brokers = self.health.catalogue.cluster().replication_factor_max();
         let [kind, _, namespace, name] = self.resource.parts();
-        let is_internal =
-            *self.resource == ResourceId::Stream(felix_model::StreamId::kafka_groups());
         Problem::new(
             "too_few_brokers",
             format!(
                 "{wanted} copies are wanted, but the cluster's brokers can hold only {brokers}"
             ),
-            if is_internal {
+            if self.resource.is_internal() {
                 "add a broker".to_owned()
             } else {
                 format!(

@@ -103,6 +103,8 @@ async fn enable(
         app.authority
             .submit(Command::Cluster(ClusterCommand::Finalize(features.clone())))
             .await?;
+        // A feature may bring an internal stream, which needs brokers.
+        app.placement_changed.notify_one();
     }
     Ok(app
         .authority

@@ -24,6 +24,7 @@ const STREAM: &str = "stream:T/NS/STREAM";
 const GROUP: &str = "group:T/NS/STREAM/GROUP";
 const CACHE: &str = "cache:T/NS/CACHE";
 const KEY: &str = "cache:T/NS/CACHE/KEY";
+const TRANSACTION: &str = "transaction:T/ID";
 
 pub(super) fn list(app: &App) -> Result<(), Failure> {
     let roles = roles();
@@ -69,6 +70,7 @@ fn objects(action: Action) -> &'static [&'static str] {
         "group" => &[STREAM, GROUP],
         "ns" | "template" => &[NAMESPACE],
         "token" => &[TENANT],
+        "transaction" => &[TRANSACTION],
         "rbac" => &[TENANT, NAMESPACE, STREAM, CACHE],
         "tenant" | "audit" | "session" | "quota" => &[TENANT, CLUSTER],
         _ if action == Action::NodeManage => &[CLUSTER, NODE],
