@@ -100,6 +100,15 @@ pub(crate) const SASL_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of an offset's metadata (`offset.metadata.max.bytes` of Kafka).
 pub(crate) const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 
+/// How long a transaction request waits for a busy id or a failover. A coordinator holds a call for a second less.
+pub(crate) const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// The pause between two attempts to reach a coordinator within that time.
+pub(crate) const TRANSACTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Most transactional ids whose stamp one connection remembers. A producer has one id, and a forgotten stamp costs a retry.
+pub(crate) const STAMPS_MAX: usize = 32;
+
 /// Most logins that are cached, so that clients with the same token share connections to brokers.
 pub(crate) const LOGINS_SHARED_MAX: usize = 8192;
 

@@ -87,7 +87,13 @@ impl Routes<'_> {
         ))
     }
 
-    /// The coordinators that this listener represents.
+    /// The leader of a shard of `_transactions`.
+    pub(crate) fn transaction_coordinator(&self, shard: ShardIndex) -> Target {
+        let stream = ResourceId::Stream(StreamId::transactions());
+        Some(self.catalogue.cluster().assignment(&stream, shard)?.leader)
+    }
+
+    /// The group coordinators that this listener represents.
     pub(crate) fn own_coordinators(&self) -> BTreeSet<Target> {
         let all = (0..felix_model::routing::KAFKA_GROUP_SHARDS)
             .map(|shard| self.coordinator_at(ShardIndex(shard)));

@@ -22,15 +22,17 @@ const PREFIXED: i8 = 4;
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
+const TRANSACTIONAL_ID: i8 = 5;
 
 const ALLOW: i8 = 3;
 
 /// The Felix actions that have a Kafka equivalent, with Kafka's operation code.
-const OPERATIONS: [(Action, i8); 7] = [
+const OPERATIONS: [(Action, i8); 8] = [
     (Action::TenantManage, 2),
     (Action::StreamSubscribe, 3),
     (Action::GroupConsume, 3),
     (Action::StreamPublish, 4),
+    (Action::TransactionUse, 4),
     (Action::StreamTrim, 6),
     (Action::GroupManage, 6),
     (Action::StreamManage, 7),
@@ -131,12 +133,10 @@ fn kafka_form(rule: &Policy) -> Option<(About, i8)> {
     } = &object
     {
         named(TOPIC, namespace, stream)
-    } else if let Object::Group { group, .. } = object {
-        match group {
-            NamePattern::Any => (GROUP, "*".to_owned(), LITERAL),
-            NamePattern::Exact(name) => (GROUP, name.into(), LITERAL),
-            NamePattern::Prefix(prefix) => (GROUP, prefix.into(), PREFIXED),
-        }
+    } else if let Object::Group { group, .. } = &object {
+        named(GROUP, &NamePattern::Any, group)
+    } else if let Object::Transaction { id, .. } = &object {
+        named(TRANSACTIONAL_ID, &NamePattern::Any, id)
     } else if matches!(object, Object::Tenant(_)) {
         (CLUSTER, "kafka-cluster".to_owned(), LITERAL)
     } else {
@@ -187,6 +187,13 @@ mod tests {
             kafka_form(&rule("cache.read", "cache:acme/default/c")),
             None
         );
+    }
+
+    #[test]
+    fn a_transaction_policy_is_shown_as_a_write_acl_on_transactional_ids() {
+        let shown = kafka_form(&rule("transaction.use", "transaction:acme/billing-*"));
+        let about = (TRANSACTIONAL_ID, "billing-".to_owned(), PREFIXED);
+        assert_eq!(shown, Some((about, 4)));
     }
 
     #[test]

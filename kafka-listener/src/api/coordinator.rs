@@ -1,7 +1,8 @@
-//! FindCoordinator: names the listener that represents a group's coordinator.
+//! FindCoordinator: names the listener that represents the coordinator of a group or a transactional id.
 
 use std::sync::Arc;
 
+use felix_model::routing::transaction_shard;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 
@@ -16,9 +17,9 @@ use crate::wire::codes::{
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// The message for clients that ask for transactions. It is sent with an error code that no client retries.
-pub(super) const NO_TRANSACTIONS: &str =
-    "transactions are not served; use an idempotent producer without transactional.id";
+/// Sent with an error code that no client retries.
+const NO_TRANSACTIONS: &str =
+    "transactions are not enabled yet; upgrade every broker and run `felixctl cluster finalize`";
 
 pub(super) async fn answer(
     ctx: Arc<Ctx>,
@@ -52,13 +53,26 @@ pub(super) async fn answer(
 }
 
 fn find(ctx: &Ctx, kind: i8, key: &str) -> Result<Node, (i16, &'static str)> {
-    let routes = ctx.routes();
-    let broker = routes.coordinator(ctx.who.tenant(), key);
-    match kind {
-        GROUP if key.is_empty() => Err((INVALID_GROUP_ID, "the group id is empty")),
-        GROUP if routes.is_live(broker) => Ok(routes.listener(broker)),
-        GROUP => Err((COORDINATOR_NOT_AVAILABLE, "the group's broker is down")),
-        TRANSACTION => Err((TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)),
-        _ => Err((INVALID_REQUEST, "only group coordinators are supported")),
+    let (routes, tenant) = (ctx.routes(), ctx.who.tenant());
+    let broker = match kind {
+        GROUP if key.is_empty() => return Err((INVALID_GROUP_ID, "the group id is empty")),
+        GROUP => routes.coordinator(tenant, key),
+        TRANSACTION if ctx.has_transactions() => {
+            routes.transaction_coordinator(transaction_shard(tenant.as_str(), key))
+        }
+        TRANSACTION => return Err((TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)),
+        _ => {
+            return Err((
+                INVALID_REQUEST,
+                "only groups and transactions have coordinators",
+            ));
+        }
+    };
+    if !routes.is_live(broker) {
+        return Err((
+            COORDINATOR_NOT_AVAILABLE,
+            "the coordinator's broker is down",
+        ));
     }
+    Ok(routes.listener(broker))
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use felix_client::raw::transactions::KafkaListOffsets;
 use felix_client::raw::{List, OffsetAsk, OffsetFound, RawOffsets};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::list_offsets_response::{
@@ -9,7 +10,7 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
-use super::{Ctx, Head, gather, metadata};
+use super::{Ctx, Head, gather, metadata, transactions};
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 
@@ -124,6 +125,16 @@ async fn ask(ctx: &Ctx, topic: &Topic, committed: bool, asks: Vec<OffsetAsk>) ->
     let found = ctx.scatter(asks, |broker, asks: Vec<OffsetAsk>| async move {
         let stream = ctx.stream(topic, broker).await?;
         let asks = List::build(asks).map_err(super::too_long)?;
+        if ctx.has_transactions() {
+            let asks = asks.clone();
+            match stream
+                .kafka_offsets(KafkaListOffsets { asks, committed })
+                .await
+            {
+                Err(failed) if transactions::is_not_enabled(&failed) => {}
+                reply => return Ok(reply?.found.iter().collect()),
+            }
+        }
         let reply = stream.offsets(RawOffsets { asks, committed }).await?;
         Ok(reply.found.iter().collect())
     });

@@ -24,6 +24,7 @@ mod readable;
 mod reassignments;
 pub(crate) mod settings;
 mod shards;
+mod transactions;
 
 pub use self::readable::readable;
 
@@ -72,6 +73,8 @@ pub(crate) struct Ctx {
     /// Held while a produce request sends its batches, so that the next request's batches cannot overtake them.
     pub(crate) turn: tokio::sync::Mutex<()>,
     gaps: produce::Gaps,
+    /// Each transaction request locks this before anything else, so they run one at a time and in order.
+    transactions: Arc<tokio::sync::Mutex<transactions::Session>>,
     /// Whether the listener rewinds this client's committed offsets that lie in a lost tail. See `groups/lost_tail.rs`.
     pub(crate) needs_rewind: AtomicBool,
 }
@@ -99,15 +102,31 @@ pub(crate) enum Unreadable {
 }
 
 impl Ctx {
-    pub(crate) fn new(shared: &Arc<Shared>, who: Arc<Who>, peer: SocketAddr) -> Arc<Self> {
+    /// `before` is the context of the connection's previous login, whose transactions carry on.
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        who: Arc<Who>,
+        peer: SocketAddr,
+        before: Option<&Self>,
+    ) -> Arc<Self> {
+        let before = before.filter(|before| before.who.tenant() == who.tenant());
         Arc::new(Self {
             shared: Arc::clone(shared),
             who,
             peer,
             turn: tokio::sync::Mutex::new(()),
             gaps: produce::Gaps::default(),
+            transactions: before.map_or_else(Arc::default, |it| Arc::clone(&it.transactions)),
             needs_rewind: AtomicBool::new(false),
         })
+    }
+
+    /// Whether the brokers know the calls of transactions. A standalone broker is assumed to, and refuses them if not.
+    fn has_transactions(&self) -> bool {
+        let catalogue = self.shared.names.catalogue();
+        !catalogue
+            .cluster()
+            .awaits_finalize(felix_meta::TRANSACTIONS)
     }
 
     /// The tenant's topics in the listener's copy of the catalogue.
@@ -163,6 +182,13 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         Api::DeleteGroups => run(ctx, call, groups::delete_groups),
         Api::ConsumerGroupHeartbeat => run(ctx, call, groups::consumer_heartbeat),
         Api::ConsumerGroupDescribe => run(ctx, call, groups::consumer_describe),
+        Api::AddPartitionsToTxn => run(ctx, call, transactions::add_partitions),
+        Api::AddOffsetsToTxn => run(ctx, call, transactions::add_offsets),
+        Api::EndTxn => run(ctx, call, transactions::end),
+        Api::TxnOffsetCommit => run(ctx, call, transactions::commit_offsets),
+        Api::DescribeProducers => run(ctx, call, transactions::describe_producers),
+        Api::DescribeTransactions => run(ctx, call, transactions::describe),
+        Api::ListTransactions => run(ctx, call, transactions::list),
         // The connection answers these itself.
         Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => Err(
             Unreadable::Undecodable("the connection must handle this request itself".into()),

@@ -1,23 +1,23 @@
-//! InitProducerId: gives an idempotent producer a new id.
+//! InitProducerId: gives an idempotent producer a new id, or a transactional one its next epoch.
 
 use std::sync::Arc;
 
 use felix_client::raw::RawProducerId;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
-use super::{Ctx, Head};
+use super::{Ctx, Head, transactions};
 use crate::wire::codes::{
     CLUSTER_AUTHORIZATION_FAILED, COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST,
-    TOPIC_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+    TOPIC_AUTHORIZATION_FAILED,
 };
 
 pub(super) async fn answer(
     ctx: Arc<Ctx>,
-    _head: Head,
+    head: Head,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
-    let (error, id, epoch) = match new_id(&ctx, &request).await {
-        Ok(id) => (0, id, 0),
+    let (error, id, epoch) = match init(&ctx, &head, &request).await {
+        Ok((id, epoch)) => (0, id, epoch),
         Err(error) => (error, -1, -1),
     };
     InitProducerIdResponse::default()
@@ -26,19 +26,19 @@ pub(super) async fn answer(
         .with_producer_epoch(epoch)
 }
 
-async fn new_id(ctx: &Ctx, request: &InitProducerIdRequest) -> Result<i64, i16> {
-    if request.transactional_id.is_some() {
-        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    }
+async fn init(ctx: &Ctx, head: &Head, request: &InitProducerIdRequest) -> Result<(i64, i16), i16> {
     if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
         return Err(INVALID_REQUEST);
+    }
+    if let Some(id) = &request.transactional_id {
+        return transactions::init(ctx, head, id.as_str(), request).await;
     }
     // The id in the request is ignored. Some clients always send 0, and producers that share an id have their
     // batches dropped as each other's duplicates.
     let ask = RawProducerId { id: None, epoch: 0 };
     let given = async { ctx.raw(None).await?.producer_id(ask).await };
     match given.await.map_err(|failed| failed.raw_error().number()) {
-        Ok(given) => Ok(given.id.cast_signed()),
+        Ok(given) => Ok((given.id.cast_signed(), 0)),
         Err(TOPIC_AUTHORIZATION_FAILED | CLUSTER_AUTHORIZATION_FAILED) => {
             Err(CLUSTER_AUTHORIZATION_FAILED)
         }

@@ -74,5 +74,12 @@ fn decodes(call: Call) -> Result<(), Unreadable> {
         Api::DescribeCluster => decode::<of::DescribeClusterRequest>(&call).map(drop),
         Api::ConsumerGroupHeartbeat => decode::<of::ConsumerGroupHeartbeatRequest>(&call).map(drop),
         Api::ConsumerGroupDescribe => decode::<of::ConsumerGroupDescribeRequest>(&call).map(drop),
+        Api::AddPartitionsToTxn => decode::<of::AddPartitionsToTxnRequest>(&call).map(drop),
+        Api::AddOffsetsToTxn => decode::<of::AddOffsetsToTxnRequest>(&call).map(drop),
+        Api::EndTxn => decode::<of::EndTxnRequest>(&call).map(drop),
+        Api::TxnOffsetCommit => decode::<of::TxnOffsetCommitRequest>(&call).map(drop),
+        Api::DescribeProducers => decode::<of::DescribeProducersRequest>(&call).map(drop),
+        Api::DescribeTransactions => decode::<of::DescribeTransactionsRequest>(&call).map(drop),
+        Api::ListTransactions => decode::<of::ListTransactionsRequest>(&call).map(drop),
     }
 }

@@ -101,7 +101,7 @@ impl Conn {
     fn new(peer: SocketAddr, shared: Arc<Shared>) -> Self {
         let ctx = shared
             .anonymous_for(peer)
-            .map(|who| Ctx::new(&shared, who, peer));
+            .map(|who| Ctx::new(&shared, who, peer, None));
         Self {
             shared,
             peer,
@@ -229,7 +229,7 @@ impl Conn {
             self.authenticating = false;
             self.exchange = login.exchange;
             if let Some(who) = login.who {
-                self.ctx = Some(Ctx::new(&self.shared, who, self.peer));
+                self.ctx = Some(Ctx::new(&self.shared, who, self.peer, self.ctx.as_deref()));
                 moves = true;
             }
         }

@@ -71,6 +71,10 @@ apis! {
     DeleteRecords = 21, 0..=2, flexible 2;
     InitProducerId = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch = 23, 2..=4, flexible 4;
+    AddPartitionsToTxn = 24, 0..=3, flexible 3;
+    AddOffsetsToTxn = 25, 0..=4, flexible 3;
+    EndTxn = 26, 0..=4, flexible 3;
+    TxnOffsetCommit = 28, 0..=4, flexible 3;
     DescribeAcls = 29, 1..=3, flexible 2;
     DescribeConfigs = 32, 1..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
@@ -82,6 +86,9 @@ apis! {
     ListPartitionReassignments = 46, 0..=0, flexible 0;
     OffsetDelete = 47, 0..=0, flexible 99;
     DescribeCluster = 60, 0..=2, flexible 0;
+    DescribeProducers = 61, 0..=0, flexible 0;
+    DescribeTransactions = 65, 0..=0, flexible 0;
+    ListTransactions = 66, 0..=1, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe = 69, 0..=1, flexible 0;
 }
@@ -107,6 +114,9 @@ impl Api {
             | Self::DescribeAcls
             | Self::DescribeConfigs
             | Self::DescribeLogDirs
+            | Self::DescribeProducers
+            | Self::DescribeTransactions
+            | Self::ListTransactions
             | Self::ConsumerGroupDescribe => Weight::Heavy,
             Self::Produce
             | Self::ListOffsets
@@ -122,6 +132,10 @@ impl Api {
             | Self::DeleteTopics
             | Self::DeleteRecords
             | Self::InitProducerId
+            | Self::AddPartitionsToTxn
+            | Self::AddOffsetsToTxn
+            | Self::EndTxn
+            | Self::TxnOffsetCommit
             | Self::OffsetForLeaderEpoch
             | Self::AlterConfigs
             | Self::SaslAuthenticate

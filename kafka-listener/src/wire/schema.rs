@@ -4,7 +4,7 @@
 
 use super::api::Api;
 use super::guard::Kind::{Blob, Fixed, Items, List, Text};
-use super::guard::{ALL, Field, between, field, from, to};
+use super::guard::{ALL, Field, Kind, between, field, from, to};
 
 /// A request's fields, without the tagged ones.
 pub(super) const fn of(api: Api) -> &'static [Field] {
@@ -41,6 +41,13 @@ pub(super) const fn of(api: Api) -> &'static [Field] {
         Api::DescribeCluster => DESCRIBE_CLUSTER,
         Api::ConsumerGroupHeartbeat => CONSUMER_GROUP_HEARTBEAT,
         Api::ConsumerGroupDescribe => CONSUMER_GROUP_DESCRIBE,
+        Api::AddPartitionsToTxn => ADD_PARTITIONS_TO_TXN,
+        Api::AddOffsetsToTxn => ADD_OFFSETS_TO_TXN,
+        Api::EndTxn => END_TXN,
+        Api::TxnOffsetCommit => TXN_OFFSET_COMMIT,
+        Api::DescribeProducers => DESCRIBE_PRODUCERS,
+        Api::DescribeTransactions => DESCRIBE_TRANSACTIONS,
+        Api::ListTransactions => LIST_TRANSACTIONS,
     }
 }
 
@@ -438,3 +445,68 @@ const CONSUMER_GROUP_DESCRIBE: &[Field] = &[
     field(ALL, Items(&Text)), // group_ids
     field(ALL, Fixed(1)),     // include_authorized_operations
 ];
+
+const ADD_PARTITIONS_TO_TXN: &[Field] = &[
+    field(ALL, Text),       // transactional_id
+    field(ALL, Fixed(8)),   // producer_id
+    field(ALL, Fixed(2)),   // producer_epoch
+    field(ALL, PARTITIONS), // topics
+];
+
+const ADD_OFFSETS_TO_TXN: &[Field] = &[
+    field(ALL, Text),     // transactional_id
+    field(ALL, Fixed(8)), // producer_id
+    field(ALL, Fixed(2)), // producer_epoch
+    field(ALL, Text),     // group_id
+];
+
+const END_TXN: &[Field] = &[
+    field(ALL, Text),     // transactional_id
+    field(ALL, Fixed(8)), // producer_id
+    field(ALL, Fixed(2)), // producer_epoch
+    field(ALL, Fixed(1)), // committed
+];
+
+const TXN_OFFSET_COMMIT: &[Field] = &[
+    field(ALL, Text),         // transactional_id
+    field(ALL, Text),         // group_id
+    field(ALL, Fixed(8)),     // producer_id
+    field(ALL, Fixed(2)),     // producer_epoch
+    field(from(3), Fixed(4)), // generation_id
+    field(from(3), Text),     // member_id
+    field(from(3), Text),     // group_instance_id
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text), // name
+            field(
+                ALL,
+                List(&[
+                    field(ALL, Fixed(4)),     // partition_index
+                    field(ALL, Fixed(8)),     // committed_offset
+                    field(from(2), Fixed(4)), // committed_leader_epoch
+                    field(ALL, Text),         // committed_metadata
+                ]),
+            ), // partitions
+        ]),
+    ), // topics
+];
+
+const DESCRIBE_PRODUCERS: &[Field] = &[
+    field(ALL, PARTITIONS), // topics
+];
+
+const DESCRIBE_TRANSACTIONS: &[Field] = &[
+    field(ALL, Items(&Text)), // transactional_ids
+];
+
+const LIST_TRANSACTIONS: &[Field] = &[
+    field(ALL, Items(&Text)),     // state_filters
+    field(ALL, Items(&Fixed(8))), // producer_id_filters
+    field(from(1), Fixed(8)),     // duration_filter
+];
+
+const PARTITIONS: Kind = List(&[
+    field(ALL, Text),             // name
+    field(ALL, Items(&Fixed(4))), // partition_indexes
+]);

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, RawFetch};
+use felix_client::CallFailed;
+use felix_client::raw::transactions::{KafkaFetch, KafkaFetched};
+use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, Raw, RawFetch};
 use futures_util::future::{join_all, select_all};
 
 use super::Fetched;
 use super::request::{Request, TopicPartition, Wanted};
 use crate::api::brokers::Route;
-use crate::api::{Ctx, too_long};
+use crate::api::{Ctx, too_long, transactions};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
 use crate::topics::Topic;
 use crate::wire::codes::{NONE, NOT_LEADER_OR_FOLLOWER};
@@ -106,8 +108,8 @@ impl Share<'_> {
             Ok(broker) => broker,
             Err(error) => return refuse(error),
         };
-        let call = pin!(async {
-            let fetch = RawFetch {
+        let fetching = pin!(async {
+            let fetch = KafkaFetch {
                 max_bytes: self.max_bytes,
                 min_bytes: u32::try_from(request.min_bytes)
                     .unwrap_or(0)
@@ -116,18 +118,15 @@ impl Share<'_> {
                 committed: request.committed,
                 streams: streams(&self.partitions).map_err(too_long)?,
             };
-            ctx.raw(broker).await?.fetch(fetch).await
+            call(ctx, ctx.raw(broker).await?, fetch).await
         });
         let reply = ctx
             .shared
             .draining
-            .run_until_cancelled(ctx.while_live(broker, call))
+            .run_until_cancelled(ctx.while_live(broker, fetching))
             .await;
         match reply {
-            Some(Ok(reply)) => places()
-                .zip(reply.iter())
-                .map(|(place, (shard, records))| got(place, &shard, records))
-                .collect(),
+            Some(Ok(reply)) => results(places(), reply),
             Some(Err(why)) => {
                 tracing::debug!(%why, "a fetch failed");
                 refuse(why.raw_error().number())
@@ -135,6 +134,47 @@ impl Share<'_> {
             None => refuse(NOT_LEADER_OR_FOLLOWER),
         }
     }
+}
+
+/// Fetches with Kafka's view of transactions, unless the broker is too old to have any.
+async fn call(ctx: &Ctx, raw: Raw, fetch: KafkaFetch) -> Result<KafkaFetched, CallFailed> {
+    if ctx.has_transactions() {
+        match raw.kafka_fetch(fetch.clone()).await {
+            Err(failed) if transactions::is_not_enabled(&failed) => {}
+            reply => return reply,
+        }
+    }
+    let fetch = RawFetch {
+        max_bytes: fetch.max_bytes,
+        min_bytes: fetch.min_bytes,
+        max_wait_ms: fetch.max_wait_ms,
+        committed: fetch.committed,
+        streams: fetch.streams,
+    };
+    let reply = raw.fetch(fetch).await?;
+    Ok(KafkaFetched {
+        shards: reply.shards,
+        aborted: List::default(),
+        batches: reply.batches,
+    })
+}
+
+/// Splits a reply by partition, without copying its batches.
+fn results<'a>(
+    places: impl Iterator<Item = &'a TopicPartition>,
+    mut reply: KafkaFetched,
+) -> Vec<Fetched> {
+    let shards = places.zip(reply.shards.iter());
+    let mut all: Vec<Fetched> = shards
+        .map(|(place, shard)| got(place, &shard, reply.batches.split_to(shard.bytes as usize)))
+        .collect();
+    for aborted in reply.aborted.iter() {
+        if let Some(got) = all.get_mut(aborted.index as usize) {
+            got.aborted
+                .push((aborted.producer.cast_signed(), aborted.first.cast_signed()));
+        }
+    }
+    all
 }
 
 /// Builds the stream list of the broker call. Consecutive partitions of one topic share an entry.
@@ -183,6 +223,7 @@ fn got(place: &TopicPartition, shard: &FetchedShard, records: Pieces) -> Fetched
         high_watermark: offset(shard.high_watermark),
         stable: offset(shard.stable),
         log_start: offset(shard.start),
+        aborted: Vec::new(),
         records: if diverging.is_some() {
             Pieces::default()
         } else {

@@ -40,6 +40,8 @@ struct Fetched {
     log_start: i64,
     /// If the consumer's log diverges from the leader's: the diverging epoch, and its end offset on the leader.
     diverging: Option<(i32, i64)>,
+    /// The producer id and first offset of each aborted transaction in `records`, by offset.
+    aborted: Vec<(i64, i64)>,
     records: Pieces,
 }
 
@@ -52,6 +54,7 @@ impl Fetched {
             stable: high_watermark,
             log_start: if error == NONE { 0 } else { -1 },
             diverging: None,
+            aborted: Vec::new(),
             records: Pieces::default(),
         }
     }
@@ -232,8 +235,15 @@ fn put_partition(
     if version >= 5 {
         writer.i64(got.log_start);
     }
-    // There are no transactions, so none was aborted.
-    writer.null_count();
+    match got.aborted.len() {
+        0 => writer.null_count(),
+        count => writer.count(count),
+    }
+    for (producer, first) in &got.aborted {
+        writer.i64(*producer);
+        writer.i64(*first);
+        writer.no_tags();
+    }
     if version >= 11 {
         // No preferred read replica.
         writer.i32(-1);

@@ -48,8 +48,8 @@ struct Session {
 #[derive(Clone, Debug)]
 struct CachedPartition {
     wanted: Wanted,
-    /// The high watermark and log start offset that the client last received.
-    last_sent: Option<(i64, i64)>,
+    /// The high watermark, last stable offset and log start offset that the client last received.
+    last_sent: Option<(i64, i64, i64)>,
     /// Sorts the partitions for fetching. A partition that returned records moves to the back.
     turn: u64,
 }
@@ -208,7 +208,7 @@ impl FetchSessions {
             let Some(held) = session.partitions.get_mut(&got.place) else {
                 return true;
             };
-            let now = (got.high_watermark, got.log_start);
+            let now = (got.high_watermark, got.stable, got.log_start);
             let news = got.has_news() || held.last_sent != Some(now);
             held.last_sent = (got.error == 0).then_some(now);
             if !got.records.is_empty() {

@@ -25,33 +25,42 @@ pub(in super::super) async fn answer(
     _head: Head,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let names = request.topics.iter().map(|topic| topic.name.as_str());
+    let (mut errors, streams) = check_offsets(&ctx, &request.topics).await;
+    let committed = if streams.is_empty() {
+        Ok(Vec::new())
+    } else {
+        commit(&ctx, &request, streams).await
+    };
+    fill_errors(&mut errors, &committed);
+    let topics = request.topics.into_iter().zip(errors);
+    let topics = topics.map(|(topic, errors)| topic_response(topic, &errors));
+    OffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// Returns an error code or 0 for each partition, and the offsets that may go to the coordinator.
+pub(in super::super) async fn check_offsets(
+    ctx: &Ctx,
+    asked: &[OffsetCommitRequestTopic],
+) -> (Vec<Vec<i16>>, Vec<OffsetsOf>) {
+    let names = asked.iter().map(|topic| topic.name.as_str());
     let topics = ctx.topics_with(names).await;
-    let mut errors: Vec<Vec<i16>> = Vec::with_capacity(request.topics.len());
+    let mut errors: Vec<Vec<i16>> = Vec::with_capacity(asked.len());
     let mut streams = Vec::new();
-    for asked in &request.topics {
-        let topic = metadata::named(&ctx, &topics, asked.name.as_str());
+    for asked in asked {
+        let topic = metadata::named(ctx, &topics, asked.name.as_str());
         let judged = asked.partitions.iter().map(|partition| match &topic {
             Ok(topic) => check_partition(topic, partition),
             Err(error) => *error,
         });
         let judged: Vec<i16> = judged.collect();
         if let Ok(topic) = topic
-            && let Some(stream) = positions(&ctx, &topic, asked, &judged).await
+            && let Some(stream) = positions(ctx, &topic, asked, &judged).await
         {
             streams.push(stream);
         }
         errors.push(judged);
     }
-    let committed = if streams.is_empty() {
-        Ok(Vec::new())
-    } else {
-        commit(&ctx, &request, streams).await
-    };
-    fill(&mut errors, &committed);
-    let topics = request.topics.into_iter().zip(errors);
-    let topics = topics.map(|(topic, errors)| topic_response(topic, &errors));
-    OffsetCommitResponse::default().with_topics(topics.collect())
+    (errors, streams)
 }
 
 /// Runs the checks that need no call to the coordinator.
@@ -115,7 +124,7 @@ async fn commit(
 }
 
 /// Fills in the coordinator's result for each partition that passed the local checks.
-fn fill(errors: &mut [Vec<i16>], committed: &Result<Vec<i16>, i16>) {
+pub(in super::super) fn fill_errors(errors: &mut [Vec<i16>], committed: &Result<Vec<i16>, i16>) {
     let mut each = committed.iter().flatten();
     for error in errors.iter_mut().flatten().filter(|error| **error == NONE) {
         *error = match committed {
@@ -145,10 +154,10 @@ mod tests {
     fn the_coordinators_results_do_not_overwrite_local_errors() {
         let before = vec![vec![NONE, 3], vec![NONE]];
         let mut errors = before.clone();
-        fill(&mut errors, &Ok(vec![0, 25]));
+        fill_errors(&mut errors, &Ok(vec![0, 25]));
         assert_eq!(errors, [vec![0, 3], vec![25]]);
         let mut errors = before;
-        fill(&mut errors, &Err(16));
+        fill_errors(&mut errors, &Err(16));
         assert_eq!(errors, [vec![16, 3], vec![16]]);
     }
 }

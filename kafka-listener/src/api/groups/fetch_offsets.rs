@@ -1,4 +1,4 @@
-//! OffsetFetch: returns a group's committed offsets. A partition without one gets -1, never an error.
+//! OffsetFetch: returns a group's committed offsets. A partition without one gets -1.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -266,7 +266,7 @@ fn every(ctx: &Ctx, topics: &Topics, committed: &KafkaCommitted) -> Vec<Found> {
             .of_stream(stream.namespace.as_str(), stream.stream.as_str())
             .filter(|topic| ctx.who.may_see(&topic.stream))?;
         let shards = stream.shards.iter();
-        let shards = shards.filter(|shard| shard.offset >= 0);
+        let shards = shards.filter(|shard| shard.offset >= 0 || shard.error != NONE);
         Some(Found {
             topic: TopicName(text(&topic.name)),
             partitions: shards

@@ -13,7 +13,7 @@ mod list;
 mod lost_tail;
 mod sync;
 
-pub(super) use self::commit::answer as offset_commit;
+pub(super) use self::commit::{answer as offset_commit, check_offsets, fill_errors};
 pub(super) use self::consumer::{describe as consumer_describe, heartbeat as consumer_heartbeat};
 pub(super) use self::delete::answer as delete_groups;
 pub(super) use self::describe::answer as describe_groups;

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_client::CallFailed;
-use felix_client::raw::{Appending, RawAppend, RawAppended, RawError};
+use felix_client::raw::transactions::TransactionAppend;
+use felix_client::raw::{Appending, RawAppend, RawAppended, RawError, Text};
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::gaps::Gaps;
 use self::gaps::PartitionId;
 use self::request::{Partition, Request, RequestTopic, TopicKey};
-use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length};
+use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length, transactions};
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
 use crate::limits::THROTTLE_MAX;
@@ -70,6 +71,14 @@ struct Underway {
     topic: Arc<Topic>,
     shard: u32,
     appending: Appending,
+}
+
+/// How to append a batch.
+enum Mode {
+    /// With `early`, the broker answers before it has committed the batch.
+    Plain { early: bool },
+    /// In the open transaction of this id.
+    Transactional(Text),
 }
 
 /// A batch that was sent, or the reason why it was not.
@@ -134,16 +143,17 @@ async fn send(
     routes: Routes<'_>,
     deadline: Instant,
 ) -> (Vec<Option<PartitionId>>, Vec<Sent>) {
-    let early = request.acks == 0;
     let mut all = Vec::new();
     for asked in &request.topics {
         let topic = look_up(ctx, topics, asked);
         for partition in &asked.partitions {
             let sent = match topic
                 .clone()
-                .and_then(|topic| check(head, request, &topic, partition).map(|()| topic))
+                .and_then(|topic| Ok((check(ctx, head, request, &topic, partition)?, topic)))
             {
-                Ok(topic) => put_underway(ctx, &routes, topic, partition, early, deadline).await,
+                Ok((mode, topic)) => {
+                    put_underway(ctx, &routes, topic, partition, mode, deadline).await
+                }
                 Err(error) => Err(Done::refused(error)),
             };
             let topic = topic.as_ref().ok();
@@ -173,15 +183,18 @@ fn look_up(ctx: &Ctx, topics: &Topics, asked: &RequestTopic) -> Result<Arc<Topic
 }
 
 /// Runs the checks that need only the request and the batch header. The broker checks the rest.
-fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Result<(), i16> {
+fn check(
+    ctx: &Ctx,
+    head: &Head,
+    request: &Request,
+    topic: &Topic,
+    asked: &Partition,
+) -> Result<Mode, i16> {
     if head.version < SERVED_FROM {
         return Err(UNSUPPORTED_VERSION);
     }
     if !(-1..=1).contains(&request.acks) {
         return Err(INVALID_REQUIRED_ACKS);
-    }
-    if request.transactional {
-        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
     let shards = i64::from(topic.stream.shards);
     if !(0..shards).contains(&i64::from(asked.index)) {
@@ -192,13 +205,16 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
     if batch.bytes > batch_bytes_max(&topic.stream) {
         return Err(MESSAGE_TOO_LARGE);
     }
-    if batch.attributes & BatchHead::TRANSACTIONAL != 0 {
-        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    }
     if batch.attributes & BatchHead::CODEC == BatchHead::ZSTD && head.version < ZSTD_FROM {
         return Err(UNSUPPORTED_COMPRESSION_TYPE);
     }
-    Ok(())
+    if batch.attributes & BatchHead::TRANSACTIONAL == 0 {
+        let early = request.acks == 0;
+        return Ok(Mode::Plain { early });
+    }
+    let id = request.transactional_id.as_ref();
+    let id = id.ok_or(TRANSACTIONAL_ID_AUTHORIZATION_FAILED)?;
+    transactions::check_id(ctx, super::utf8(id)).map(Mode::Transactional)
 }
 
 /// The fields of a batch header that the listener checks.
@@ -248,20 +264,35 @@ async fn put_underway(
     routes: &Routes<'_>,
     topic: Arc<Topic>,
     partition: &Partition,
-    early: bool,
+    mode: Mode,
     deadline: Instant,
 ) -> Sent {
     let shard = partition.index.unsigned_abs();
     let leader = ctx.route(routes, &topic, shard).map_err(Done::refused)?;
-    let append = RawAppend {
-        shard,
-        generation: None,
-        early,
-        batch: partition.records.clone().unwrap_or_default(),
-    };
+    let (batch, generation) = (partition.records.clone().unwrap_or_default(), None);
     let sending = async {
         let stream = ctx.stream(&topic, leader).await?;
-        stream.send_append(append).await
+        match mode {
+            Mode::Plain { early } => {
+                let append = RawAppend {
+                    shard,
+                    generation,
+                    early,
+                    batch,
+                };
+                stream.send_append(append).await
+            }
+            Mode::Transactional(id) => {
+                let append = TransactionAppend {
+                    id,
+                    number: None,
+                    shard,
+                    generation,
+                    batch,
+                };
+                stream.send_transaction_append(append).await
+            }
+        }
     };
     let sent = timeout_at(deadline, ctx.while_live(leader, pin!(sending))).await;
     match sent {
@@ -301,6 +332,9 @@ fn refusal(failed: &CallFailed) -> Done {
     if matches!(failed, CallFailed::Refused(refused) if refused.reason.as_deref() == Some("storage_full"))
     {
         return Done::refused(KAFKA_STORAGE_ERROR);
+    }
+    if transactions::is_forbidden(failed) {
+        return Done::refused(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
     let error = failed.raw_error();
     let error = if error == RawError::ThrottlingQuotaExceeded {
@@ -400,7 +434,9 @@ fn put_partition(writer: &mut Writer, version: i16, partition: &Partition, done:
 /// The error message for codes that need an explanation.
 fn why(error: i16) -> Option<&'static str> {
     match error {
-        TRANSACTIONAL_ID_AUTHORIZATION_FAILED => Some(super::coordinator::NO_TRANSACTIONS),
+        TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
+            Some("a transactional batch needs a transactional id, and `transaction.use` on that id")
+        }
         INVALID_RECORD => {
             Some("a request must have exactly one valid v2 record batch for each partition")
         }
@@ -435,7 +471,7 @@ mod tests {
 
     fn request(acks: i16) -> Request {
         Request {
-            transactional: false,
+            transactional_id: None,
             acks,
             timeout_ms: 1,
             topics: vec![RequestTopic {

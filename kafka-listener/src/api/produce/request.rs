@@ -9,7 +9,7 @@ use crate::wire::read::{Malformed, Reader};
 /// A produce request.
 #[derive(Debug)]
 pub(super) struct Request {
-    pub(super) transactional: bool,
+    pub(super) transactional_id: Option<Bytes>,
     pub(super) acks: i16,
     pub(super) timeout_ms: i32,
     pub(super) topics: Vec<RequestTopic>,
@@ -44,7 +44,11 @@ impl Request {
     pub(super) fn read(version: i16, body: Bytes) -> Result<Self, Malformed> {
         let flexible = flexible_request(Api::Produce, version);
         let mut reader = Reader::new(body);
-        let transactional = version >= 3 && reader.nullable_text(flexible)?.is_some();
+        let transactional_id = if version >= 3 {
+            reader.nullable_text(flexible)?
+        } else {
+            None
+        };
         let (acks, timeout_ms) = (reader.i16()?, reader.i32()?);
         // The shortest topic has an empty name, no partition and no tags.
         let count = reader.count(flexible, 3)?;
@@ -68,7 +72,7 @@ impl Request {
         }
         reader.skip_tags(flexible)?;
         Ok(Self {
-            transactional,
+            transactional_id,
             acks,
             timeout_ms,
             topics,
@@ -85,7 +89,7 @@ mod tests {
         let body = b"\xff\xff\xff\xff\0\0\x75\x30\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x05\0\0\0\x02ab"
             .to_vec();
         let request = Request::read(7, body.into()).unwrap();
-        assert!(!request.transactional);
+        assert_eq!(request.transactional_id, None);
         assert_eq!((request.acks, request.timeout_ms), (-1, 30_000));
         assert_eq!(request.topics[0].key, TopicKey::Name("t".into()));
         let partition = &request.topics[0].partitions[0];

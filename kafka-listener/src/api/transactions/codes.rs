@@ -1,0 +1,102 @@
+//! Maps the brokers' errors to the codes that transactional producers expect.
+//!
+//! Every passing fault becomes `COORDINATOR_LOAD_IN_PROGRESS`, the one code that all clients retry. After a fencing error
+//! or `INVALID_TXN_STATE`, Flink would drop the transaction's records.
+
+use felix_client::CallFailed;
+use felix_client::raw::transactions::TransactionError;
+
+use crate::api::Head;
+use crate::wire::api::Api;
+use crate::wire::codes::{
+    COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, INVALID_PRODUCER_EPOCH,
+    INVALID_REQUEST, KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, NOT_COORDINATOR,
+    NOT_LEADER_OR_FOLLOWER, POLICY_VIOLATION, PRODUCER_FENCED, REQUEST_TIMED_OUT,
+    THROTTLING_QUOTA_EXCEEDED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+};
+
+const STALE_STAMP: i16 = TransactionError::StaleStamp.number();
+
+/// Whether the broker is too old for a call of transactions, or its cluster has not enabled them.
+pub(in crate::api) fn is_not_enabled(failed: &CallFailed) -> bool {
+    failed.code() == "feature_not_enabled"
+}
+
+/// Whether the client may not use its transactional id.
+pub(in crate::api) fn is_forbidden(failed: &CallFailed) -> bool {
+    is_not_enabled(failed) || reason(failed) == Some(TransactionError::Forbidden)
+}
+
+fn reason(failed: &CallFailed) -> Option<TransactionError> {
+    let CallFailed::Refused(refused) = failed else {
+        return None;
+    };
+    TransactionError::from_word(refused.reason.as_deref()?)
+}
+
+/// The code for a call that got no reply.
+pub(super) fn of_failure(failed: &CallFailed) -> i16 {
+    if is_forbidden(failed) {
+        return TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+    }
+    if matches!(failed, CallFailed::Protocol { .. }) {
+        // A name is too long for a call.
+        return INVALID_REQUEST;
+    }
+    match (reason(failed), failed.code()) {
+        (Some(error), _) => of_reply(error.number()),
+        // The client logs in again, or the broker's catalogue catches up.
+        (None, "unauthenticated" | "revoked" | "not_found") => COORDINATOR_LOAD_IN_PROGRESS,
+        (None, _) => of_reply(failed.raw_error().number()),
+    }
+}
+
+/// The code for an error in a reply.
+pub(super) fn of_reply(error: i16) -> i16 {
+    match error {
+        LEADER_NOT_AVAILABLE
+        | NOT_LEADER_OR_FOLLOWER
+        | REQUEST_TIMED_OUT
+        | COORDINATOR_NOT_AVAILABLE
+        | NOT_COORDINATOR
+        | KAFKA_STORAGE_ERROR
+        | THROTTLING_QUOTA_EXCEEDED
+        | STALE_STAMP => COORDINATOR_LOAD_IN_PROGRESS,
+        // Kafka has no code for Felix's own errors, such as a limit.
+        1000.. => POLICY_VIOLATION,
+        _ => error,
+    }
+}
+
+/// Replaces `PRODUCER_FENCED` in the request versions that do not know it.
+pub(super) fn for_version(head: &Head, error: i16) -> i16 {
+    let knows_fenced = match (head.api, head.version) {
+        (Api::InitProducerId, version) => version >= 4,
+        (Api::TxnOffsetCommit, _) => false,
+        (_, version) => version >= 2,
+    };
+    if error == PRODUCER_FENCED && !knows_fenced {
+        INVALID_PRODUCER_EPOCH
+    } else {
+        error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_call_gets_the_code_that_clients_retry() {
+        let (why, changes) = (String::new(), true);
+        assert_eq!(of_failure(&CallFailed::NotSent { why: why.clone() }), 14);
+        assert_eq!(of_failure(&CallFailed::Unanswered { why, changes }), 14);
+    }
+
+    #[test]
+    fn no_client_sees_a_code_that_only_felix_has() {
+        for error in TransactionError::ALL {
+            assert!(of_reply(error.number()) < 1000, "{error:?}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! TxnOffsetCommit: stores a group's offsets, which take effect when the transaction commits.
+
+use std::sync::Arc;
+
+use felix_client::raw::transactions::TransactionOffsets;
+use felix_client::raw::{List, OffsetsOf};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
+use kafka_protocol::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+
+use super::codes::{for_version, of_reply};
+use super::{Session, call_at, check_id, with_retries};
+use crate::api::groups::{check_offsets, fill_errors};
+use crate::api::{Ctx, Head};
+use crate::wire::codes::{
+    COORDINATOR_LOAD_IN_PROGRESS, FENCED_MEMBER_EPOCH, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION,
+    INVALID_REQUEST, NONE, STALE_MEMBER_EPOCH,
+};
+
+pub(in crate::api) async fn answer(
+    ctx: Arc<Ctx>,
+    head: Head,
+    request: TxnOffsetCommitRequest,
+) -> TxnOffsetCommitResponse {
+    let mut session = ctx.transactions.lock().await;
+    let plain: Vec<_> = request.topics.iter().map(plain_form).collect();
+    let (mut errors, streams) = check_offsets(&ctx, &plain).await;
+    if !streams.is_empty() {
+        let committed = commit(&ctx, &mut session, &request, streams).await;
+        fill_errors(&mut errors, &committed);
+    }
+    let topics = plain.into_iter().zip(errors).map(|(topic, errors)| {
+        let partitions = topic.partitions.iter().zip(errors).map(|(asked, error)| {
+            TxnOffsetCommitResponsePartition::default()
+                .with_partition_index(asked.partition_index)
+                .with_error_code(expected_code(&head, error))
+        });
+        TxnOffsetCommitResponseTopic::default()
+            .with_partitions(partitions.collect())
+            .with_name(topic.name)
+    });
+    TxnOffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// The same offsets as OffsetCommit carries them.
+fn plain_form(topic: &TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
+    let partitions = topic.partitions.iter().map(|partition| {
+        OffsetCommitRequestPartition::default()
+            .with_partition_index(partition.partition_index)
+            .with_committed_offset(partition.committed_offset)
+            .with_committed_leader_epoch(partition.committed_leader_epoch)
+            .with_committed_metadata(partition.committed_metadata.clone())
+    });
+    OffsetCommitRequestTopic::default()
+        .with_name(topic.name.clone())
+        .with_partitions(partitions.collect())
+}
+
+async fn commit(
+    ctx: &Ctx,
+    session: &mut Session,
+    request: &TxnOffsetCommitRequest,
+    streams: Vec<OffsetsOf>,
+) -> Result<Vec<i16>, i16> {
+    let instance = request.group_instance_id.as_ref();
+    let ask = &TransactionOffsets {
+        id: check_id(ctx, request.transactional_id.as_str())?,
+        producer: request.producer_id.0.cast_unsigned(),
+        epoch: request.producer_epoch,
+        number: None,
+        tag: 0,
+        group: request.group_id.as_str().into(),
+        generation: request.generation_id.into(),
+        member: request.member_id.as_str().into(),
+        instance: instance.map(|instance| instance.as_str().into()),
+        streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
+    };
+    // An attempt gives its tag back only with a known outcome. Otherwise it may still arrive in the next transaction.
+    let attempt = || {
+        let tag = session.tag.take().or_else(|| getrandom::u64().ok());
+        async move {
+            let tag = tag.ok_or(COORDINATOR_LOAD_IN_PROGRESS)?;
+            match send(ctx, TransactionOffsets { tag, ..ask.clone() }).await {
+                Err(COORDINATOR_LOAD_IN_PROGRESS) => Err(COORDINATOR_LOAD_IN_PROGRESS),
+                committed => Ok((tag, committed)),
+            }
+        }
+    };
+    let (tag, committed) = with_retries(attempt).await?;
+    session.tag = Some(tag);
+    committed
+}
+
+async fn send(ctx: &Ctx, ask: TransactionOffsets) -> Result<Vec<i16>, i16> {
+    let broker = ctx
+        .routes()
+        .coordinator(ctx.who.tenant(), ask.group.as_str());
+    let reply = call_at(ctx, broker, ask).await?;
+    let errors: Vec<i16> = reply.errors.iter().map(of_reply).collect();
+    match of_reply(reply.error) {
+        NONE if errors.contains(&COORDINATOR_LOAD_IN_PROGRESS) => Err(COORDINATOR_LOAD_IN_PROGRESS),
+        NONE => Ok(errors),
+        error => Err(error),
+    }
+}
+
+fn expected_code(head: &Head, error: i16) -> i16 {
+    match error {
+        // These would be fatal to a Java producer, which only has to abort.
+        STALE_MEMBER_EPOCH | FENCED_MEMBER_EPOCH | GROUP_ID_NOT_FOUND => ILLEGAL_GENERATION,
+        _ => for_version(head, error),
+    }
+}

@@ -1,0 +1,103 @@
+//! ListTransactions: lists the ids of the coordinators that this listener represents. Clients ask every listener.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use felix_client::raw::transactions::{TransactionList, TransactionListing};
+use felix_model::ShardIndex;
+use felix_model::routing::TRANSACTION_SHARDS;
+use kafka_protocol::messages::list_transactions_response::TransactionState;
+use kafka_protocol::messages::{
+    ListTransactionsRequest, ListTransactionsResponse, ProducerId, TransactionalId,
+};
+
+use super::call;
+use crate::api::once::once;
+use crate::api::{Ctx, Head, text};
+use crate::listener::now;
+
+/// Kafka's states of a transaction that is open or still sends its markers.
+const UNFINISHED: [&str; 4] = [
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "PrepareEpochFence",
+];
+const FINISHED: [&str; 4] = ["Empty", "CompleteCommit", "CompleteAbort", "Dead"];
+
+/// The filters of a request. An empty set selects everything.
+struct Filter<'a> {
+    states: HashSet<&'a str>,
+    producers: HashSet<i64>,
+    started_before_ms: i64,
+}
+
+pub(in crate::api) async fn answer(
+    ctx: Arc<Ctx>,
+    _head: Head,
+    request: ListTransactionsRequest,
+) -> ListTransactionsResponse {
+    let states = once(request.state_filters, Clone::clone);
+    let filter = Filter {
+        states: states.iter().map(|state| state.as_str()).collect(),
+        producers: request.producer_id_filters.iter().map(|id| id.0).collect(),
+        started_before_ms: match request.duration_filter {
+            ..0 => i64::MAX,
+            duration => now().0.cast_signed().saturating_sub(duration),
+        },
+    };
+    let listed = list(&ctx, &filter).await;
+    let unknown = states.into_iter().filter(|state| {
+        !UNFINISHED.contains(&state.as_str()) && !FINISHED.contains(&state.as_str())
+    });
+    let response = ListTransactionsResponse::default();
+    match listed {
+        Ok(listed) => response
+            .with_unknown_state_filters(unknown.collect())
+            .with_transaction_states(listed),
+        Err(error) => response.with_error_code(error),
+    }
+}
+
+async fn list(ctx: &Ctx, filter: &Filter<'_>) -> Result<Vec<TransactionState>, i16> {
+    let mut listed = Vec::new();
+    if !ctx.has_transactions() {
+        return Ok(listed);
+    }
+    let unfinished =
+        !filter.states.is_empty() && !FINISHED.iter().any(|state| filter.states.contains(state));
+    let routes = ctx.routes();
+    for shard in (0..TRANSACTION_SHARDS).map(ShardIndex) {
+        let mut more = routes.listener(routes.transaction_coordinator(shard)) == *routes.own;
+        let mut ask = TransactionList {
+            shard: shard.0,
+            after: None,
+            unfinished,
+        };
+        while more {
+            let page = call(ctx, shard, ask.clone()).await?;
+            more = page.more && !page.transactions.is_empty();
+            for listing in page.transactions.iter() {
+                listed.extend(filter.selects(&listing).then(|| state(&listing)));
+                ask.after = Some(listing.id);
+            }
+        }
+    }
+    Ok(listed)
+}
+
+impl Filter<'_> {
+    fn selects(&self, listing: &TransactionListing) -> bool {
+        let producer = listing.producer.cast_signed();
+        (self.states.is_empty() || self.states.contains(listing.state.as_str()))
+            && (self.producers.is_empty() || self.producers.contains(&producer))
+            && listing.started_ms < self.started_before_ms
+    }
+}
+
+fn state(listing: &TransactionListing) -> TransactionState {
+    TransactionState::default()
+        .with_transactional_id(TransactionalId(text(listing.id.as_str())))
+        .with_producer_id(ProducerId(listing.producer.cast_signed()))
+        .with_transaction_state(text(listing.state.as_str()))
+}

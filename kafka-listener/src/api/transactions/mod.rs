@@ -1,0 +1,96 @@
+//! Transaction APIs. Every listener can forward a request to the broker that coordinates its transactional id.
+
+mod add_partitions;
+mod codes;
+mod commit_offsets;
+mod describe;
+mod list;
+mod producers;
+mod session;
+mod steps;
+
+pub(super) use self::add_partitions::answer as add_partitions;
+pub(super) use self::codes::{is_forbidden, is_not_enabled};
+pub(super) use self::commit_offsets::answer as commit_offsets;
+pub(super) use self::describe::answer as describe;
+pub(super) use self::list::answer as list;
+pub(super) use self::producers::answer as describe_producers;
+pub(super) use self::session::Session;
+pub(super) use self::steps::{add_offsets, end, init};
+
+use std::time::Duration;
+
+use felix_client::raw::{Asks, Text};
+use felix_model::ShardIndex;
+use felix_model::routing::transaction_shard;
+use felix_model::transaction::ID_BYTES_MAX;
+use tokio::time::{sleep, timeout};
+
+use super::Ctx;
+use crate::limits::{TRANSACTION_RETRY_PAUSE, TRANSACTION_WAIT_MAX};
+use crate::routes::Target;
+use crate::wire::codes::{
+    COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+};
+
+/// Converts a request's transactional id for a broker call.
+///
+/// # Errors
+/// A code that no client retries, if the id is invalid or the cluster has no transactions yet.
+pub(super) fn check_id(ctx: &Ctx, id: &str) -> Result<Text, i16> {
+    if !ctx.has_transactions() {
+        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+    }
+    if !(1..=ID_BYTES_MAX).contains(&id.len()) {
+        return Err(INVALID_REQUEST);
+    }
+    Ok(id.into())
+}
+
+/// The shard of `_transactions` that coordinates an id.
+fn shard_of(ctx: &Ctx, id: &Text) -> ShardIndex {
+    transaction_shard(ctx.who.tenant().as_str(), id.as_str())
+}
+
+/// Sends a call to a transaction coordinator, and waits out a failover.
+async fn call<A: Asks + Clone + Sync>(
+    ctx: &Ctx,
+    shard: ShardIndex,
+    ask: A,
+) -> Result<A::Reply, i16> {
+    let attempt = || {
+        let broker = ctx.routes().transaction_coordinator(shard);
+        call_at(ctx, broker, ask.clone())
+    };
+    with_retries(attempt).await
+}
+
+async fn call_at<A: Asks>(ctx: &Ctx, broker: Target, ask: A) -> Result<A::Reply, i16> {
+    // A call to a broker that is down would be abandoned at once, and might still arrive late.
+    if !ctx.routes().is_live(broker) {
+        return Err(COORDINATOR_LOAD_IN_PROGRESS);
+    }
+    let called = Box::pin(async { ctx.raw(broker).await?.group(ask, Duration::ZERO).await });
+    ctx.while_live(broker, called).await.map_err(|failed| {
+        tracing::debug!(%failed, "a call of a transaction failed");
+        codes::of_failure(&failed)
+    })
+}
+
+/// Repeats an attempt after passing faults, because kafkajs does not retry every transaction request.
+async fn with_retries<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, i16>
+where
+    F: Future<Output = Result<T, i16>>,
+{
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Err(COORDINATOR_LOAD_IN_PROGRESS) => {}
+                result => return result,
+            }
+            sleep(TRANSACTION_RETRY_PAUSE).await;
+        }
+    };
+    let result = timeout(TRANSACTION_WAIT_MAX, attempts).await;
+    result.unwrap_or(Err(COORDINATOR_LOAD_IN_PROGRESS))
+}

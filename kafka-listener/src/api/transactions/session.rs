@@ -1,0 +1,75 @@
+//! Keeps a request that was stranded on a closed connection from changing its producer's next transaction.
+//!
+//! Kafka's requests name no transaction (KAFKA-17754). So each connection remembers the stamps that coordinators gave
+//! it, and a request that needs the current stamp is refused once. A live client retries, and a closed connection cannot.
+
+use std::collections::VecDeque;
+
+use felix_client::raw::transactions::{Stamp, TransactionAnswer};
+use felix_client::raw::{Asks, Text};
+
+use super::{call, shard_of};
+use crate::api::Ctx;
+use crate::limits::STAMPS_MAX;
+
+/// The transaction state of one connection. It outlasts a renewed login.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Session {
+    /// The last stamp of each id, with the most recently used at the back.
+    stamps: VecDeque<(Text, Stamp)>,
+    /// The random number under which this connection commits offsets. `None` after a call with an unknown outcome.
+    pub(super) tag: Option<u64>,
+}
+
+impl Session {
+    pub(super) fn stamp(&self, id: &Text) -> Option<Stamp> {
+        let (_, stamp) = self.stamps.iter().find(|(known, _)| known == id)?;
+        Some(stamp.clone())
+    }
+
+    /// Calls an id's coordinator, and remembers the stamp in its answer.
+    pub(super) async fn call<A>(
+        &mut self,
+        ctx: &Ctx,
+        id: Text,
+        ask: A,
+    ) -> Result<TransactionAnswer, i16>
+    where
+        A: Asks<Reply = TransactionAnswer> + Clone + Sync,
+    {
+        let answer = call(ctx, shard_of(ctx, &id), ask).await?;
+        if let Some(stamp) = answer.stamp.clone() {
+            self.remember(id, stamp);
+        }
+        match super::codes::of_reply(answer.error) {
+            0 => Ok(answer),
+            error => Err(error),
+        }
+    }
+
+    fn remember(&mut self, id: Text, stamp: Stamp) {
+        self.stamps.retain(|(known, _)| *known != id);
+        if self.stamps.len() == STAMPS_MAX {
+            self.stamps.pop_front();
+        }
+        self.stamps.push_back((id, stamp));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_forgets_the_stamp_that_it_used_least_recently() {
+        let id = |number: usize| Text::from(number.to_string());
+        let stamp = |end| Stamp { generation: 1, end };
+        let mut session = Session::default();
+        (0..STAMPS_MAX).for_each(|number| session.remember(id(number), stamp(1)));
+        session.remember(id(0), stamp(2));
+        session.remember(id(STAMPS_MAX), stamp(3));
+        assert_eq!(session.stamps.len(), STAMPS_MAX);
+        assert_eq!(session.stamp(&id(0)), Some(stamp(2)));
+        assert_eq!(session.stamp(&id(1)), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! InitProducerId with a transactional id, AddOffsetsToTxn and EndTxn. Each is one call to the id's coordinator.
+
+use std::sync::Arc;
+
+use felix_client::raw::List;
+use felix_client::raw::transactions::{TransactionAdd, TransactionEnd, TransactionInit};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, EndTxnRequest, EndTxnResponse,
+    InitProducerIdRequest,
+};
+
+use super::check_id;
+use super::codes::for_version;
+use crate::api::{Ctx, Head};
+use crate::wire::codes::NONE;
+
+/// Takes a transactional id, and returns its producer id and new epoch.
+pub(in crate::api) async fn init(
+    ctx: &Ctx,
+    head: &Head,
+    id: &str,
+    request: &InitProducerIdRequest,
+) -> Result<(i64, i16), i16> {
+    let mut session = ctx.transactions.lock().await;
+    let id = check_id(ctx, id)?;
+    // Some clients send 0 when they have no producer id. Brokers never give that one out.
+    let producer = Some(request.producer_id.0).filter(|id| !matches!(id, -1 | 0));
+    let ask = TransactionInit {
+        id: id.clone(),
+        timeout_ms: request.transaction_timeout_ms.try_into().unwrap_or(0),
+        producer: producer.map(i64::cast_unsigned),
+        epoch: producer.map_or(0, |_| request.producer_epoch),
+    };
+    match session.call(ctx, id, ask).await {
+        Ok(answer) => Ok((answer.producer.cast_signed(), answer.epoch)),
+        Err(error) => Err(for_version(head, error)),
+    }
+}
+
+pub(in crate::api) async fn add_offsets(
+    ctx: Arc<Ctx>,
+    head: Head,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
+    let added = async {
+        let mut session = ctx.transactions.lock().await;
+        let id = check_id(&ctx, request.transactional_id.as_str())?;
+        let ask = TransactionAdd {
+            id: id.clone(),
+            producer: request.producer_id.0.cast_unsigned(),
+            epoch: request.producer_epoch,
+            checks_stamp: true,
+            stamp: session.stamp(&id),
+            streams: List::default(),
+            group: Some(request.group_id.as_str().into()),
+        };
+        session.call(&ctx, id, ask).await
+    };
+    let error = added.await.err().unwrap_or(NONE);
+    AddOffsetsToTxnResponse::default().with_error_code(for_version(&head, error))
+}
+
+pub(in crate::api) async fn end(
+    ctx: Arc<Ctx>,
+    head: Head,
+    request: EndTxnRequest,
+) -> EndTxnResponse {
+    let ended = async {
+        let mut session = ctx.transactions.lock().await;
+        let id = check_id(&ctx, request.transactional_id.as_str())?;
+        let ask = TransactionEnd {
+            id: id.clone(),
+            producer: request.producer_id.0.cast_unsigned(),
+            epoch: request.producer_epoch,
+            commit: request.committed,
+            stamp: session.stamp(&id),
+            caches: List::default(),
+            claims: List::default(),
+        };
+        session.call(&ctx, id, ask).await
+    };
+    let error = ended.await.err().unwrap_or(NONE);
+    EndTxnResponse::default().with_error_code(for_version(&head, error))
+}
