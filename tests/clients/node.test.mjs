@@ -124,6 +124,32 @@ test("a worker records failures, and gives back what outlasts the grace", async 
   assert.ok(dev("is_finished", stream, "g"));
 });
 
+test("a transaction runs again after a changed key, and one with a bad write changes nothing", async () => {
+  const [stream, cache, seen] = [create("stream"), create("cache"), []];
+  const bad = client.transact((txn) => {
+    txn.publish(stream, "discarded");
+    txn.put(cache, "k", 7);
+  });
+  await assert.rejects(bad, TypeError);
+  const single = await client.transaction();
+  single.publish(stream, "aborted");
+  single.check(cache, "k", { version: 12345 });
+  await assert.rejects(single.commit(), { name: "ConflictError", code: "condition_failed" });
+  assert.throws(() => single.add(cache, "n"), { code: "transaction_ended" });
+  const runs = await client.transact(async (txn) => {
+    seen.push(await txn.getText(cache, "k"));
+    if (seen.length === 1) await client.cache(cache).put("k", "other");
+    txn.publish(stream, `run ${seen.length}`, { key: "k" });
+    txn.add(cache, "n", 2);
+    return seen.length;
+  });
+  assert.deepEqual([runs, seen, await client.counter(cache).get("n")], [2, [null, "other"], 2n]);
+  for await (const event of client.subscribe(stream, { from: "earliest" })) {
+    assert.equal(event.text(), "run 2");
+    break;
+  }
+});
+
 test("a token function is asked again, and its error is reported", async () => {
   const tokens = ["nonsense", JSON.parse(readFileSync(process.env.READY, "utf8")).token];
   const token = async () => tokens.shift() ?? Promise.reject(new Error("none left"));

@@ -9,6 +9,7 @@ FELIX_CHECK selects checks by name, and harness.py describes the cluster. FELIX_
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from pathlib import Path
 
 import packages
 import scenarios
-from harness import HERE, PATIENCE, ROOT, Checks, start_dev
+from harness import HERE, PATIENCE, ROOT, Checks, eventually, start_dev
 
 PROGRAMS = Path(sys.argv[1]).resolve()
 TSC = ROOT / "clients/node/node_modules/.bin/tsc"
@@ -45,9 +46,34 @@ def the_programs_of_the_guide_run(guide, language, interpreter, file):
         assert "hello" in first and process.returncode == 0, (first, process.returncode)
 
 
+def the_workers_of_the_transactions_guide_apply_each_job_once(dev, python, project):
+    """Each language's worker gets the guide's two jobs, and continues from the balance that the one before left."""
+    (setup,), (rust,) = programs_of("transactions.md", "sh"), programs_of("transactions.md", "rust")
+    assert (ROOT / "clients/rust/examples/deposits.rs").read_text().split("\n\n", 1)[1] == rust
+    commands = [[PROGRAMS / "examples/deposits"]]
+    for language, interpreter, file in ("python", python, "deposits.py"), ("js", "node", "deposits.mjs"):
+        (program,) = programs_of("transactions.md", language)
+        (project / file).write_text(program)
+        commands.append([interpreter, project / file])
+    lines = [shlex.split(line)[1:] for line in setup.splitlines()]
+    for command in commands:
+        for words in lines:
+            dev.felixctl(*words)
+        lines = [words for words in lines if words[0] == "pub"]
+        with subprocess.Popen(command, cwd=project, env=dev.environment) as worker:
+            try:
+                eventually(lambda: worker.poll() is not None or dev.is_finished("deposits", "ledger"))
+            finally:
+                worker.terminate()
+        assert worker.returncode == 0, command
+    eventually(lambda: len(dev.records("statements")) >= 6)
+    statements = [record["payload"] for record in dev.records("statements")]
+    assert statements == [f"ann {balance}" for balance in (20, 42, 62, 84, 104, 126)], statements
+
+
 def the_types_of_the_python_package_hold(python):
     folder = python.parents[1]
-    for number, program in enumerate(programs_of("python.md", "python")):
+    for number, program in enumerate(programs_of("python.md", "python") + programs_of("transactions.md", "python")):
         (folder / f"guide{number}.py").write_text(program)
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", python, "--cache-dir", folder / "mypy"]
     subprocess.run([*mypy, ROOT / "clients/python/felix"], check=True)
@@ -83,6 +109,7 @@ def test_installed(checks, work):
     with start_dev() as dev:
         for language, command in commands.items():
             checks.run_module(scenarios, dev, partial(scenarios.Driver, command, dev.environment), label=language)
+        checks.run(the_workers_of_the_transactions_guide_apply_each_job_once, dev, python, project)
         harness = [sys.executable, str(HERE / "harness.py"), str(PROGRAMS), str(dev.home)]
         environment = dev.environment | {"HARNESS": json.dumps(harness), "READY": str(dev.home / "ready.json")}
         tests = shutil.copy(HERE / "node.test.mjs", project)
@@ -94,6 +121,7 @@ def test_installed(checks, work):
     for label, script, *options in (
         ("python package", HERE / "python_package.py"),
         ("workers and schedules", HERE / "workers.py"),
+        ("transactions", HERE / "transactions.py"),
         ("conformance", HERE.parent / "conformance/pypi_client.py", "--ours"),
     ):
         checks.run(checks_pass, [python, script, PROGRAMS, *options], label=label, seconds=900)

@@ -16,6 +16,7 @@ use crate::publish::{Command, Target, records};
 use crate::read::{self, Reader};
 use crate::results::Reply;
 use crate::tokens::Tokens;
+use crate::transaction::Transaction;
 use crate::value::{Value, row};
 use crate::worker::Worker;
 use crate::{groups, keyed};
@@ -36,6 +37,7 @@ enum Object {
     /// The token is cancelled when the reader's client closes.
     Reader(Arc<tokio::sync::Mutex<Reader>>, CancellationToken),
     Tokens(Arc<Tokens>),
+    Transaction(Arc<Transaction>),
     Worker(Arc<Worker>),
 }
 
@@ -136,6 +138,13 @@ impl Handles {
                 let producer = client.idempotent_producer(&args.text("stream")?).await?;
                 Ok((Object::Producer(connection, producer), Value::Null))
             }),
+            "transaction" => {
+                self.insert(
+                    handle,
+                    Object::Transaction(Transaction::begin(client, args)?),
+                );
+                reply.send(Ok(Value::Null));
+            }
             "worker" => {
                 self.insert(handle, Object::Worker(Worker::start(&client, args)?));
                 reply.send(Ok(Value::Null));
@@ -192,6 +201,7 @@ impl Handles {
                 let wanted = released.run_until_cancelled(tokens.next(args)).await;
                 wanted.unwrap_or(Ok(Value::Bool(false)))
             }),
+            (Object::Transaction(transaction), _) => transaction.call(name, args, reply)?,
             (Object::Worker(worker), "next") => reply.spawn(async move { worker.next().await }),
             (Object::Worker(worker), "done") => reply.send(worker.done(args)),
             (Object::Worker(worker), "stop") => {

@@ -2,7 +2,7 @@
 
 use felix_client::{
     CacheFailed, CallFailed, CommitFailed, ConnectFailed, Error, PublishFailed, ReadFailed,
-    Refused, Retry, SettleFailed,
+    Refused, Retry, SettleFailed, TransactionFailed,
 };
 
 use crate::value::{Value, fields};
@@ -91,7 +91,9 @@ fn kind(error: &Error) -> &'static str {
         "too_old" | "in_future" | "log_reset" => "cursor",
         "shard_unavailable" | "not_leader" => "shard_unavailable",
         "overloaded" => "overloaded",
-        "version_mismatch" | "offset_mismatch" => "conflict",
+        "version_mismatch" | "offset_mismatch" | "transaction_conflict" | "condition_failed" => {
+            "conflict"
+        }
         "unreachable"
         | "not_sent"
         | "unanswered"
@@ -139,6 +141,7 @@ fn refusal(error: &Error) -> Option<&Refused> {
     | Error::Publish(PublishFailed::Call(CallFailed::Refused(refused)))
     | Error::Cache(CacheFailed::Call(CallFailed::Refused(refused)))
     | Error::Commit(CommitFailed::Call(CallFailed::Refused(refused)))
+    | Error::Transaction(TransactionFailed::Call(CallFailed::Refused(refused)))
     | Error::Settle(SettleFailed::Call(CallFailed::Refused(refused))) = error
     {
         return Some(refused);

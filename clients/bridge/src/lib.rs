@@ -16,6 +16,7 @@ mod publish;
 mod read;
 mod results;
 mod tokens;
+mod transaction;
 mod value;
 mod worker;
 

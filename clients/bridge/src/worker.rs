@@ -41,6 +41,9 @@ impl Worker {
         let mut options = groups::group(client, &mut args)?.worker(&args.text("name")?);
         options = args.apply(options, "visibility", WorkerOptions::visibility)?;
         options = args.apply(options, "grace", WorkerOptions::grace)?;
+        if args.or_default("handler_acks")? {
+            options = options.handler_acks();
+        }
         options = match args.required("concurrency")? {
             0 => {
                 return Err(Failure::wrong_value(

@@ -5,6 +5,7 @@ import { Group } from "./group.js";
 import { Cache, Counter, Schedule } from "./keyed.js";
 import { type SubscribeOptions, Subscription } from "./readers.js";
 import { type CallOptions, type Integer, type Payload, pairs, type RecordOptions } from "./records.js";
+import { begin, Transaction, type TransactionOptions, type TransactOptions, transact } from "./transaction.js";
 
 /** A token, or a function that is called for the first token and again before each expires. */
 export type TokenSource = string | (() => string | Promise<string>);
@@ -161,6 +162,16 @@ export class FelixClient implements AsyncDisposable {
     const args = { stream, key, entity: options.entity };
     const { value, ...rest } = await this.#handle.call<Native>("entity.state", args, options.signal);
     return { bytes: value, ...rest };
+  }
+
+  /** Calls `body` with a transaction and commits it. After a conflict or a passing fault, it calls `body` again. */
+  transact<T>(body: (txn: Transaction) => T | Promise<T>, options: TransactOptions = {}): Promise<T> {
+    return transact(this.#handle, options, body);
+  }
+
+  /** Begins a transaction that the caller commits, and that is tried once. */
+  async transaction(options: TransactionOptions = {}): Promise<Transaction> {
+    return new Transaction(await begin(this.#handle, { ...options, attempts: 1 }));
   }
 
   cache(name: string): Cache {

@@ -53,7 +53,7 @@ export class TrimmedError extends RefusedError {
   declare readonly oldest: bigint;
 }
 
-/** The condition of a commit or a publish did not hold. */
+/** The condition of a commit or a publish did not hold, or a transaction met another. */
 export class ConflictError extends RefusedError {
   /** The version that the key has, or null if it holds nothing. */
   readonly currentVersion: bigint | null = null;

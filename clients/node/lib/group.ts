@@ -3,6 +3,7 @@
 import { abortable, type Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { type CallOptions, type From, Job, type JobRow, startOf } from "./records.js";
+import { type Transaction, type TransactOptions, transact } from "./transaction.js";
 import { type Handler, Worker, type WorkerOptions } from "./worker.js";
 
 export interface PollOptions extends CallOptions {
@@ -50,17 +51,32 @@ export interface RetryPolicy {
 /** A consumer group, which gives each record of a stream to one worker. */
 export class Group {
   readonly #handle: Handle;
-  readonly #where: Args;
+  /** @internal */
+  readonly where: Args;
 
   /** @internal */
   constructor(handle: Handle, stream: string, group: string) {
     this.#handle = handle;
-    this.#where = { stream, group };
+    this.where = { stream, group };
   }
 
   /** A worker that calls `handler` for each job once it is `run`. */
   worker(handler: Handler, options: WorkerOptions = {}): Worker {
-    return new Worker(this.#handle, this.#where, handler, options);
+    return new Worker(this.#handle, this.where, handler, options);
+  }
+
+  /** Like `worker`, but each job is finished in one transaction with its writes. See `FelixClient.transact`. */
+  transactionalWorker(
+    handler: (txn: Transaction, job: Job, context: { readonly signal: AbortSignal }) => unknown,
+    options: WorkerOptions & TransactOptions = {},
+  ): Worker {
+    if (typeof handler !== "function") throw new TypeError("handler must be a function");
+    const handle: Handler = (job, context) =>
+      transact(this.#handle, options, (txn) => {
+        txn.ack(this, job);
+        return handler(txn, job, context);
+      });
+    return new Worker(this.#handle, { ...this.where, handler_acks: true }, handle, options);
   }
 
   /** Claims records. Unlike a worker, it renews no claims and keeps no order for keys. */
@@ -143,6 +159,6 @@ export class Group {
   }
 
   #call<T>(name: string, args: Args, options?: CallOptions): Promise<T> {
-    return this.#handle.call(`group.${name}`, { ...this.#where, ...args }, options?.signal);
+    return this.#handle.call(`group.${name}`, { ...this.where, ...args }, options?.signal);
   }
 }

@@ -57,6 +57,7 @@ from ._records import (
     StateValue,
     Waiting,
 )
+from ._transaction import AsyncTransaction, Transaction
 from ._worker import AsyncWorker, Worker
 
 __version__: str = _native.VERSION
@@ -76,5 +77,5 @@ __all__ = [
     "OverloadedError", "Producer", "Receipt", "Schedule", "Scheduled", "ShardLost", "ShardMoved", "ShardProgress",
     "ShardRecord", "ShardRecovered", "ShardUnavailableError", "ShardedSubscriptionHandle", "StateValue",
     "StreamDeleted", "Subscription", "SubscriptionHandle", "Waiting", "Watch", "Worker", "__version__", "connect",
-    "connect_async",
+    "connect_async", "AsyncTransaction", "Transaction",
 ]  # fmt: skip

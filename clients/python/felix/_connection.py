@@ -13,6 +13,7 @@ from ._groups import AsyncGroup, Group
 from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
 from ._readers import AsyncSubscription, Events, Subscription
 from ._records import Source, StateValue, pairs, start_of
+from ._transaction import AsyncTransaction, Transaction, begin, transact, transact_async
 from ._window import Window
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ._records import Data, Headers, Start
 
 S = TypeVar("S", bound=Events)
+T = TypeVar("T")
 
 
 class ConnectOptions(TypedDict, total=False):
@@ -186,6 +188,25 @@ class Connection(_Connection[Subscription], Blocking):
     def schedule(self, stream: str) -> Schedule:
         return Schedule(self._handle, stream)
 
+    def transaction(self, *, id: str | None = None, timeout: float | None = None) -> Transaction:
+        """Begins a transaction that is tried once. `transact` explains the options."""
+        return Transaction(begin(self._handle, {"id": id, "timeout": timeout, "attempts": 1}))
+
+    def transact(
+        self,
+        body: Callable[[Transaction], T],
+        *,
+        id: str | None = None,
+        timeout: float | None = None,
+        attempts: int | None = None,
+    ) -> T:
+        """Calls `body` with a transaction and commits it. After a conflict or a passing fault, it calls `body` again.
+
+        `id` is the transactional id, in which a trailing `*` stands for a random suffix; `felix-client-*` by default.
+        `timeout` is how many seconds a commit may take, 15 by default. It makes at most 20 `attempts` by default.
+        """
+        return transact(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
+
     def close(self) -> None:
         """Waits up to 30 s for publishes in flight. Subscriptions and watches end."""
         self._handle.call("close", {}, instead={"closed": None, "forked": None})
@@ -219,6 +240,25 @@ class AsyncConnection(_Connection[AsyncSubscription], Async):
 
     def schedule(self, stream: str) -> AsyncSchedule:
         return AsyncSchedule(self._handle, stream)
+
+    def transaction(self, *, id: str | None = None, timeout: float | None = None) -> AsyncTransaction:
+        """Begins a transaction that is tried once. `transact` explains the options."""
+        return AsyncTransaction(begin(self._handle, {"id": id, "timeout": timeout, "attempts": 1}))
+
+    async def transact(
+        self,
+        body: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        id: str | None = None,
+        timeout: float | None = None,
+        attempts: int | None = None,
+    ) -> T:
+        """Calls `body` with a transaction and commits it. After a conflict or a passing fault, it calls `body` again.
+
+        `id` is the transactional id, in which a trailing `*` stands for a random suffix; `felix-client-*` by default.
+        `timeout` is how many seconds a commit may take, 15 by default. It makes at most 20 `attempts` by default.
+        """
+        return await transact_async(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
 
     async def close(self) -> None:
         """Waits up to 30 s for publishes in flight. Subscriptions and watches end."""

@@ -47,7 +47,7 @@ class OutcomeUnknownError(FelixError):
 
 
 class ConflictError(FelixError):
-    """The condition of a write did not hold. Nothing was changed."""
+    """The condition of a write did not hold, or a transaction met another. Nothing was changed."""
 
     @property
     def current_version(self) -> int | None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ._calls import Args, Async, Blocking, Handle, nothing, operation
 from ._records import DeadLetter, GroupRecord, ShardProgress, start_of
+from ._transaction import AsyncTransaction, Transaction, transact, transact_async
 from ._worker import AsyncWorker, Worker
 
 if TYPE_CHECKING:
@@ -141,8 +143,58 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
 
     _worker = Worker
 
+    def transactional_worker(
+        self,
+        handler: Callable[[Transaction, GroupRecord], object],
+        *,
+        concurrency: int = 1,
+        name: str | None = None,
+        visibility: float = 30,
+        grace: float = 25,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> Worker:
+        """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
+        if not callable(handler) or inspect.iscoroutinefunction(handler):
+            raise TypeError("the handler must be a plain function; for an async one, use felix.connect_async")
+
+        def handle(job: GroupRecord) -> None:
+            def body(txn: Transaction) -> object:
+                txn.ack(self, job)
+                return handler(txn, job)
+
+            transact(self._handle, {"id": id, "timeout": timeout}, body)
+
+        args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
+        return Worker(self._handle, {**self._where, **args, "handler_acks": True}, handle)
+
 
 class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker], Async):
     """A consumer group, which gives each record of a stream to one worker."""
 
     _worker = AsyncWorker
+
+    def transactional_worker(
+        self,
+        handler: Callable[[AsyncTransaction, GroupRecord], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        name: str | None = None,
+        visibility: float = 30,
+        grace: float = 25,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> AsyncWorker:
+        """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
+        if not callable(handler):
+            raise TypeError("the handler must be an async function")
+
+        async def handle(job: GroupRecord) -> None:
+            async def body(txn: AsyncTransaction) -> None:
+                txn.ack(self, job)
+                await handler(txn, job)
+
+            await transact_async(self._handle, {"id": id, "timeout": timeout}, body)
+
+        args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
+        return AsyncWorker(self._handle, {**self._where, **args, "handler_acks": True}, handle)

@@ -21,6 +21,7 @@ use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
 use crate::line::Line;
 use crate::token::TokenSource;
+use crate::transactions::{Ids, Widths};
 use crate::transport::Dialer;
 
 /// A connection to a cluster, for one tenant.
@@ -42,6 +43,8 @@ pub(crate) struct Inner {
     pub(crate) routes: Routes,
     /// The leaders to which calls of transactions were redirected, by name and shard. A coordinator's name is empty.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
+    pub(crate) transactional_ids: Ids,
+    pub(crate) widths: Widths,
     slots: AtomicUsize,
 }
 
@@ -166,6 +169,8 @@ impl Inner {
             brokers,
             near: tokio::sync::Mutex::default(),
             redirects: Mutex::default(),
+            transactional_ids: Ids::default(),
+            widths: Widths::default(),
             slots: AtomicUsize::new(0),
         }
     }

@@ -4,6 +4,7 @@
 //! programs and exit codes, and `retry()`, a [`Retry`] for retry loops.
 
 mod readings;
+mod transactions;
 
 use std::fmt;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use felix_wire::Failure;
 
 pub use self::readings::{CacheFailed, CommitFailed, SettleFailed};
+pub use self::transactions::TransactionFailed;
 use crate::config::BadConfig;
 use crate::token::TokenFailed;
 
@@ -312,6 +314,9 @@ pub enum Error {
     /// Any other request failed.
     #[error(transparent)]
     Call(#[from] CallFailed),
+    /// A transaction did not commit.
+    #[error(transparent)]
+    Transaction(#[from] TransactionFailed),
 }
 
 impl ConnectFailed {
@@ -448,6 +453,7 @@ impl Error {
             Self::Cache(failed) => failed.code(),
             Self::Commit(failed) => failed.code(),
             Self::Settle(failed) => failed.code(),
+            Self::Transaction(failed) => failed.code(),
             Self::Call(failed) => failed.code(),
         }
     }
@@ -462,6 +468,7 @@ impl Error {
             Self::Cache(failed) => failed.retry(),
             Self::Commit(failed) => failed.retry(),
             Self::Settle(failed) => failed.retry(),
+            Self::Transaction(failed) => failed.retry(),
             Self::Call(failed) => failed.retry(),
         }
     }

@@ -1,9 +1,9 @@
 //! The Rust client for Felix, over QUIC or TCP. The other clients and tools are built on it.
 //!
 //! It handles connections, reconnection and authentication. It offers publishing (plain, conditional and idempotent),
-//! subscriptions that resume after a lost connection, caches, counters, watches, consumer groups, commits, scheduled
-//! records and broker queries. It has no metrics, and does not manage streams, tenants or permissions: use the control
-//! plane's HTTP API for that.
+//! subscriptions that resume after a lost connection, caches, counters, watches, consumer groups, commits,
+//! transactions, scheduled records and broker queries. It has no metrics, and does not manage streams, tenants or
+//! permissions: use the control plane's HTTP API for that.
 //!
 //! Begin with [`connect`] or [`Client::builder`], then [`Client::publish`] and [`Client::subscribe`]. In the source,
 //! read `publish/pipe.rs` for publishing, `calls/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for
@@ -45,6 +45,7 @@ mod subscribe;
 mod text;
 mod tls;
 mod token;
+mod transactions;
 mod transport;
 mod trust;
 
@@ -65,7 +66,7 @@ pub use self::config::BadConfig;
 pub use self::credentials_file::CredentialsFile;
 pub use self::error::{
     Attempt, CacheFailed, CallFailed, CertificateRefused, CommitFailed, ConnectFailed, Error,
-    PublishFailed, ReadFailed, Refused, Retry, SettleFailed,
+    PublishFailed, ReadFailed, Refused, Retry, SettleFailed, TransactionFailed,
 };
 pub use self::groups::{
     AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupMember,
@@ -86,4 +87,5 @@ pub use self::subscribe::{
     Subscription,
 };
 pub use self::token::{TokenFailed, TokenSource};
+pub use self::transactions::{Transaction, Transactions};
 pub use self::transport::Transport;

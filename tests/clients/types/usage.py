@@ -11,6 +11,7 @@ def blocking(client: felix.Connection, old: felix.Client) -> None:
     assert_type(next(client.subscribe("orders")), felix.Event)
     assert_type(client.cache("c").watch(), felix.Watch)
     assert_type(old.subscribe("t", "n", "orders"), felix.SubscriptionHandle)
+    assert_type(client.transact(lambda txn: txn.get("c", "k")), bytes | None)
     client.publish("orders", 7)  # type: ignore[arg-type]
     felix.connect(tennant="dev")  # type: ignore[call-arg]
 
@@ -20,4 +21,5 @@ async def asynchronous(client: felix.AsyncConnection, old: felix.AsyncClient) ->
     async for event in await client.subscribe("orders"):
         assert_type(event, felix.Event)
     assert_type(await old.group_poll("t", "n", "orders", 0, "g"), list[felix.GroupRecord])
+    assert_type(await client.transact(lambda txn: txn.get("c", "k")), bytes | None)
     client.group("orders", "g").worker(print)  # type: ignore[arg-type]

@@ -29,6 +29,7 @@ mod leader_change;
 mod lossy;
 mod members;
 mod mutilated;
+mod native_transactions;
 mod open_files;
 mod operators;
 mod positions;

@@ -95,6 +95,10 @@ impl Job {
         .await
     }
 
+    pub(super) fn is_acked_by_handler(&self) -> bool {
+        self.worker.handler_acks
+    }
+
     async fn settle<T, F>(&self, call: impl Fn() -> F) -> Result<T, SettleFailed>
     where
         F: Future<Output = Result<T, SettleFailed>>,
@@ -128,6 +132,8 @@ async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
         // Boxed, because most jobs end before their first renewal.
         pause = match Box::pin(group.extend(shard, &[claim], *visibility, Some(name))).await {
             Ok((granted, stale)) if stale.is_empty() => granted / 3,
+            // The handler's transaction has finished the record, or will report the lost claim.
+            Ok(_) if worker.handler_acks => return,
             Ok(_) => return tracing::warn!(shard, claim.offset, "a running job lost its claim"),
             Err(failed) => {
                 tracing::debug!(%failed, shard, claim.offset, "a claim was not renewed");

@@ -32,6 +32,7 @@ pub use self::job::Job;
 pub use self::membership::GroupMember;
 pub use self::retry::AfterFailure;
 pub(crate) use self::retry::is_unsupported;
+pub(crate) use self::run::terminated;
 pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
 };
@@ -100,6 +101,14 @@ impl Group {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_str()
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn names(&self) -> &Names {
+        &self.names
     }
 
     /// How many shards its stream has.

@@ -28,6 +28,13 @@ impl WorkerOptions {
         self
     }
 
+    /// Declares that each handler [acknowledges its job in a transaction](crate::Transaction::ack). The worker then
+    /// sends no acknowledgement of its own when the handler succeeds.
+    pub fn handler_acks(mut self) -> Self {
+        self.handler_acks = true;
+        self
+    }
+
     /// Like [`run_until`](Self::run_until), stopping at SIGTERM or Ctrl-C. These signals no longer end the process.
     ///
     /// ```no_run
@@ -142,6 +149,7 @@ impl Running {
         self.settling.spawn(async move {
             // The rare calls are boxed to keep this task small.
             let settled = match outcome {
+                Some(Ok(())) if job.is_acked_by_handler() => Ok(()),
                 Some(Ok(())) => job.ack().await,
                 Some(Err(reason)) => Box::pin(job.fail(&reason)).await.map(drop),
                 None => Box::pin(job.release()).await,
@@ -160,7 +168,7 @@ impl Running {
 }
 
 /// Waits for SIGTERM or Ctrl-C.
-async fn terminated() {
+pub(crate) async fn terminated() {
     #[cfg(unix)]
     if let Ok(mut term) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
     {

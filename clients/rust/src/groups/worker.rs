@@ -44,13 +44,14 @@ pub enum KeyOrder {
 #[derive(Clone, Debug)]
 #[must_use = "a worker joins when this is awaited"]
 pub struct WorkerOptions {
-    pub(super) group: Group,
+    pub(crate) group: Group,
     pub(super) name: String,
     pub(super) visibility: Duration,
     session: Duration,
     pub(super) key_order: KeyOrder,
     pub(super) concurrency: usize,
     pub(super) grace: Duration,
+    pub(super) handler_acks: bool,
 }
 
 impl Group {
@@ -65,6 +66,7 @@ impl Group {
             key_order: KeyOrder::default(),
             concurrency: 1,
             grace: Duration::from_secs(25),
+            handler_acks: false,
         }
     }
 }

@@ -16,6 +16,7 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pipe::Pipe;
 pub use self::producer::IdempotentProducer;
 pub use self::publisher::{Publisher, Receipt};
+pub(crate) use self::rich::batch_with;
 
 /// When a publish counts as done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

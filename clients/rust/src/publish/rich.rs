@@ -1,6 +1,6 @@
 //! Publishes records with headers and timestamps, as record batches of the `records` extension.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use felix_model::{BatchBuilder, BatchOptions};
 use felix_wire::extension::{Answer, Extension, ExtensionFrame, Extensions};
 use felix_wire::message::RefusedReason;
@@ -12,7 +12,15 @@ use crate::record::Record;
 
 /// Builds a record batch. Records without a timestamp get the current time.
 pub(crate) fn batch(records: &[Record]) -> Result<Bytes, PublishFailed> {
-    let mut builder = BatchBuilder::new(BatchOptions::default());
+    batch_with(BatchOptions::default(), records).map(BytesMut::freeze)
+}
+
+/// Like [`batch`], with the given header fields.
+pub(crate) fn batch_with(
+    options: BatchOptions,
+    records: &[Record],
+) -> Result<BytesMut, PublishFailed> {
+    let mut builder = BatchBuilder::new(options);
     let now_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
     for record in records {
         let headers: Vec<(&[u8], Option<&[u8]>)> = record
@@ -29,10 +37,7 @@ pub(crate) fn batch(records: &[Record]) -> Result<Bytes, PublishFailed> {
             )
             .map_err(refused)?;
     }
-    builder
-        .finish()
-        .map(bytes::BytesMut::freeze)
-        .map_err(refused)
+    builder.finish().map_err(refused)
 }
 
 fn refused(why: impl std::fmt::Display) -> PublishFailed {
@@ -112,7 +117,7 @@ mod tests {
             owner: None,
         };
         let bytes = refused.encode(12);
-        let mut buffer = bytes::BytesMut::from(&*bytes);
+        let mut buffer = BytesMut::from(&*bytes);
         let accepts = felix_wire::Accepts {
             payload_bytes_max: 1024,
             extensions: true,

@@ -32,4 +32,6 @@ mod settling;
 #[cfg(test)]
 mod subscribe;
 #[cfg(test)]
+mod transactions;
+#[cfg(test)]
 mod watches;

@@ -1,0 +1,98 @@
+//! Serves the calls on a transaction. Writes are answered at once, because the client only collects them.
+
+use std::sync::Arc;
+
+use felix_client::{Claim, Client, Condition, Transactions};
+use parking_lot::Mutex;
+
+use crate::args::Args;
+use crate::failure::{Failure, Outcome};
+use crate::groups::group;
+use crate::publish::records;
+use crate::results::Reply;
+use crate::value::Value;
+
+/// A transaction, and the attempts that follow it.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    client: Client,
+    /// The current attempt, or the first failure. A host that does not wait for its writes learns of it at the commit.
+    attempt: Mutex<Outcome<felix_client::Transaction>>,
+}
+
+impl Transaction {
+    pub(crate) fn begin(client: Client, mut args: Args) -> Outcome<Arc<Self>> {
+        let mut options = client.transactions();
+        options = args.apply(options, "id", |it, id: String| it.id(&id))?;
+        options = args.apply(options, "timeout", Transactions::timeout)?;
+        options = args.apply(options, "attempts", Transactions::attempts)?;
+        let attempt = Mutex::new(Ok(options.begin()));
+        Ok(Arc::new(Self { client, attempt }))
+    }
+
+    /// Starts a call. `commit` answers true once committed, and false when the host must run the next attempt.
+    pub(crate) fn call(
+        self: Arc<Self>,
+        name: &str,
+        mut args: Args,
+        reply: &mut Reply,
+    ) -> Outcome<()> {
+        let txn = self.attempt.lock().clone()?;
+        match name {
+            "get" => {
+                let (cache, key) = (args.text("cache")?, args.text("key")?);
+                reply.spawn(async move { Ok(txn.get(&cache, &key).await?.into()) });
+            }
+            "commit" => reply.spawn(async move {
+                let Err(failed) = txn.commit().await else {
+                    return Ok(true.into());
+                };
+                let next = txn.retry(failed).await?;
+                *self.attempt.lock() = Ok(next);
+                Ok(false.into())
+            }),
+            _ => {
+                let written = self.write(&txn, name, args);
+                written.inspect_err(|failure| *self.attempt.lock() = Err(failure.clone()))?;
+                reply.send(Ok(Value::Null));
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, txn: &felix_client::Transaction, name: &str, mut args: Args) -> Outcome<()> {
+        if name == "publish" {
+            let (stream, shard) = (args.text("stream")?, args.optional("shard")?);
+            for record in records(&mut args)? {
+                match shard {
+                    Some(shard) => txn.publish_to(&stream, shard, record)?,
+                    None => txn.publish(&stream, record)?,
+                }
+            }
+            return Ok(());
+        }
+        if name == "ack" {
+            let (group, shard) = (group(&self.client, &mut args)?, args.required("shard")?);
+            let (offset, attempts) = args.required("claim")?;
+            return Ok(txn.ack_claim(&group, shard, Claim { offset, attempts })?);
+        }
+        let (cache, key) = (args.text("cache")?, args.text("key")?);
+        Ok(match name {
+            "put" => match (args.bytes("value")?, args.optional("ttl")?) {
+                (value, Some(ttl)) => txn.put_with_ttl(&cache, &key, value, ttl),
+                (value, None) => txn.put(&cache, &key, value),
+            },
+            "delete" => txn.delete(&cache, &key),
+            "check" => {
+                let version = args.optional("version")?;
+                txn.check(
+                    &cache,
+                    &key,
+                    version.map_or(Condition::Absent, Condition::Version),
+                )
+            }
+            "add" => txn.add(&cache, &key, args.required("delta")?),
+            _ => return Err(Failure::unknown_call(name)),
+        }?)
+    }
+}

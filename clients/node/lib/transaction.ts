@@ -1,0 +1,135 @@
+/** Transactions. The Rust client collects the writes, commits them, and decides whether to run the body again. */
+
+import { Handle, seconds } from "./calls.js";
+import type { Args } from "./codec.js";
+import { RefusedError } from "./errors.js";
+import type { Group } from "./group.js";
+import type { Condition } from "./keyed.js";
+import { type CallOptions, type Integer, type Job, type Payload, pairs, type RecordOptions } from "./records.js";
+
+export interface TransactionOptions {
+  /** The transactional id, in which a trailing `*` stands for a random suffix; `felix-client-*` by default. */
+  readonly id?: string | undefined;
+  /** How long a commit may take; 15 s by default. */
+  readonly timeoutMs?: number | undefined;
+}
+
+export interface TransactOptions extends TransactionOptions {
+  /** How often the body runs at most; 20 by default. */
+  readonly attempts?: number | undefined;
+}
+
+const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+/** Writes that take effect together, or not at all. A bad write makes the commit fail. */
+export class Transaction {
+  #handle: Handle | undefined;
+
+  /** @internal */
+  constructor(handle: Handle) {
+    this.#handle = handle;
+  }
+
+  publish(
+    stream: string,
+    payload: Payload,
+    { key, headers, shard }: Omit<RecordOptions, "signal"> & { readonly shard?: number | undefined } = {},
+  ): void {
+    this.#write("publish", { stream, payload, key, headers: pairs(headers), shard });
+  }
+
+  /** Deletes a key from a compacted stream. */
+  publishTombstone(stream: string, key: Payload): void {
+    this.#write("publish", { stream, key, tombstone: true });
+  }
+
+  /** Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`. */
+  ack(group: Group, job: Job): void {
+    this.#write("ack", { ...group.where, shard: job.shard, claim: [job.offset, job.attempts] });
+  }
+
+  /** Reads a key, or this transaction's own write. The commit throws `ConflictError` if the key changes. */
+  async get(cache: string, key: string, options?: CallOptions): Promise<Uint8Array | null> {
+    return this.#open().call("get", { cache, key }, options?.signal);
+  }
+
+  /** Like `get`, with the value as UTF-8. */
+  async getText(cache: string, key: string, options?: CallOptions): Promise<string | null> {
+    const bytes = await this.get(cache, key, options);
+    return bytes && utf8.decode(bytes);
+  }
+
+  put(cache: string, key: string, value: Payload, options?: { readonly ttlMs?: number | undefined }): void {
+    this.#write("put", { cache, key, value, ttl: seconds(options?.ttlMs) });
+  }
+
+  delete(cache: string, key: string): void {
+    this.#write("delete", { cache, key });
+  }
+
+  /** The commit throws `ConflictError` unless the condition holds. */
+  check(cache: string, key: string, condition: Condition): void {
+    const version = condition === "absent" ? null : condition?.version;
+    if (version === undefined) throw new TypeError('condition must be "absent" or { version }');
+    this.#write("check", { cache, key, version });
+  }
+
+  /** Adds to a counter. */
+  add(cache: string, key: string, delta: Integer = 1): void {
+    this.#write("add", { cache, key, delta });
+  }
+
+  /** Applies all writes. If it throws anything but `OutcomeUnknownError`, none was applied. */
+  async commit(): Promise<void> {
+    const handle = this.#open();
+    await this.tryCommit().finally(() => handle.release());
+  }
+
+  /** Discards all writes. It has no effect once `commit` has started. */
+  abort(): void {
+    this.#handle?.release();
+    this.#handle = undefined;
+  }
+
+  /** @internal Resolves with false if the next attempt must run. */
+  tryCommit(): Promise<boolean> {
+    const handle = this.#open();
+    this.#handle = undefined;
+    return handle.call("commit", {});
+  }
+
+  #open(): Handle {
+    if (this.#handle) return this.#handle;
+    throw new RefusedError("transaction_ended", "the transaction has already ended; begin a new one");
+  }
+
+  #write(name: string, args: Args): void {
+    this.#open().tell(name, args);
+  }
+}
+
+/** @internal */
+export async function begin(connection: Handle, { id, timeoutMs, attempts }: TransactOptions): Promise<Handle> {
+  const handle = new Handle();
+  await handle.open("transaction", { connection: connection.id, id, timeout: seconds(timeoutMs), attempts });
+  return handle;
+}
+
+/** @internal */
+export async function transact<T>(
+  connection: Handle,
+  options: TransactOptions,
+  body: (txn: Transaction) => T | Promise<T>,
+): Promise<T> {
+  const handle = await begin(connection, options);
+  let txn = new Transaction(handle);
+  try {
+    for (; ; txn = new Transaction(handle)) {
+      const result = await body(txn);
+      if (await txn.tryCommit()) return result;
+    }
+  } finally {
+    txn.abort();
+    handle.release();
+  }
+}

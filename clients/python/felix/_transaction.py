@@ -1,0 +1,151 @@
+"""Transactions. The Rust client collects the writes, commits them, and decides whether to run the body again."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ._calls import Args, Async, Blocking, Handle, Receipt, operation
+from ._errors import exception
+from ._records import GroupRecord, pairs
+
+if TYPE_CHECKING:
+    from typing import Self
+
+    from ._groups import AsyncGroup, Group
+    from ._records import Data, Headers
+
+T = TypeVar("T")
+
+_ENDED = {
+    "kind": "other",
+    "code": "transaction_ended",
+    "message": "the transaction has already ended; begin a new one",
+    "retry": "fatal",
+    "detail": None,
+}
+
+
+def begin(connection: Handle, options: Args) -> Handle:
+    """Opening is answered at once, like every write, so it does not block an event loop."""
+    handle = type(connection)(connection.bridge)
+    Receipt(handle, "open.transaction", {**options, "connection": connection.id}).result()
+    return handle
+
+
+class _Transaction:
+    def __init__(self, handle: Handle) -> None:
+        self._handle: Handle | None = handle
+
+    def publish(
+        self,
+        stream: str,
+        payload: Data,
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        shard: int | None = None,
+    ) -> None:
+        self._write("publish", stream=stream, payload=payload, key=key, headers=pairs(headers), shard=shard)
+
+    def publish_tombstone(self, stream: str, key: Data) -> None:
+        """Deletes a key from a compacted stream."""
+        self._write("publish", stream=stream, key=key, tombstone=True)
+
+    def ack(self, group: Group | AsyncGroup, job: GroupRecord) -> None:
+        """Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`."""
+        if not isinstance(job, GroupRecord):
+            raise TypeError("job must come from a worker or from poll")
+        self._write("ack", **group._where, shard=job.shard, claim=(job.offset, job.attempts))
+
+    @operation
+    def get(self, cache: str, key: str) -> bytes | None:
+        """Reads a key, or this transaction's own write. The commit raises `ConflictError` if the key changes."""
+        return self._open().call("get", {"cache": cache, "key": key})
+
+    def put(self, cache: str, key: str, value: Data, *, ttl: float | None = None) -> None:
+        self._write("put", cache=cache, key=key, value=value, ttl=ttl)
+
+    def delete(self, cache: str, key: str) -> None:
+        self._write("delete", cache=cache, key=key)
+
+    def check(self, cache: str, key: str, version: int | None) -> None:
+        """The commit raises `ConflictError` unless the key has this version, or for None holds nothing."""
+        self._write("check", cache=cache, key=key, version=version)
+
+    def add(self, cache: str, key: str, delta: int = 1) -> None:
+        """Adds to a counter."""
+        self._write("add", cache=cache, key=key, delta=delta)
+
+    @operation
+    def commit(self) -> None:
+        """Applies all writes. If it raises anything but `OutcomeUnknownError`, none was applied."""
+        return self._end().call("commit", {}, lambda _: None)
+
+    def abort(self) -> None:
+        """Discards all writes. It has no effect once `commit` has started."""
+        self._handle = None
+
+    def _open(self) -> Handle:
+        if self._handle is None:
+            raise exception(_ENDED)
+        return self._handle
+
+    def _end(self) -> Handle:
+        handle, self._handle = self._open(), None
+        return handle
+
+    def _write(self, name: str, **args: Any) -> None:
+        Receipt(self._open(), name, args).result()
+
+
+class Transaction(_Transaction, Blocking):
+    """Writes that take effect together, or not at all. Leaving a `with` block commits them, unless it raised."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error: object, *_: object) -> None:
+        if error is None and self._handle:
+            self.commit()
+        self.abort()
+
+
+class AsyncTransaction(_Transaction, Async):
+    """Like `Transaction`. Only `get` and `commit` are awaited."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error: object, *_: object) -> None:
+        if error is None and self._handle:
+            await self.commit()
+        self.abort()
+
+
+def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]) -> T:
+    handle = begin(connection, options)
+    while True:
+        txn = Transaction(handle)
+        try:
+            result = body(txn)
+            if inspect.isawaitable(result):
+                raise TypeError("the function returned an awaitable; use felix.connect_async")
+            if txn._end().call("commit", {}):
+                return result
+        finally:
+            txn.abort()
+
+
+async def transact_async(connection: Handle, options: Args, body: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+    handle = begin(connection, options)
+    while True:
+        txn = AsyncTransaction(handle)
+        try:
+            result = await body(txn)
+            committed: Any = txn._end().call("commit", {})
+            if await committed:
+                return result
+        finally:
+            txn.abort()

@@ -1,0 +1,109 @@
+//! The errors of transactions.
+
+use felix_wire::error::Code;
+use felix_wire::extension::raw::RawError;
+use felix_wire::extension::transactions::{TransactionAnswer, TransactionError};
+
+use super::{CallFailed, Refused, Retry};
+
+/// Why a transaction did not commit. Except with [`OutcomeUnknown`](Self::OutcomeUnknown), none of its writes took
+/// effect. Each variant holds a human-readable explanation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionFailed {
+    /// Another transaction held a key, or a shard was unavailable. Run it again.
+    #[error("the transaction met a conflict: {0}")]
+    Conflict(String),
+    /// A key changed after it was read, or a condition did not hold. Run it again.
+    #[error("a condition of the transaction did not hold: {0}")]
+    ConditionFailed(String),
+    /// A passing fault, such as a failover or the timeout, aborted it. Run it again.
+    #[error("the transaction was aborted and may be run again: {0}")]
+    Aborted(String),
+    /// The worker no longer holds a record that it acknowledged. Another delivery does the work.
+    #[error("the transaction lost the claim on a record: {0}")]
+    ClaimLost(String),
+    /// This client lost its fixed transactional id, to another client or through a timeout.
+    #[error("this client lost its transactional id; connect again to take it back: {0}")]
+    Fenced(String),
+    /// The commit was sent, but its outcome could not be learned. All writes took effect, or none.
+    #[error("the transaction may have committed; check its writes before you run it again: {0}")]
+    OutcomeUnknown(String),
+    /// The transaction was used after its commit or abort.
+    #[error("the transaction has already ended; begin a new one")]
+    Ended,
+    /// A refusal that running it again will not change, or a failed read.
+    #[error(transparent)]
+    Call(#[from] CallFailed),
+}
+
+impl TransactionFailed {
+    /// The stable error code, from the broker or from this client.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Conflict(_) => TransactionError::Conflict.word(),
+            Self::ConditionFailed(_) => TransactionError::ConditionFailed.word(),
+            Self::Aborted(_) => "transaction_aborted",
+            Self::ClaimLost(_) => TransactionError::ClaimLost.word(),
+            Self::Fenced(_) => TransactionError::Fenced.word(),
+            Self::OutcomeUnknown(_) => "outcome_unknown",
+            Self::Ended => "transaction_ended",
+            Self::Call(failed) => failed.code(),
+        }
+    }
+
+    /// Whether running the transaction again can help.
+    #[must_use]
+    pub fn retry(&self) -> Retry {
+        match self {
+            Self::Conflict(_) | Self::ConditionFailed(_) | Self::Aborted(_) => Retry::Retry,
+            Self::ClaimLost(_) | Self::Fenced(_) | Self::Ended => Retry::Fatal,
+            Self::OutcomeUnknown(_) => Retry::OutcomeUnknown,
+            Self::Call(failed) => failed.retry(),
+        }
+    }
+
+    /// A refusal that running the transaction again will not change.
+    pub(crate) fn refused(code: &str, message: String) -> Self {
+        Self::Call(CallFailed::Refused(Refused {
+            code: code.to_owned(),
+            message,
+            retry: Retry::Fatal,
+            reason: None,
+            number: None,
+        }))
+    }
+
+    /// Converts a call that failed before the commit was sent. The transaction cannot commit, whatever the call did.
+    pub(crate) fn before_commit(failed: CallFailed) -> Self {
+        let is_stale = matches!(
+            failed.raw_error(),
+            RawError::InvalidProducerEpoch | RawError::OutOfOrderSequence
+        );
+        let is_lasting = failed.retry() == Retry::Fatal || failed.code() == Code::NotFound.name();
+        if is_lasting && !is_stale {
+            Self::Call(failed)
+        } else {
+            Self::Aborted(failed.to_string())
+        }
+    }
+
+    /// Converts a coordinator's error, if the transaction is known not to have committed.
+    pub(crate) fn answered(answer: &TransactionAnswer) -> Self {
+        let message = answer.message.to_string();
+        match TransactionError::from_number(answer.error) {
+            Some(TransactionError::Conflict) => Self::Conflict(message),
+            Some(TransactionError::ConditionFailed) => Self::ConditionFailed(message),
+            Some(TransactionError::ClaimLost) => Self::ClaimLost(message),
+            Some(TransactionError::Fenced) => Self::Fenced(message),
+            Some(
+                TransactionError::InvalidState
+                | TransactionError::UnknownProducer
+                | TransactionError::StaleStamp,
+            ) => Self::Aborted(message),
+            Some(error) => Self::refused(error.word(), message),
+            None => Self::refused(&format!("code_{}", answer.error), message),
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! Commits a transaction in three round trips: one `Add`, the appends of all shards at once, and one `End`.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_model::transaction::{ProducerEpoch, Stamp, set_transactional};
+use felix_model::{BatchOptions, ProducerId, ProducerStamp};
+use felix_wire::error::Code;
+use felix_wire::publish::Names;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::Transactions;
+use super::ids::Session;
+use super::outcome::{Next, Pending, stamp_of};
+use super::writes::{Publish, Writes};
+use crate::calls::{Width, ask_width, millis_u32};
+use crate::client::Inner;
+use crate::error::{CallFailed, Retry, TransactionFailed};
+use crate::keyed::unsendable;
+use crate::limits::METADATA_TTL;
+use crate::publish::batch_with;
+use crate::raw::transactions::{
+    CacheWrite, ClaimsOf, TransactionAdd, TransactionAnswer, TransactionAppend,
+    TransactionDescribe, TransactionEnd, TransactionError, TransactionInit,
+};
+use crate::raw::{Coordinated, List, Raw, RawError, ShardsOf};
+use crate::record::Record;
+
+/// The pause before a call to the coordinator is repeated.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a failed commit waits for its abort. If that fails, the id's next commit or the timeout aborts.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A shard's records are split into batches of about this size, far below the limit of a frame.
+const BATCH_BYTES: usize = 1024 * 1024;
+
+/// The shard counts of streams, each with the time at which it is looked up again.
+#[derive(Debug, Default)]
+pub(crate) struct Widths(Mutex<HashMap<Names, (Width, Instant)>>);
+
+/// A transaction's writes, ready to be sent.
+struct Plan {
+    shards: Vec<((Names, u32), Vec<Record>)>,
+    caches: List<CacheWrite>,
+    claims: List<ClaimsOf>,
+}
+
+/// One commit under one transactional id.
+struct Commit<'a> {
+    raw: Raw,
+    session: &'a mut Session,
+    timeout_ms: u32,
+    /// The time allowed for the writes, and again for learning the outcome.
+    patience: Duration,
+}
+
+/// Runs a commit to its end. It must not be cancelled, or its id is lost to the client.
+pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), TransactionFailed> {
+    let inner = &options.client.inner;
+    let plan = Plan {
+        caches: writes.caches()?,
+        claims: writes.claims()?,
+        shards: route(inner, writes.records).await?,
+    };
+    let pool = inner.transactional_ids.pool(&options.id);
+    let (mut session, _permit) = pool.take().await?;
+    let timeout_ms = millis_u32(options.timeout);
+    let request_timeout = inner.brokers.config.request_timeout;
+    let commit = Commit {
+        raw: options.client.raw(),
+        session: &mut session,
+        timeout_ms,
+        patience: Duration::from_millis(timeout_ms.into()) + request_timeout,
+    };
+    let outcome = Box::pin(commit.run(plan)).await;
+    pool.give_back(session);
+    outcome
+}
+
+/// Groups records by their stream and shard.
+async fn route(
+    inner: &Inner,
+    records: Vec<Publish>,
+) -> Result<Vec<((Names, u32), Vec<Record>)>, TransactionFailed> {
+    let mut shards = HashMap::<_, Vec<Record>>::new();
+    let mut widths = HashMap::new();
+    for Publish {
+        stream,
+        shard,
+        record,
+    } in records
+    {
+        let shard = match (shard, &record.key) {
+            (Some(shard), _) => shard,
+            (None, None) => 0,
+            (None, Some(key)) => {
+                // One width for the whole transaction, or a key could go to two shards while its stream grows.
+                let width = match widths.get(&stream) {
+                    Some(&width) => width,
+                    None => Box::pin(width(inner, &stream)).await?,
+                };
+                widths.insert(stream.clone(), width);
+                width.routing.shard(Some(key), width.shards).0
+            }
+        };
+        shards.entry((stream, shard)).or_default().push(record);
+    }
+    Ok(shards.into_iter().collect())
+}
+
+async fn width(inner: &Inner, stream: &Names) -> Result<Width, TransactionFailed> {
+    let known = inner.widths.0.lock().get(stream).copied();
+    if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
+        return Ok(width);
+    }
+    let width = ask_width(&inner.brokers, stream).await;
+    let width = width.map_err(TransactionFailed::before_commit)?;
+    let (mut widths, now) = (inner.widths.0.lock(), Instant::now());
+    widths.retain(|_, (_, until)| *until > now);
+    widths.insert(stream.clone(), (width, now + METADATA_TTL));
+    Ok(width)
+}
+
+impl Commit<'_> {
+    async fn run(mut self, plan: Plan) -> Result<(), TransactionFailed> {
+        let written = timeout(self.patience, self.write(&plan)).await;
+        let outcome = match written {
+            Ok(Ok((producer, number))) => self.end(plan, producer, number).await,
+            Ok(Err(failed)) => Err(failed),
+            Err(_) => Err(TransactionFailed::Aborted(
+                "the coordinator or a shard did not answer in time".to_owned(),
+            )),
+        };
+        // Abort now, so that readers need not wait for the timeout.
+        if self.session.timeout_ms.is_none() && self.session.producer.is_some() {
+            let _ = timeout(ABORT_TIMEOUT, self.init()).await;
+        }
+        match outcome {
+            // A random id has no rival, so its transaction timed out or an operator aborted it.
+            Err(TransactionFailed::Fenced(why)) if self.session.is_random => {
+                Err(TransactionFailed::Aborted(why))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Starts a new epoch. This aborts the id's open transaction, and resets all sequences.
+    async fn init(&mut self) -> Result<ProducerEpoch, TransactionFailed> {
+        self.session.timeout_ms = None;
+        loop {
+            let held = self.session.producer;
+            let init = TransactionInit {
+                id: self.session.id.clone(),
+                timeout_ms: self.timeout_ms,
+                producer: held.map(|held| held.id.0),
+                epoch: held.map_or(0, |held| held.epoch),
+            };
+            let answer = ask(&self.raw, init).await?;
+            let may_take_anew = match TransactionError::from_number(answer.error) {
+                Some(TransactionError::UnknownProducer) => true,
+                Some(TransactionError::Fenced) => self.session.is_random,
+                _ => false,
+            };
+            if may_take_anew && self.session.producer.take().is_some() {
+                continue;
+            }
+            if answer.error != 0 {
+                return Err(TransactionFailed::answered(&answer));
+            }
+            let (id, epoch) = (ProducerId(answer.producer), answer.epoch);
+            self.session.timeout_ms = Some(self.timeout_ms);
+            self.session.stamp = stamp_of(&answer);
+            self.session.sequences.clear();
+            return Ok(*self.session.producer.insert(ProducerEpoch { id, epoch }));
+        }
+    }
+
+    /// Opens the transaction and appends its records. Returns its producer and its number.
+    async fn write(&mut self, plan: &Plan) -> Result<(ProducerEpoch, Stamp), TransactionFailed> {
+        let producer = match self.session.producer {
+            Some(producer) if self.session.timeout_ms == Some(self.timeout_ms) => producer,
+            _ => self.init().await?,
+        };
+        // Until the coordinator decides, any failure needs a new epoch.
+        self.session.timeout_ms = None;
+        let mut batches = Vec::new();
+        for (shard, records) in &plan.shards {
+            let sequence = self.session.sequences.entry(shard.clone()).or_default();
+            batches.push((shard, encode(records, producer, sequence)?));
+        }
+        let number = self.add(plan, producer).await?;
+        let mut appends = JoinSet::new();
+        for ((names, shard), batches) in batches {
+            let stream = self.raw.stream(names.namespace(), names.stream())?;
+            let (id, shard) = (self.session.id.clone(), *shard);
+            appends.spawn(async move {
+                for batch in batches {
+                    let append = TransactionAppend {
+                        id: id.clone(),
+                        number: Some(number.into()),
+                        shard,
+                        generation: None,
+                        batch,
+                    };
+                    stream.transaction_append(append).await?;
+                }
+                Ok(())
+            });
+        }
+        while let Some(appended) = appends.join_next().await {
+            let appended =
+                appended.map_err(|error| TransactionFailed::Aborted(error.to_string()))?;
+            appended.map_err(TransactionFailed::before_commit)?;
+        }
+        Ok((producer, number))
+    }
+
+    async fn add(
+        &mut self,
+        plan: &Plan,
+        producer: ProducerEpoch,
+    ) -> Result<Stamp, TransactionFailed> {
+        let mut streams = Vec::new();
+        for ((names, shard), _) in &plan.shards {
+            streams.push(ShardsOf {
+                namespace: names.namespace().into(),
+                stream: names.stream().into(),
+                shards: List::build([*shard]).map_err(unsendable)?,
+            });
+        }
+        let streams = List::build(streams).map_err(unsendable)?;
+        loop {
+            let add = TransactionAdd {
+                id: self.session.id.clone(),
+                producer: producer.id.0,
+                epoch: producer.epoch,
+                // Without the check, a late copy of this call could open a transaction after this one.
+                checks_stamp: true,
+                stamp: self.session.stamp.map(Into::into),
+                streams: streams.clone(),
+                group: None,
+            };
+            let answer = ask(&self.raw, add).await?;
+            let is_stale = answer.error == TransactionError::StaleStamp.number();
+            if is_stale && stamp_of(&answer) != self.session.stamp {
+                self.session.stamp = stamp_of(&answer);
+                continue;
+            }
+            if answer.error != 0 {
+                return Err(TransactionFailed::answered(&answer));
+            }
+            let mut errors = answer.errors.iter().zip(&plan.shards);
+            let skipped = [0, TransactionError::NotAttempted.number()];
+            if let Some((error, (shard, _))) = errors.find(|(error, _)| !skipped.contains(error)) {
+                return Err(shard_refused(error, shard));
+            }
+            let what = "the coordinator opened a transaction without a number".to_owned();
+            return Ok(stamp_of(&answer).ok_or(CallFailed::Protocol { what })?);
+        }
+    }
+
+    /// Sends the commit until its outcome is known, or the time is up.
+    async fn end(
+        &mut self,
+        plan: Plan,
+        producer: ProducerEpoch,
+        number: Stamp,
+    ) -> Result<(), TransactionFailed> {
+        let deadline = Instant::now() + self.patience;
+        let mut pending = Pending::new(number);
+        let mut why = "the coordinator did not answer in time".to_owned();
+        while Instant::now() < deadline {
+            let end = TransactionEnd {
+                id: self.session.id.clone(),
+                producer: producer.id.0,
+                epoch: producer.epoch,
+                commit: true,
+                stamp: Some(pending.stamp.into()),
+                caches: plan.caches.clone(),
+                claims: plan.claims.clone(),
+            };
+            let Ok(answer) = timeout_at(deadline, self.raw.transaction(end)).await else {
+                break;
+            };
+            match pending.next(answer) {
+                Next::Repeat(cause) => why = cause,
+                Next::Decided(outcome, stamp) => {
+                    (self.session.stamp, self.session.timeout_ms) = (stamp, Some(self.timeout_ms));
+                    return outcome;
+                }
+                Next::Failed(failed) => return Err(failed),
+                Next::Unknown(cause) => {
+                    if let Ok(Some(outcome)) = timeout_at(deadline, self.look_up(producer)).await {
+                        return outcome;
+                    }
+                    return Err(TransactionFailed::OutcomeUnknown(cause));
+                }
+            }
+            sleep(PAUSE).await;
+        }
+        Err(TransactionFailed::OutcomeUnknown(why))
+    }
+
+    /// Finds out whether the coordinator aborted the transaction when it fenced the producer. This works only for a
+    /// random id, whose latest transaction is always this client's.
+    async fn look_up(&self, producer: ProducerEpoch) -> Option<Result<(), TransactionFailed>> {
+        let id = self.session.is_random.then(|| self.session.id.clone())?;
+        let described = self.raw.transaction(TransactionDescribe { id }).await;
+        let latest = described.ok()?.transactions.iter().next()?;
+        let is_fenced = latest.producer == producer.id.0 && latest.epoch > producer.epoch;
+        let is_aborted = matches!(latest.state.as_str(), "PrepareAbort" | "CompleteAbort");
+        let why = "it timed out before its commit arrived".to_owned();
+        (is_fenced && is_aborted).then_some(Err(TransactionFailed::Aborted(why)))
+    }
+}
+
+/// Sends a call that is safe to repeat, until the coordinator answers it.
+async fn ask<A>(raw: &Raw, ask: A) -> Result<TransactionAnswer, TransactionFailed>
+where
+    A: Coordinated<Reply = TransactionAnswer> + Clone,
+{
+    loop {
+        match raw.transaction(ask.clone()).await {
+            Ok(answer) if answer.error == TransactionError::Busy.number() => {}
+            Err(failed) if failed.retry() == Retry::OutcomeUnknown => {}
+            answer => return answer.map_err(TransactionFailed::before_commit),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Encodes a shard's records as transactional batches, and advances its sequence.
+fn encode(
+    mut records: &[Record],
+    producer: ProducerEpoch,
+    sequence: &mut i32,
+) -> Result<Vec<Bytes>, CallFailed> {
+    let mut batches = Vec::new();
+    while !records.is_empty() {
+        let mut bytes = 0;
+        let fitting = records.iter().take_while(|record| {
+            bytes += record.bytes();
+            bytes <= BATCH_BYTES
+        });
+        let (first, rest) = records.split_at(fitting.count().max(1));
+        let options = BatchOptions {
+            producer: Some(ProducerStamp {
+                id: producer.id,
+                epoch: producer.epoch,
+                base_sequence: *sequence,
+            }),
+            ..BatchOptions::default()
+        };
+        let mut batch = batch_with(options, first).map_err(unsendable)?;
+        set_transactional(&mut batch, true);
+        batches.push(batch.freeze());
+        // Sequences wrap to 0, as in Kafka.
+        let count = i32::try_from(first.len()).map_err(unsendable)?;
+        *sequence = sequence.wrapping_add(count) & i32::MAX;
+        records = rest;
+    }
+    Ok(batches)
+}
+
+/// Converts the Kafka error code with which the coordinator refused a shard.
+fn shard_refused(error: i16, (names, shard): &(Names, u32)) -> TransactionFailed {
+    let (namespace, stream) = (names.namespace(), names.stream());
+    let error = RawError::from_number(error);
+    let (code, why) = match error {
+        Some(RawError::UnknownTopicOrPartition) => (Code::NotFound, "it does not exist"),
+        Some(RawError::TopicAuthorizationFailed) => (Code::Forbidden, "it needs stream.publish"),
+        Some(RawError::NotLeader | RawError::LeaderNotAvailable | RawError::RequestTimedOut) => {
+            return TransactionFailed::Aborted(format!("shard {shard} of {stream} is unavailable"));
+        }
+        _ => (
+            Code::InvalidRequest,
+            "only durable streams take part in transactions",
+        ),
+    };
+    let word = error.map_or("unknown", RawError::word);
+    let message = format!("cannot write to shard {shard} of {namespace}/{stream}: {why} ({word})");
+    TransactionFailed::refused(code.name(), message)
+}

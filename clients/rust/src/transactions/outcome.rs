@@ -1,0 +1,93 @@
+//! Works out whether a transaction committed, from the answers to its commit and to the repeats. Pure.
+
+use felix_model::transaction::Stamp;
+use felix_wire::extension::transactions::{TransactionAnswer, TransactionError};
+
+use crate::error::{CallFailed, Retry, TransactionFailed};
+
+/// The state of one commit whose outcome is not known yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    /// The stamp to send: the transaction's number, or the position of its decision.
+    pub(super) stamp: Stamp,
+    /// An earlier attempt may have committed the transaction.
+    is_in_doubt: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Next {
+    /// Send the commit again. The text says why.
+    Repeat(String),
+    /// The coordinator decided, and the id is ready for its next transaction at this stamp.
+    Decided(Result<(), TransactionFailed>, Option<Stamp>),
+    /// The transaction did not commit, and may still be open.
+    Failed(TransactionFailed),
+    /// The transaction may have committed, and repeating the commit will not tell.
+    Unknown(String),
+}
+
+pub(super) fn stamp_of(answer: &TransactionAnswer) -> Option<Stamp> {
+    answer.stamp.clone().map(Stamp::from)
+}
+
+impl Pending {
+    pub(super) fn new(number: Stamp) -> Self {
+        Self {
+            stamp: number,
+            is_in_doubt: false,
+        }
+    }
+
+    pub(super) fn next(&mut self, answer: Result<TransactionAnswer, CallFailed>) -> Next {
+        match answer {
+            Ok(answer) if answer.error == 0 => Next::Decided(Ok(()), stamp_of(&answer)),
+            Ok(answer) => self.on_error(&answer),
+            Err(failed) if failed.retry() == Retry::OutcomeUnknown => {
+                self.doubt(failed.to_string())
+            }
+            Err(failed) => self.on_refusal(TransactionFailed::before_commit(failed)),
+        }
+    }
+
+    fn on_error(&mut self, answer: &TransactionAnswer) -> Next {
+        match (
+            TransactionError::from_number(answer.error),
+            stamp_of(answer),
+        ) {
+            (Some(TransactionError::Busy), _) => self.doubt(answer.message.to_string()),
+            // Only this transaction's decision can raise the stamp within the epoch. A lower stamp means that the
+            // coordinator lost the transaction, and a repeat would get the outcome of the one before.
+            (Some(TransactionError::StaleStamp), Some(stamp)) if stamp > self.stamp => {
+                self.stamp = stamp;
+                self.doubt(answer.message.to_string())
+            }
+            (
+                Some(
+                    TransactionError::Conflict
+                    | TransactionError::ConditionFailed
+                    | TransactionError::ClaimLost
+                    | TransactionError::WriteRefused
+                    | TransactionError::InvalidState,
+                ),
+                stamp,
+            ) => Next::Decided(Err(TransactionFailed::answered(answer)), stamp),
+            _ if self.is_in_doubt => Next::Unknown(answer.message.to_string()),
+            _ => Next::Failed(TransactionFailed::answered(answer)),
+        }
+    }
+
+    fn doubt(&mut self, why: String) -> Next {
+        self.is_in_doubt = true;
+        Next::Repeat(why)
+    }
+
+    fn on_refusal(&self, failed: TransactionFailed) -> Next {
+        if let TransactionFailed::Aborted(why) = failed {
+            Next::Repeat(why)
+        } else if self.is_in_doubt {
+            Next::Unknown(failed.to_string())
+        } else {
+            Next::Failed(failed)
+        }
+    }
+}

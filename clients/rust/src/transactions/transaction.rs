@@ -1,0 +1,247 @@
+//! The handle through which an application reads and writes in one transaction.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_wire::error::Code;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::writes::{GroupShard, Key, Publish, Writes};
+use super::{Transactions, commit};
+use crate::backoff::{self, Backoff, ReconnectPolicy};
+use crate::error::{CallFailed, Retry, TransactionFailed};
+use crate::groups::{Claim, Group, GroupRecord};
+use crate::keyed::Condition;
+use crate::record::Record;
+
+/// The waits between attempts. They start short, because a conflict lasts as long as one commit.
+const RERUNS: ReconnectPolicy = ReconnectPolicy {
+    first: Duration::from_millis(10),
+    longest: Duration::from_secs(1),
+    give_up_after: Duration::from_secs(60),
+};
+
+/// Writes that take effect together, or not at all. Nothing is sent before [`commit`](Self::commit), except reads.
+/// Clones share the transaction.
+///
+/// Streams and caches are in the client's namespace. Conditions apply to a key as it was before the transaction.
+#[derive(Clone, Debug)]
+pub struct Transaction {
+    options: Transactions,
+    /// `None` once the transaction has ended.
+    writes: Arc<Mutex<Option<Writes>>>,
+    attempt: u32,
+    first_began: Instant,
+    backoff: Backoff,
+}
+
+impl Transaction {
+    pub(super) fn new(options: Transactions) -> Self {
+        Self {
+            options,
+            writes: Arc::new(Mutex::new(Some(Writes::default()))),
+            attempt: 1,
+            first_began: Instant::now(),
+            backoff: Backoff::new(RERUNS),
+        }
+    }
+
+    /// Publishes a record to the shard of its key. The records of a shard keep their order.
+    pub fn publish(
+        &self,
+        stream: &str,
+        record: impl Into<Record>,
+    ) -> Result<(), TransactionFailed> {
+        self.push(stream, None, record.into())
+    }
+
+    /// Publishes a record to the given shard.
+    pub fn publish_to(
+        &self,
+        stream: &str,
+        shard: u32,
+        record: impl Into<Record>,
+    ) -> Result<(), TransactionFailed> {
+        self.push(stream, Some(shard), record.into())
+    }
+
+    /// Acknowledges a record that `group` delivered. The commit fails with [`TransactionFailed::ClaimLost`] if the
+    /// claim is gone by then. After the commit, drop the [`Job`](crate::Job) or [`Delivery`](crate::Delivery).
+    pub fn ack(&self, group: &Group, record: &GroupRecord) -> Result<(), TransactionFailed> {
+        let (offset, attempts) = (record.offset, record.attempts);
+        self.ack_claim(group, record.shard, Claim { offset, attempts })
+    }
+
+    /// Like [`ack`](Self::ack), given only the record's shard and claim.
+    pub fn ack_claim(
+        &self,
+        group: &Group,
+        shard: u32,
+        claim: Claim,
+    ) -> Result<(), TransactionFailed> {
+        let names = group.names();
+        if names.tenant() != self.options.client.inner.brokers.config.tenant.as_str() {
+            let message = "the group belongs to another tenant than the transaction".to_owned();
+            let code = Code::InvalidRequest.name();
+            return Err(TransactionFailed::refused(code, message));
+        }
+        let at = GroupShard {
+            namespace: names.namespace().into(),
+            stream: names.stream().into(),
+            group: group.name().into(),
+            shard,
+        };
+        self.edit(|writes| writes.ack(at, claim))
+    }
+
+    /// Reads a key, or returns this transaction's own write to it. The commit fails with
+    /// [`TransactionFailed::ConditionFailed`] if the key changes meanwhile. Until then, two keys may be from different
+    /// moments.
+    pub async fn get(&self, cache: &str, key: &str) -> Result<Option<Bytes>, TransactionFailed> {
+        let key = self.key(cache, key)?;
+        if let Some(value) = self.edit(|writes| writes.value(&key))? {
+            return Ok(value);
+        }
+        let cache = self.options.client.cache(cache)?;
+        let entry = cache.entry(key.key.clone()).await?;
+        let condition = match entry.as_ref().map(|entry| entry.version) {
+            None => Condition::Absent,
+            Some(Some(version)) => Condition::Version(version),
+            Some(None) => {
+                return Err(CallFailed::Unsupported {
+                    feature: "requests",
+                }
+                .into());
+            }
+        };
+        self.edit(|writes| writes.read(key, entry.map(|entry| entry.value), condition))
+    }
+
+    /// Sets a key with no expiry.
+    pub fn put(
+        &self,
+        cache: &str,
+        key: &str,
+        value: impl Into<Bytes>,
+    ) -> Result<(), TransactionFailed> {
+        self.write(cache, key, Some(value.into()), None)
+    }
+
+    /// Sets a key that expires after `ttl`.
+    pub fn put_with_ttl(
+        &self,
+        cache: &str,
+        key: &str,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<(), TransactionFailed> {
+        self.write(cache, key, Some(value.into()), Some(ttl))
+    }
+
+    /// Removes a key.
+    pub fn delete(&self, cache: &str, key: &str) -> Result<(), TransactionFailed> {
+        self.write(cache, key, None, None)
+    }
+
+    /// Makes the commit depend on a key's version, or on its absence. With a put or a delete of the same key, this is a
+    /// conditional write.
+    pub fn check(
+        &self,
+        cache: &str,
+        key: &str,
+        condition: Condition,
+    ) -> Result<(), TransactionFailed> {
+        let key = self.key(cache, key)?;
+        self.edit(|writes| writes.check(key, condition))
+    }
+
+    /// Adds to a counter.
+    pub fn add(&self, cache: &str, key: &str, delta: i64) -> Result<(), TransactionFailed> {
+        let key = self.key(cache, key)?;
+        self.edit(|writes| writes.add(key, delta))?
+    }
+
+    /// Applies all writes, or none. If this is cancelled, the commit goes on in the background.
+    ///
+    /// # Errors
+    /// [`TransactionFailed`]. After a lost answer, the client asks for the outcome until the transaction's timeout and
+    /// the request timeout have passed. Only then does it return [`TransactionFailed::OutcomeUnknown`].
+    pub async fn commit(&self) -> Result<(), TransactionFailed> {
+        let writes = self.writes.lock().take().ok_or(TransactionFailed::Ended)?;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let committed = tokio::spawn(commit::commit(self.options.clone(), writes)).await;
+        committed.unwrap_or_else(|error| Err(TransactionFailed::OutcomeUnknown(error.to_string())))
+    }
+
+    /// Discards all writes. It has no effect once [`commit`](Self::commit) has started.
+    pub fn abort(&self) {
+        *self.writes.lock() = None;
+    }
+
+    /// Waits briefly and begins the next attempt, as [`Transactions::run`] does after a failed commit.
+    ///
+    /// # Errors
+    /// `failed` itself, if another attempt is unsafe or useless, or none is left.
+    pub async fn retry(&self, failed: TransactionFailed) -> Result<Self, TransactionFailed> {
+        if failed.retry() != Retry::Retry || self.attempt >= self.options.attempts {
+            return Err(failed);
+        }
+        let (mut backoff, elapsed) = (self.backoff.clone(), self.first_began.elapsed());
+        let Some(wait) = backoff.next(elapsed, Duration::ZERO, backoff::random()) else {
+            return Err(failed);
+        };
+        tracing::debug!(%failed, attempt = self.attempt, "running a transaction again");
+        sleep(wait).await;
+        Ok(Self {
+            attempt: self.attempt + 1,
+            first_began: self.first_began,
+            backoff,
+            ..self.options.begin()
+        })
+    }
+
+    fn push(
+        &self,
+        stream: &str,
+        shard: Option<u32>,
+        record: Record,
+    ) -> Result<(), TransactionFailed> {
+        let stream = self.options.client.named(stream)?;
+        self.edit(|writes| {
+            writes.records.push(Publish {
+                stream,
+                shard,
+                record,
+            })
+        })
+    }
+
+    fn write(
+        &self,
+        cache: &str,
+        key: &str,
+        value: Option<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<(), TransactionFailed> {
+        let key = self.key(cache, key)?;
+        self.edit(|writes| writes.write(key, value, ttl))
+    }
+
+    fn key(&self, cache: &str, key: &str) -> Result<Key, CallFailed> {
+        let names = self.options.client.named(cache)?;
+        Ok(Key {
+            namespace: names.namespace().into(),
+            cache: cache.into(),
+            key: key.into(),
+        })
+    }
+
+    fn edit<T>(&self, edit: impl FnOnce(&mut Writes) -> T) -> Result<T, TransactionFailed> {
+        let mut writes = self.writes.lock();
+        writes.as_mut().map(edit).ok_or(TransactionFailed::Ended)
+    }
+}

@@ -1,0 +1,195 @@
+//! Collects the reads and writes of one transaction, and merges those of the same key. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_model::transaction::WRITES_BYTES_MAX;
+use felix_wire::error::Code;
+use felix_wire::extension::requests::{self as wire, List, Text};
+use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, TransactionError};
+use felix_wire::publish::Names;
+
+use crate::error::TransactionFailed;
+use crate::groups::Claim;
+use crate::keyed::{Condition, unsendable};
+use crate::record::Record;
+
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub(super) records: Vec<Publish>,
+    entries: BTreeMap<Key, Entry>,
+    counters: BTreeMap<Key, i64>,
+    /// The offset and the attempt of each acknowledged record.
+    claims: BTreeMap<GroupShard, BTreeSet<(u64, u32)>>,
+    /// A key with two conditions that cannot both hold.
+    contradiction: Option<Key>,
+}
+
+#[derive(Debug)]
+pub(super) struct Publish {
+    pub(super) stream: Names,
+    /// `None` for the shard of the record's key.
+    pub(super) shard: Option<u32>,
+    pub(super) record: Record,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) namespace: Text,
+    pub(super) cache: Text,
+    pub(super) key: Text,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GroupShard {
+    pub(super) namespace: Text,
+    pub(super) stream: Text,
+    pub(super) group: Text,
+    pub(super) shard: u32,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    condition: Option<Condition>,
+    /// The value that the transaction last read or wrote. `Some(None)` means that the key holds nothing.
+    value: Option<Option<Bytes>>,
+    is_written: bool,
+    ttl: Option<Duration>,
+}
+
+impl Writes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+            && self.entries.is_empty()
+            && self.counters.is_empty()
+            && self.claims.is_empty()
+    }
+
+    /// The key's value as this transaction sees it; `None` if it must be read.
+    pub(super) fn value(&self, key: &Key) -> Option<Option<Bytes>> {
+        self.entries.get(key)?.value.clone()
+    }
+
+    /// Records a read, and returns the value that the transaction sees. A write made meanwhile wins.
+    pub(super) fn read(
+        &mut self,
+        key: Key,
+        value: Option<Bytes>,
+        condition: Condition,
+    ) -> Option<Bytes> {
+        self.check(key.clone(), condition);
+        let entry = self.entries.entry(key).or_default();
+        entry.value.get_or_insert(value).clone()
+    }
+
+    pub(super) fn check(&mut self, key: Key, condition: Condition) {
+        let entry = self.entries.entry(key.clone()).or_default();
+        if *entry.condition.get_or_insert(condition) != condition {
+            self.contradiction = Some(key);
+        }
+    }
+
+    /// Sets a key, or deletes it if there is no value.
+    pub(super) fn write(&mut self, key: Key, value: Option<Bytes>, ttl: Option<Duration>) {
+        let entry = self.entries.entry(key).or_default();
+        (entry.value, entry.ttl, entry.is_written) = (Some(value), ttl, true);
+    }
+
+    pub(super) fn add(&mut self, key: Key, delta: i64) -> Result<(), TransactionFailed> {
+        let sum = self.counters.entry(key).or_default();
+        *sum = sum.checked_add(delta).ok_or_else(|| {
+            let message = "the transaction's adds to one counter overflow 64 bits".to_owned();
+            TransactionFailed::refused(Code::InvalidRequest.name(), message)
+        })?;
+        Ok(())
+    }
+
+    pub(super) fn ack(&mut self, at: GroupShard, claim: Claim) {
+        let claims = self.claims.entry(at).or_default();
+        claims.insert((claim.offset, claim.attempts));
+    }
+
+    /// Encodes the cache writes of the commit: at most one for each entry, and one for each counter.
+    pub(super) fn caches(&self) -> Result<List<CacheWrite>, TransactionFailed> {
+        if let Some(Key { cache, key, .. }) = &self.contradiction {
+            let message = format!("key {key:?} of {cache} cannot have two different versions");
+            return Err(TransactionFailed::ConditionFailed(message));
+        }
+        let entries = self.entries.iter().map(|(key, entry)| entry.encode(key));
+        let counters = self.counters.iter().map(|(key, &delta)| CacheWrite {
+            delta,
+            ..key.change(CacheWrite::ADD)
+        });
+        let writes = List::build(entries.chain(counters)).map_err(unsendable)?;
+        within_limit(writes, "cache writes")
+    }
+
+    /// Encodes the acknowledgements of the commit.
+    pub(super) fn claims(&self) -> Result<List<ClaimsOf>, TransactionFailed> {
+        let mut groups = Vec::new();
+        for (at, claims) in &self.claims {
+            let claims = claims.iter();
+            let claims = claims.map(|&(offset, attempts)| wire::Claim { offset, attempts });
+            groups.push(ClaimsOf {
+                namespace: at.namespace.clone(),
+                stream: at.stream.clone(),
+                shard: at.shard,
+                group: at.group.clone(),
+                claims: List::build(claims).map_err(unsendable)?,
+            });
+        }
+        within_limit(List::build(groups).map_err(unsendable)?, "acknowledgements")
+    }
+}
+
+impl Key {
+    fn change(&self, kind: u16) -> CacheWrite {
+        CacheWrite {
+            namespace: self.namespace.clone(),
+            cache: self.cache.clone(),
+            key: self.key.clone(),
+            kind,
+            value: Bytes::new(),
+            ttl_ms: None,
+            delta: 0,
+            condition: CacheWrite::ALWAYS,
+            version: 0,
+        }
+    }
+}
+
+impl Entry {
+    fn encode(&self, key: &Key) -> CacheWrite {
+        let (kind, value) = match self.value.clone().filter(|_| self.is_written) {
+            Some(Some(value)) => (CacheWrite::PUT, value),
+            Some(None) => (CacheWrite::DELETE, Bytes::new()),
+            None => (CacheWrite::CHECK, Bytes::new()),
+        };
+        let (condition, version) = match self.condition {
+            None => (CacheWrite::ALWAYS, 0),
+            Some(Condition::Absent) => (CacheWrite::IF_ABSENT, 0),
+            Some(Condition::Version(version)) => (CacheWrite::IF_VERSION, version),
+        };
+        let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        CacheWrite {
+            value,
+            ttl_ms: self.ttl.map(millis),
+            condition,
+            version,
+            ..key.change(kind)
+        }
+    }
+}
+
+fn within_limit<T>(list: List<T>, what: &str) -> Result<List<T>, TransactionFailed> {
+    let bytes = list.bytes_len();
+    if bytes <= WRITES_BYTES_MAX {
+        return Ok(list);
+    }
+    let message = format!(
+        "the transaction has {bytes} bytes of {what}, but the limit is {WRITES_BYTES_MAX}; split it"
+    );
+    let code = TransactionError::LimitExceeded.word();
+    Err(TransactionFailed::refused(code, message))
+}

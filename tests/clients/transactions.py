@@ -1,0 +1,81 @@
+"""Checks transactions through the Python package."""
+
+import asyncio
+import sys
+
+import felix
+
+from harness import PATIENCE, Checks, eventually, raises, start_dev
+
+
+def test_a_with_block_commits_unless_it_raises(dev):
+    stream, cache = dev.stream(), dev.cache()
+
+    def write(txn, value):
+        txn.publish(stream, value, key="k", headers={"h": "v"})
+        txn.put(cache, "k", value)
+        txn.add(cache, "n", 2)
+
+    with felix.connect() as client:
+        with raises(KeyError), client.transaction() as txn:
+            write(txn, "discarded")
+            raise KeyError
+        with raises(felix.ConflictError), client.transaction() as txn:
+            write(txn, "aborted")
+            txn.check(cache, "k", 12345)
+        with client.transaction() as txn:
+            write(txn, "committed")
+        with raises(felix.FelixError, "already ended"):
+            txn.put(cache, "k", "late")
+        event = next(client.subscribe(stream, start="earliest"))
+        assert (event.text(), event.key, event.headers) == ("committed", b"k", {"h": b"v"})
+        assert (client.cache(cache).get("k"), client.counter(cache).get("n")) == (b"committed", 2)
+
+
+def test_transact_runs_again_after_a_changed_key_but_not_after_its_own_error(dev):
+    cache, seen = dev.cache(), []
+    with felix.connect() as client:
+
+        def append(txn):
+            seen.append(txn.get(cache, "k"))
+            if len(seen) == 1:
+                client.cache(cache).put("k", "other")
+            txn.put(cache, "k", (seen[-1] or b"") + b"+own")
+            return len(seen)
+
+        def fail(txn):
+            seen.append("failed")
+            txn.put(cache, "k", 7)
+
+        assert client.transact(append) == 2
+        with raises(TypeError):
+            client.transact(fail)
+        assert (seen, client.cache(cache).get("k")) == ([None, b"other", "failed"], b"other+own")
+
+
+async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev):
+    stream, cache = dev.stream(), dev.cache()
+
+    async def handle(txn, job):
+        txn.put(cache, "sum", str(int(await txn.get(cache, "sum") or 0) + job.json()))
+        if job.attempts == 1 and job.json() == 3:
+            raise ValueError("not yet")
+
+    async with await felix.connect_async() as client:
+        group = client.group(stream, "g")
+        await group.set_retry_policy(backoff=0.01)
+        await client.publish_batch(stream, ["1", "2", "3", "4"])
+        worker = group.transactional_worker(handle, concurrency=4)
+        running = asyncio.create_task(worker.run())
+        await asyncio.to_thread(eventually, lambda: dev.is_finished(stream, "g"))
+        worker.stop()
+        await asyncio.wait_for(running, PATIENCE)
+        assert await client.cache(cache).get("sum") == b"10"
+
+
+if __name__ == "__main__":
+    checks = Checks()
+    with start_dev() as node:
+        node.make_current()
+        checks.run_module(sys.modules[__name__], node)
+    checks.finish()
