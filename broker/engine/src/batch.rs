@@ -4,11 +4,13 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
-use felix_model::batch::{self, BatchHeader, BatchRefused};
+use felix_model::batch::{self, BatchHeader, BatchRefused, BuildRefused};
 use felix_model::native::Payloads;
+use felix_model::transaction::Control;
 use felix_model::{Generation, Offset, TimeMs};
 
 use crate::kafka_producers::KafkaProduced;
+use crate::transactions::Writer;
 
 /// How many encoded forms of a batch are cached. Each combination of features that readers negotiate takes one, and few
 /// are in use.
@@ -39,6 +41,14 @@ pub struct Draft {
     key: Option<Bytes>,
     /// Its header carries a producer id and a sequence number.
     is_sequenced: bool,
+    part: Option<Box<Part>>,
+}
+
+/// A batch's part in a transaction.
+#[derive(Debug)]
+pub(crate) enum Part {
+    Control(Control),
+    Write(Writer),
 }
 
 impl Draft {
@@ -57,6 +67,7 @@ impl Draft {
             publisher: None,
             key: None,
             is_sequenced: false,
+            part: None,
         })
     }
 
@@ -71,6 +82,36 @@ impl Draft {
         })
     }
 
+    /// Makes a transaction's `Begin` or marker.
+    ///
+    /// # Errors
+    /// The producer id is out of range.
+    pub fn from_control(control: &Control, timestamp_ms: TimeMs) -> Result<Self, BuildRefused> {
+        Ok(Self {
+            count: 1,
+            timestamp_ms,
+            kind: BatchKind::Control,
+            log: control.batch(timestamp_ms.0.cast_signed())?,
+            native: None,
+            publisher: None,
+            key: None,
+            is_sequenced: false,
+            part: Some(Box::new(Part::Control(*control))),
+        })
+    }
+
+    /// Makes the shard refuse the batch unless the writer's transaction is open. The batch's header must have the
+    /// transactional bit and the writer's producer.
+    #[must_use]
+    pub fn in_transaction(mut self, writer: Writer) -> Self {
+        self.part = Some(Box::new(Part::Write(writer)));
+        self
+    }
+
+    pub(crate) fn part(&self) -> Option<&Part> {
+        self.part.as_deref()
+    }
+
     /// Wraps a list of payloads, without log bytes. In-memory streams build those only when a reader asks for them.
     pub fn from_payloads(native: Payloads, timestamp_ms: TimeMs) -> Self {
         Self {
@@ -82,6 +123,7 @@ impl Draft {
             publisher: None,
             key: None,
             is_sequenced: false,
+            part: None,
         }
     }
 
@@ -145,6 +187,7 @@ impl Draft {
             generation,
             timestamp_ms: self.timestamp_ms,
             kind: self.kind,
+            is_transactional: self.part.is_some(),
             bytes_len,
             publisher: self.publisher,
             key: self.key,
@@ -171,6 +214,8 @@ pub struct Batch {
     pub timestamp_ms: TimeMs,
     /// Whether readers see it.
     pub kind: BatchKind,
+    /// Whether it is a write, a `Begin` or a marker of a transaction.
+    pub is_transactional: bool,
     /// Its size as counted against limits: its log bytes, its payload list, and a fixed overhead.
     pub bytes_len: u64,
     /// The publisher. Set only on live batches; a batch read from the log has it in its internal headers.
@@ -199,6 +244,7 @@ impl Batch {
             generation: Generation(header.leader_epoch.unsigned_abs()),
             timestamp_ms: TimeMs(u64::try_from(header.max_timestamp).unwrap_or(0)),
             kind: kind(&header),
+            is_transactional: header.is_transactional(),
             bytes_len: bytes_len(log.len(), None),
             publisher: None,
             key: None,

@@ -95,7 +95,7 @@ pub enum Effect {
         from: Offset,
         /// The page's size limit in bytes. A single batch may exceed it.
         max_bytes: u32,
-        /// The committed mark: nothing at or beyond it may be in the page. Exclusive.
+        /// The stable mark: nothing at or beyond it may be in the page. Exclusive.
         until: Offset,
     },
     /// End a subscription. The shard forgets the reader.

@@ -157,7 +157,8 @@ impl KafkaProducers {
         }
     }
 
-    pub(crate) fn judge(&self, produced: KafkaProduced) -> Verdict {
+    /// Checks a batch's sequence. It counts as a duplicate only if the original is at `since` or later.
+    pub(crate) fn judge(&self, produced: KafkaProduced, since: Offset) -> Verdict {
         let known = self.producers.get(&produced.producer);
         let Some((known, newest)) = known.and_then(|known| Some((known, known.recent.back()?)))
         else {
@@ -175,7 +176,8 @@ impl KafkaProducers {
         }
         let mut recent = known.recent.iter().rev().take(REMEMBERED_BATCHES);
         let same = recent.find(|batch| {
-            batch.epoch == produced.epoch
+            batch.base >= since
+                && batch.epoch == produced.epoch
                 && batch.first == produced.first
                 && batch.last == produced.last
         });
@@ -227,6 +229,12 @@ impl KafkaProducers {
 mod tests {
     use super::*;
 
+    impl KafkaProducers {
+        fn verdict(&self, produced: KafkaProduced) -> Verdict {
+            self.judge(produced, Offset::ZERO)
+        }
+    }
+
     fn sent(epoch: i16, first: i32, count: i32) -> KafkaProduced {
         KafkaProduced {
             producer: ProducerId(7),
@@ -267,45 +275,45 @@ mod tests {
 
     #[test]
     fn a_producer_that_is_not_known_may_begin_anywhere() {
-        assert_eq!(table([]).judge(sent(3, 1234, 2)), Verdict::Append);
+        assert_eq!(table([]).verdict(sent(3, 1234, 2)), Verdict::Append);
     }
 
     #[test]
     fn only_the_last_five_batches_are_recognised_as_duplicates() {
         let table = table((0..6).map(|batch| sent(0, batch * 10, 10)));
-        assert_eq!(table.judge(sent(0, 60, 1)), Verdict::Append);
+        assert_eq!(table.verdict(sent(0, 60, 1)), Verdict::Append);
         for batch in 1..6 {
             let base = u64::try_from(batch).unwrap();
-            assert_eq!(table.judge(sent(0, batch * 10, 10)), again(base));
+            assert_eq!(table.verdict(sent(0, batch * 10, 10)), again(base));
         }
-        assert_eq!(table.judge(sent(0, 0, 10)), GAP(60));
+        assert_eq!(table.verdict(sent(0, 0, 10)), GAP(60));
         // A batch with the same first sequence number but a different last one is not a duplicate.
-        assert_eq!(table.judge(sent(0, 50, 9)), GAP(60));
-        assert_eq!(table.judge(sent(0, 61, 1)), GAP(60));
+        assert_eq!(table.verdict(sent(0, 50, 9)), GAP(60));
+        assert_eq!(table.verdict(sent(0, 61, 1)), GAP(60));
     }
 
     #[test]
     fn a_newer_epoch_begins_at_0_and_fences_those_before_it() {
         let table = table([sent(0, 5, 5), sent(1, 0, 5)]);
         assert_eq!(
-            table.judge(sent(0, 10, 1)),
+            table.verdict(sent(0, 10, 1)),
             Verdict::Refuse(AppendRefused::ProducerFenced { epoch: 1 })
         );
-        assert_eq!(table.judge(sent(2, 0, 1)), Verdict::Append);
-        assert_eq!(table.judge(sent(2, 5, 1)), GAP(0));
-        assert_eq!(table.judge(sent(1, 0, 5)), again(1));
+        assert_eq!(table.verdict(sent(2, 0, 1)), Verdict::Append);
+        assert_eq!(table.verdict(sent(2, 5, 1)), GAP(0));
+        assert_eq!(table.verdict(sent(1, 0, 5)), again(1));
     }
 
     #[test]
     fn a_sequence_wraps_to_0_and_not_below() {
         let table = table([sent(0, i32::MAX - 4, 5)]);
-        assert_eq!(table.judge(sent(0, 0, 3)), Verdict::Append);
+        assert_eq!(table.verdict(sent(0, 0, 3)), Verdict::Append);
         let across = sent(0, i32::MAX - 1, 4);
         assert_eq!((across.first, across.last), (i32::MAX - 1, 1));
         let mut table = KafkaProducers::new(1);
         table.admit(at(across, 0), Offset(1));
-        assert_eq!(table.judge(sent(0, 2, 1)), Verdict::Append);
-        assert_eq!(table.judge(across), again(0));
+        assert_eq!(table.verdict(sent(0, 2, 1)), Verdict::Append);
+        assert_eq!(table.verdict(across), again(0));
     }
 
     #[test]
@@ -316,8 +324,8 @@ mod tests {
             table.admit(at(sent(1, batch * 5, 5), base), Offset(1));
         }
         table.roll_back(Offset(1));
-        assert_eq!(table.judge(sent(0, 5, 5)), Verdict::Append);
-        assert_eq!(table.judge(sent(0, 0, 5)), again(0));
+        assert_eq!(table.verdict(sent(0, 5, 5)), Verdict::Append);
+        assert_eq!(table.verdict(sent(0, 0, 5)), again(0));
         table.roll_back(Offset(0));
         assert_eq!(table.len(), 0);
         assert!(table.by_age.is_empty());

@@ -34,6 +34,7 @@ pub mod routing;
 mod shard;
 pub mod state;
 mod stats;
+pub mod transactions;
 mod window;
 
 /// The digest in [`Produced`]. Recovery recomputes it from the records.

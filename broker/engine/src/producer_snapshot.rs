@@ -5,6 +5,8 @@
 //! batch: producer u64 | base u64 | end u64 | 0 u8 | sequence u64 | digest u64                    (native)
 //!        producer u64 | base u64 | end u64 | 1 u8 | epoch i16 | first i32 | last i32             (Kafka)
 //! ```
+//!
+//! Once a log has had a transaction, the magic is "FXP2" and the table of transactions comes before the batches.
 
 use bytes::{Buf, BufMut};
 use felix_model::batch::checksum;
@@ -14,8 +16,10 @@ use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced};
 use crate::producers::{Observed, ProducerTable};
 use crate::shard::Shard;
+use crate::transactions::TransactionTable;
 
 const MAGIC: &[u8] = b"FXP1";
+const MAGIC_WITH_TRANSACTIONS: &[u8] = b"FXP2";
 
 /// The producers of a log up to an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,14 +30,21 @@ pub struct ProducerSnapshot {
     pub end: Offset,
     native: Vec<Observed>,
     kafka: Vec<KafkaObserved>,
+    transactions: Option<TransactionTable>,
 }
 
 impl ProducerSnapshot {
     /// Takes a snapshot at the committed mark. Batches in flight are left out.
     pub fn of(shard: &Shard) -> Self {
-        let (table, end) = (shard.producers(), shard.committed());
+        Self::of_table(shard.producers(), shard.generation(), shard.committed())
+    }
+
+    /// Takes a snapshot of a table whose log is committed up to `end`.
+    pub fn of_table(table: &ProducerTable, generation: Generation, end: Offset) -> Self {
+        let transactions = &table.transactions;
         Self {
-            generation: shard.generation(),
+            transactions: (!transactions.is_unused()).then(|| transactions.as_committed()),
+            generation,
             end,
             native: table.iter().filter(|batch| batch.end <= end).collect(),
             kafka: table
@@ -43,8 +54,15 @@ impl ProducerSnapshot {
         }
     }
 
+    /// Whether a transaction was undecided at its end. Its marker must then still be in the log.
+    pub fn has_undecided(&self) -> bool {
+        let table = self.transactions.as_ref();
+        table.is_some_and(|table| table.visibility().oldest_undecided().is_some())
+    }
+
     /// Adds the producers to an empty table.
     pub fn restore(&self, table: &mut ProducerTable) {
+        table.transactions = self.transactions.clone().unwrap_or_default();
         self.native.iter().for_each(|batch| table.observe(*batch));
         self.kafka
             .iter()
@@ -53,9 +71,15 @@ impl ProducerSnapshot {
 
     /// The snapshot as a file.
     pub fn encode(&self) -> Vec<u8> {
-        let mut to = MAGIC.to_vec();
+        let mut to = match self.transactions {
+            Some(_) => MAGIC_WITH_TRANSACTIONS.to_vec(),
+            None => MAGIC.to_vec(),
+        };
         to.put_u32(self.generation.0);
         to.put_u64(self.end.0);
+        if let Some(transactions) = &self.transactions {
+            transactions.put(&mut to);
+        }
         for Observed {
             produced,
             base,
@@ -96,12 +120,17 @@ impl ProducerSnapshot {
         let (body, sum) = file.split_last_chunk()?;
         let mut from = body
             .strip_prefix(MAGIC)
+            .or_else(|| body.strip_prefix(MAGIC_WITH_TRANSACTIONS))
             .filter(|_| checksum(body) == u32::from_be_bytes(*sum))?;
         let mut snapshot = Self {
             generation: Generation(from.try_get_u32().ok()?),
             end: Offset(from.try_get_u64().ok()?),
             native: Vec::new(),
             kafka: Vec::new(),
+            transactions: match body.starts_with(MAGIC) {
+                true => None,
+                false => Some(TransactionTable::read(&mut from)?),
+            },
         };
         while from.has_remaining() {
             let producer = ProducerId(from.try_get_u64().ok()?);

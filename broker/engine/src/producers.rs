@@ -11,6 +11,7 @@ use felix_model::{Offset, ProducerId};
 use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
+use crate::transactions::{TransactionTable, Writer};
 
 /// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
 /// flight. Uncommitted batches do not count, so a rollback still leaves this many; the limit on bytes in flight bounds
@@ -37,6 +38,8 @@ pub struct ProducerTable {
     by_age: BTreeSet<(Offset, ProducerId)>,
     /// The Kafka producers. An id is either native or Kafka for its whole life.
     kafka: KafkaProducers,
+    /// The log's transactions. They are never evicted.
+    pub transactions: TransactionTable,
 }
 
 #[derive(Clone, Debug)]
@@ -73,6 +76,7 @@ impl ProducerTable {
             producers: BTreeMap::new(),
             by_age: BTreeSet::new(),
             kafka: KafkaProducers::new(cap),
+            transactions: TransactionTable::default(),
         }
     }
 
@@ -83,7 +87,7 @@ impl ProducerTable {
 
     /// Nothing is remembered.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.len() == 0 && self.transactions.is_unused()
     }
 
     /// The remembered batches of native producers, by producer and then by sequence. Observing these and those of
@@ -117,7 +121,25 @@ impl ProducerTable {
     }
 
     pub(crate) fn judge_kafka(&self, produced: KafkaProduced) -> Verdict {
-        self.kafka.judge(produced)
+        if self
+            .transactions
+            .admitted()
+            .open(produced.producer)
+            .is_some()
+        {
+            return Verdict::Refuse(AppendRefused::TransactionOpen);
+        }
+        self.kafka.judge(produced, Offset::ZERO)
+    }
+
+    /// Checks a transaction's write. Only a batch of the open transaction can be its original, because kafkajs reuses
+    /// the sequence of a failed batch after an abort.
+    pub(crate) fn judge_write(&self, writer: &Writer, produced: Option<KafkaProduced>) -> Verdict {
+        match (self.transactions.admitted().admit(writer), produced) {
+            (Err(refused), _) => Verdict::Refuse(refused),
+            (Ok(begun), Some(produced)) => self.kafka.judge(produced, begun.offset),
+            (Ok(_), None) => Verdict::Append,
+        }
     }
 
     /// Records a batch that is in the log. Call it in offset order.

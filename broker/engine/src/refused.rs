@@ -79,6 +79,15 @@ pub enum AppendRefused {
         /// The current epoch.
         epoch: i16,
     },
+    /// The batch belongs to a transaction that is not open on this shard.
+    #[error("the producer has no such open transaction on this shard; it has ended or timed out")]
+    NoTransaction,
+    /// The batch is not part of the transaction that its producer has open on this shard.
+    #[error("the producer has a transaction open on this shard, and must end it first")]
+    TransactionOpen,
+    /// A `Begin` is older than a marker from its coordinator, which sends a new one if it is still needed.
+    #[error("the transaction may have been decided since its coordinator asked to begin it")]
+    LateBegin,
     /// Try again: too much is in flight to the journal.
     #[error(
         "too many bytes are waiting to be committed ({in_flight}; the limit is {limit}); try again"

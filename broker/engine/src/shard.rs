@@ -17,6 +17,7 @@ use crate::input::{CloseReason, Input};
 use crate::options::{CommitWhen, ShardOptions, Storage};
 use crate::producers::ProducerTable;
 use crate::stats::Stats;
+use crate::transactions::TransactionTable;
 use crate::window::Window;
 
 use append::BlockedAppends;
@@ -40,8 +41,6 @@ pub struct Shard {
     end: Offset,
     /// Records below this offset may be read and acknowledged.
     committed: Offset,
-    /// The end of the last committed data batch. Control batches may follow.
-    visible_end: Offset,
     /// The offsets of the leader-change records at the end of the recovered log.
     start_records: Range<Offset>,
     /// Admitted and not committed: exactly `committed..end`, in order.
@@ -71,9 +70,11 @@ enum Status {
 
 impl Shard {
     /// Opens a shard with the offsets and producers that recovery found.
-    pub fn new(options: ShardOptions, producers: ProducerTable) -> Self {
+    pub fn new(options: ShardOptions, mut producers: ProducerTable) -> Self {
         let ShardOptions { start, end, .. } = options;
         debug_assert!(start <= end, "the log ends before it starts");
+        producers.transactions.finish_replay(end);
+        producers.transactions.start_at(end);
         Self {
             options,
             status: Status::Open,
@@ -81,7 +82,6 @@ impl Shard {
             start,
             end,
             committed: end,
-            visible_end: end,
             start_records: end..end,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -96,9 +96,10 @@ impl Shard {
     }
 
     /// Sets the end of the last data batch, for a recovered log that holds only control batches from `visible_end` on.
+    /// A log with transactions ignores it, because its table knows that end.
     #[must_use]
     pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
-        self.visible_end = visible_end.min(self.end);
+        (self.producers.transactions).start_at(visible_end.min(self.end));
         self
     }
 
@@ -118,7 +119,25 @@ impl Shard {
 
     /// The end of the last committed record that readers are sent. Control batches may follow it.
     pub fn visible_end(&self) -> Offset {
-        self.visible_end
+        self.transactions().visibility().visible_end()
+    }
+
+    /// The stable mark: the `Begin` of the oldest undecided transaction, or else the committed mark. Readers stop there.
+    pub fn stable(&self) -> Offset {
+        let oldest = self.transactions().visibility().oldest_undecided();
+        oldest.unwrap_or(self.committed)
+    }
+
+    /// The shard's transactions.
+    pub fn transactions(&self) -> &TransactionTable {
+        &self.producers.transactions
+    }
+
+    /// Forgets the aborted transactions that ended below `offset`, once compaction has removed their records and no
+    /// earlier read of the log is still under way.
+    pub fn forget_aborted(&mut self, offset: Offset) {
+        let offset = offset.min(self.window.start());
+        self.producers.transactions.forget_aborted(offset);
     }
 
     /// Handles one input and adds the resulting effects. `now` must not decrease.
@@ -173,7 +192,7 @@ impl Shard {
         self.end
     }
 
-    /// The committed mark. Readers see the records below it.
+    /// The committed mark. The records below it are never lost.
     pub fn committed(&self) -> Offset {
         self.committed
     }
@@ -227,6 +246,7 @@ impl Shard {
         }
         self.start = self.start.max(start.min(self.committed));
         self.window.trim(self.start);
+        self.producers.transactions.forget_aborted(self.start);
     }
 
     fn timeout(&mut self, now: TimeMs, effects: &mut Vec<Effect>) {

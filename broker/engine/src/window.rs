@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use felix_model::Offset;
 
-use crate::batch::{Batch, BatchKind, Run};
+use crate::batch::{Batch, Run};
+use crate::transactions::TransactionTable;
 
 /// Contiguous committed batches up to the committed mark.
 #[derive(Debug)]
@@ -90,11 +91,11 @@ impl Window {
     }
 
     /// The next batches to deliver to a reader. The reader's position must not be below the window's start.
-    pub(crate) fn next_run(&self, want: &Want) -> NextRun {
+    pub(crate) fn next_run(&self, want: &Want, transactions: &TransactionTable) -> NextRun {
         let first = self
             .batches
             .partition_point(|batch| batch.end <= want.position);
-        next_run(self.batches.range(first..), want)
+        next_run(self.batches.range(first..), want, transactions)
     }
 }
 
@@ -110,7 +111,7 @@ pub(crate) struct Want {
 /// The next batches for a reader.
 #[derive(Clone, Debug)]
 pub(crate) struct NextRun {
-    /// The run's first offset: the reader's position, moved past any control batches and compacted offsets.
+    /// The run's first offset: the reader's position, moved past any hidden batches and compacted offsets.
     pub(crate) from: Offset,
     /// `None` if there are no data batches.
     pub(crate) run: Option<Run>,
@@ -132,22 +133,26 @@ impl NextRun {
     }
 }
 
-/// Skips the control batches at the position, then takes data batches up to the next control batch or the limits of
-/// `want`. The first data batch may exceed `max_bytes`.
-pub(crate) fn next_run<'a>(batches: impl Iterator<Item = &'a Arc<Batch>>, want: &Want) -> NextRun {
+/// Skips the control and aborted batches at the position, then takes data batches up to the next such batch or the
+/// limits of `want`. The first data batch may exceed `max_bytes`.
+pub(crate) fn next_run<'a>(
+    batches: impl Iterator<Item = &'a Arc<Batch>>,
+    want: &Want,
+    transactions: &TransactionTable,
+) -> NextRun {
     let mut from = want.position;
     let mut next = want.position;
     let mut bytes = 0;
     let mut is_cut_short = false;
     let mut run: Vec<Arc<Batch>> = Vec::new();
     for batch in batches.take_while(|batch| batch.base < want.until) {
-        match batch.kind {
-            BatchKind::Control if run.is_empty() => {
+        match transactions.hides(batch) {
+            true if run.is_empty() => {
                 from = batch.end;
                 next = batch.end;
             }
-            BatchKind::Control => break,
-            BatchKind::Data => {
+            true => break,
+            false => {
                 if run.is_empty() {
                     // Any gap before this batch was compacted away.
                     from = from.max(batch.base);

@@ -193,6 +193,15 @@ impl Control {
     }
 }
 
+/// Whether a batch has the transactional bit. It reads only that bit.
+#[inline]
+#[must_use]
+pub fn is_transactional(batch: &[u8]) -> bool {
+    const LOW_ATTRIBUTES: usize = 22;
+    let bits = batch.get(LOW_ATTRIBUTES);
+    bits.is_some_and(|bits| i16::from(*bits) & ATTR_TRANSACTIONAL != 0)
+}
+
 /// Sets or clears the transactional bit of a whole batch, and recomputes its checksum if the bit changes.
 pub fn set_transactional(batch: &mut [u8], is_transactional: bool) {
     if let Ok(mut header) = BatchHeader::parse(batch)

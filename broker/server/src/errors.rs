@@ -59,7 +59,12 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
                 .with_reason(RawError::OutOfOrderSequence.word())
                 .into();
         }
-        AppendRefused::ProducerFenced { .. } => {
+        AppendRefused::TransactionOpen => {
+            return Failure::new(Code::InvalidRequest, message)
+                .with_reason(RawError::InvalidTxnState.word())
+                .into();
+        }
+        AppendRefused::ProducerFenced { .. } | AppendRefused::NoTransaction => {
             return Failure::new(Code::InvalidRequest, message)
                 .with_reason(RawError::InvalidProducerEpoch.word())
                 .into();
@@ -91,7 +96,7 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
                 .with_retry_after_ms(5_000)
                 .into();
         }
-        AppendRefused::Poisoned => return not_ready(message).into(),
+        AppendRefused::Poisoned | AppendRefused::LateBegin => return not_ready(message).into(),
         AppendRefused::OutcomeUnknown => {
             return Failure::new(
                 Code::Storage,

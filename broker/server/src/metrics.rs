@@ -148,6 +148,16 @@ felix_process::metrics! {
         "Bytes of replication received from other brokers.";
     peer_refused = "counter" "felix_broker_replication_refused_total"
         "Refused messages from brokers that are not assigned to the log. A few are normal while shards move.";
+    transactions_committed = "counter" "felix_transactions_committed_total"
+        "Transactions that this broker's coordinators committed.";
+    transactions_aborted = "counter" "felix_transactions_aborted_total"
+        "Transactions that this broker's coordinators aborted, for any reason.";
+    transactions_open = "gauge" "felix_transactions_open"
+        "Transactions of this broker's coordinators that are open, or still send their markers.";
+    transaction_age = "gauge" "felix_transaction_oldest_age_seconds"
+        "Age of the oldest open transaction on the shards that this broker leads. Readers of that shard wait this long.";
+    transactions_hanging = "gauge" "felix_transactions_hanging"
+        "Transactions that are open on a shard that this broker leads, but that no coordinator will end.";
     groups = "gauge" "felix_groups"
         "Consumer groups of the open shards; a group counts once for each shard.";
     group_lag = "gauge" "felix_group_lag_records"

@@ -161,7 +161,8 @@ impl Catalogue {
 
     /// The incarnation for resources that the next event creates. Adding the epoch keeps it above any incarnation that
     /// a restored ledger has forgotten.
-    pub(crate) const fn next_incarnation(&self) -> Incarnation {
+    #[must_use]
+    pub const fn next_incarnation(&self) -> Incarnation {
         Incarnation(self.revision.next().0 + self.cluster.epoch())
     }
 

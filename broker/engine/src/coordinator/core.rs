@@ -4,13 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::TimeMs;
 
+use super::assign::Partition;
 use super::change::Change;
 use super::consumer::{
     Beat, Consumer, HeartbeatRefused, MemberAssignment, NativeAssignment, NativeCall,
     NativeRequest, Topic, TopicName,
 };
 use super::consumer_protocol::{CONSUMERS, FindTopic};
-use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
+use super::group::{
+    Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Position, Version,
+};
+use super::pending::Pending;
 use crate::input::Ticket;
 use crate::membership::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId, MembershipRefused,
@@ -25,6 +29,7 @@ pub struct Coordinator {
     tenants: BTreeMap<String, usize>,
     /// Each group's next deadline.
     deadlines: BTreeSet<(TimeMs, GroupId)>,
+    pub(super) pending: Pending,
 }
 
 impl Coordinator {
@@ -35,6 +40,7 @@ impl Coordinator {
             groups: BTreeMap::new(),
             tenants: BTreeMap::new(),
             deadlines: BTreeSet::new(),
+            pending: Pending::default(),
         }
     }
 
@@ -79,15 +85,15 @@ impl Coordinator {
                 partition,
                 position: Some(position),
             } => {
-                let known = self.group(&group_id);
-                known.empty_since = known.empty_since.max(position.committed_at);
-                known.positions.insert(partition, position);
+                self.pending.replace(&group_id, partition, u64::MAX);
+                self.set_position(&group_id, partition, position);
             }
             Change::Position {
                 group_id,
                 partition,
                 position: None,
             } => {
+                self.pending.replace(&group_id, partition, u64::MAX);
                 if let Some(known) = self.groups.get_mut(&group_id) {
                     known.positions.remove(&partition);
                     if known.positions.is_empty()
@@ -108,6 +114,12 @@ impl Coordinator {
                 }
             }
         }
+    }
+
+    pub(super) fn set_position(&mut self, id: &GroupId, partition: Partition, position: Position) {
+        let known = self.group(id);
+        known.empty_since = known.empty_since.max(position.committed_at);
+        known.positions.insert(partition, position);
     }
 
     pub(super) fn options(&self) -> GroupOptions {

@@ -15,6 +15,7 @@ mod core;
 mod group;
 mod member_record;
 mod offsets;
+mod pending;
 mod replay;
 
 pub use self::assign::{Assignor, Partition, Wish, share_out};

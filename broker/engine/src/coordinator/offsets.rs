@@ -28,12 +28,32 @@ pub struct OffsetCommit {
     pub positions: Vec<(Partition, Position)>,
 }
 
+impl OffsetCommit {
+    pub(super) fn changes(&self, id: &GroupId) -> Vec<Change> {
+        let change = |(partition, position): &(Partition, Position)| Change::Position {
+            group_id: id.clone(),
+            partition: *partition,
+            position: Some(position.clone()),
+        };
+        self.positions.iter().map(change).collect()
+    }
+}
+
 impl Coordinator {
     /// Checks a commit and returns the changes to write. They take effect in [`Self::apply`].
     ///
     /// # Errors
     /// Why the commit is refused. Nothing changed.
     pub fn commit(&self, id: &GroupId, ask: &OffsetCommit) -> Result<Vec<Change>, NotCommitted> {
+        self.check_commit(id, ask)?;
+        Ok(ask.changes(id))
+    }
+
+    pub(super) fn check_commit(
+        &self,
+        id: &GroupId,
+        ask: &OffsetCommit,
+    ) -> Result<(), NotCommitted> {
         match self.groups.get(id).map(|group| &group.members) {
             None if ask.generation < 0 => self.has_room(&id.tenant)?,
             None => {
@@ -50,15 +70,7 @@ impl Coordinator {
                 consumer.may_commit(&ask.who, ask.generation)?;
             }
         }
-        let changes = ask
-            .positions
-            .iter()
-            .map(|(partition, position)| Change::Position {
-                group_id: id.clone(),
-                partition: *partition,
-                position: Some(position.clone()),
-            });
-        Ok(changes.collect())
+        Ok(())
     }
 
     /// The positions of a group, or `None` if it does not exist.
@@ -107,7 +119,8 @@ impl Coordinator {
             if known.positions.is_empty() {
                 keep_ms = keep_ms.min(UNUSED_GROUP_MS);
             }
-            if known.members.is_empty() && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
+            let is_unused = known.members.is_empty() && !self.pending.has(id);
+            if is_unused && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
                 changes.extend(delete_group(id, known));
                 continue;
             }

@@ -1,6 +1,7 @@
 //! Rebuilds a coordinator from its log.
 
-use felix_model::TimeMs;
+use felix_model::transaction::Outcome;
+use felix_model::{ProducerId, TimeMs};
 
 use super::change::{Change, GroupRecord};
 use super::consumer::MemberRecord;
@@ -54,6 +55,16 @@ impl Replay {
             }
             change @ Change::Position { .. } => self.core.apply(change),
         }
+    }
+
+    /// See [`Coordinator::hold`].
+    pub fn hold(&mut self, sender: (ProducerId, u64), change: Change) {
+        self.core.hold(sender, change);
+    }
+
+    /// See [`Coordinator::end_transaction`].
+    pub fn end_transaction(&mut self, producer: ProducerId, outcome: Outcome) {
+        self.core.end_transaction(producer, outcome);
     }
 
     /// Ends the replay and returns the coordinator. Sessions start at `now`.

@@ -7,13 +7,14 @@ use felix_model::TimeMs;
 
 use super::commit::{Answer, AnswerSlot, Outcome};
 use super::{Shard, Status};
-use crate::batch::Draft;
+use crate::batch::{Draft, Part};
 use crate::effect::Effect;
 use crate::input::{Append, CloseReason, Produced};
 use crate::kafka_producers::KafkaObserved;
 use crate::options::{Overflow, Storage};
 use crate::producers::{Observed, Verdict};
 use crate::refused::AppendRefused;
+use crate::transactions::Ruling;
 
 /// Appends that wait for slow readers, in order. Each already has its slot in the queue of answers.
 #[derive(Debug, Default)]
@@ -136,12 +137,22 @@ impl Shard {
     }
 
     fn judge(&self, append: &Append) -> Verdict {
-        let sent_before = match append.producer {
-            Some(produced) => Some(self.producers.judge(produced)),
-            None => append
-                .batch
-                .kafka()
-                .map(|produced| self.producers.judge_kafka(produced)),
+        let batch = &append.batch;
+        let sent_before = match (batch.part(), append.producer) {
+            (None, Some(produced)) => Some(self.producers.judge(produced)),
+            (None, None) => batch.kafka().map(|it| self.producers.judge_kafka(it)),
+            (Some(Part::Write(writer)), _) => {
+                Some(self.producers.judge_write(writer, batch.kafka()))
+            }
+            // No limit applies, because a marker must never be refused.
+            (Some(Part::Control(control)), _) => {
+                let end = self.end;
+                return match self.transactions().admitted().judge(control) {
+                    Ruling::Append => Verdict::Append,
+                    Ruling::Acknowledge => Verdict::Duplicate { base: end, end },
+                    Ruling::Refuse(refused) => Verdict::Refuse(refused),
+                };
+            }
         };
         // Refuse for a full shard before reporting a sequence gap. Otherwise the batches after a refused one would be
         // refused for the gap, which hides the real cause.
@@ -176,6 +187,9 @@ impl Shard {
         let kafka = draft.kafka();
         let batch = Arc::new(draft.seal(self.end, self.options.generation));
         self.end = batch.end;
+        if batch.is_transactional {
+            self.producers.transactions.admit(&batch);
+        }
         self.stats.appended_batches += 1;
         self.stats.appended_records += u64::from(batch.count);
         self.stats.appended_bytes += batch.bytes_len;

@@ -151,7 +151,10 @@ fn is_by_order(refused: AppendRefused) -> bool {
         | AppendRefused::SequenceReused { .. }
         | AppendRefused::UnknownProducer
         | AppendRefused::KafkaSequence { .. }
-        | AppendRefused::ProducerFenced { .. } => true,
+        | AppendRefused::ProducerFenced { .. }
+        | AppendRefused::NoTransaction
+        | AppendRefused::TransactionOpen
+        | AppendRefused::LateBegin => true,
         AppendRefused::Empty
         | AppendRefused::TooLarge { .. }
         | AppendRefused::Busy { .. }
@@ -205,8 +208,8 @@ impl Shard {
         while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.end <= mark) {
             self.committed = batch.end;
             self.in_flight_bytes -= batch.bytes_len;
+            self.producers.transactions.commit(&batch);
             if batch.kind == BatchKind::Data {
-                self.visible_end = batch.end;
                 self.stats.committed_records += u64::from(batch.count);
             }
             self.window.push(batch);
@@ -245,6 +248,8 @@ impl Shard {
             self.in_flight_bytes -= batch.bytes_len;
         }
         self.producers.roll_back(self.end);
+        let in_flight = self.in_flight.iter().map(|batch| &**batch);
+        self.producers.transactions.roll_back(in_flight);
         let told = self.answers.fail(failure);
         self.stats.refused_batches += told;
         self.stats.unacknowledged_lost_batches += failed - told;

@@ -16,7 +16,7 @@ pub(super) struct Readers {
     slots: Vec<Option<Reader>>,
     free: Vec<u32>,
     by_id: BTreeMap<ReaderId, u32>,
-    /// Slots of the readers that wait for the next commit. All of them are at the committed mark.
+    /// Slots of the readers that wait for the next commit. All of them are at or above the stable mark.
     parked: Vec<u32>,
 }
 
@@ -27,8 +27,8 @@ pub(super) struct Reader {
     pub(super) position: Offset,
     pub(super) state: State,
     max_bytes: u32,
-    /// Offsets passed since the last delivery that hold nothing for readers: control batches, and what was
-    /// compacted away.
+    /// Offsets passed since the last delivery that hold nothing for readers: control batches, aborted records
+    /// and what was compacted away.
     skipped: u64,
     /// Records lost since the last delivery.
     pub(super) lost: u64,
@@ -177,7 +177,7 @@ impl Shard {
             lost_total: 0,
             cut: None,
         });
-        let live = self.visible_end.max(position);
+        let live = self.visible_end().max(position);
         effects.push(Effect::Subscribed {
             reader: id,
             start: position,
@@ -198,7 +198,7 @@ impl Shard {
         }
         let oldest = self.start();
         match start {
-            Start::Latest => Ok(self.committed),
+            Start::Latest => Ok(self.stable().max(oldest)),
             Start::Earliest => Ok(oldest),
             Start::Offset(offset) if offset < oldest => Err(SubscribeRefused::TooOld { oldest }),
             Start::Offset(offset) if offset > self.committed => Err(SubscribeRefused::InFuture {
@@ -242,8 +242,8 @@ impl Shard {
                 self.serve(slot, &mut memo, effects);
             }
         }
-        // Reuse the old list's allocation, unless a reader is already waiting again. That is rare: it happens only if
-        // the commit held nothing but control batches.
+        // Reuse the old list's allocation, unless a reader is already waiting again. That happens only if the commit
+        // brought it no records.
         if self.readers.parked.is_empty() {
             self.readers.parked = parked;
         }
@@ -252,25 +252,27 @@ impl Shard {
     /// Answers a pull from memory, starts a read of the journal, or parks the reader.
     fn serve(&mut self, slot: u32, memo: &mut Memo, effects: &mut Vec<Effect>) {
         self.settle(slot);
-        let (committed, durable, start) = (self.committed, self.is_durable(), self.start);
+        let (stable, durable, start) = (self.stable(), self.is_durable(), self.start);
         let Some(reader) = self.readers.get(slot) else {
             return;
         };
-        if reader.position >= committed {
+        if reader.position >= stable {
             return self.readers.park(slot);
         }
         let want = Want {
             position: reader.position,
             max_bytes: reader.max_bytes,
-            until: reader.cut.unwrap_or(committed),
+            until: reader.cut.unwrap_or(stable),
         };
+        let transactions = &self.producers.transactions;
         if want.position >= self.window.start() {
-            let next = memo.get(want, || self.window.next_run(&want));
+            let next = memo.get(want, || self.window.next_run(&want, transactions));
             self.deliver(slot, next, effects);
         } else if !durable {
             let next = next_run(
                 self.kept.from(want.position).chain(self.window.iter()),
                 &want,
+                transactions,
             );
             self.deliver(slot, next, effects);
         } else if want.position < start {
@@ -282,7 +284,7 @@ impl Shard {
                 reader: reader.id,
                 from: want.position,
                 max_bytes: want.max_bytes,
-                until: committed,
+                until: stable,
             });
         }
     }
@@ -318,7 +320,7 @@ impl Shard {
         let Some(slot) = self.readers.slot(id) else {
             return;
         };
-        let committed = self.committed;
+        let stable = self.stable();
         let is_meant =
             |reader: &&mut Reader| reader.state == State::Reading && reader.position == from;
         let Some(reader) = self.readers.get(slot).filter(is_meant) else {
@@ -326,15 +328,20 @@ impl Shard {
         };
         reader.state = State::Idle;
         let position = reader.position;
+        let transactions = &self.producers.transactions;
         match page {
-            Page::Batches(batches) if is_page_at(batches, position, committed) => {
+            // The shard no longer knows which records below its start were aborted.
+            _ if position < self.start && !transactions.is_unused() => {
+                self.overtake(slot, self.start, effects);
+            }
+            Page::Batches(batches) if is_page_at(batches, position, stable) => {
                 // The journal has already limited the page's size.
                 let want = Want {
                     position,
                     max_bytes: u32::MAX,
-                    until: committed,
+                    until: stable,
                 };
-                let next = next_run(batches.iter(), &want);
+                let next = next_run(batches.iter(), &want, transactions);
                 if next.run.is_some() {
                     return self.deliver(slot, next, effects);
                 }
@@ -342,15 +349,13 @@ impl Shard {
                 reader.position = next.next;
                 self.serve(slot, &mut Memo::default(), effects);
             }
-            Page::Sparse { batches, next }
-                if is_sparse_page(batches, *next, position, committed) =>
-            {
+            Page::Sparse { batches, next } if is_sparse_page(batches, *next, position, stable) => {
                 let want = Want {
                     position,
                     max_bytes: u32::MAX,
-                    until: committed,
+                    until: stable,
                 };
-                let run = next_run(batches.iter(), &want);
+                let run = next_run(batches.iter(), &want, transactions);
                 if run.run.is_some() {
                     return self.deliver(slot, run, effects);
                 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use felix_model::transaction::is_transactional;
 use felix_model::{BatchHeader, Offset};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
@@ -165,6 +166,14 @@ impl QueuedLog {
         drop(space);
         let end = writer.log.end();
         writer.last_write = Instant::now();
+        if self.sync != SyncMode::OnCommit
+            && end > before
+            && group.iter().any(|it| is_transactional(it))
+        {
+            // A transaction's acknowledged records and markers are never sent again, so sync before reporting them.
+            let result = writer.log.sync_records();
+            writer.report_flush(&result);
+        }
         if end > before && !writer.log.is_poisoned() {
             writer.completions.written(end);
         }

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use felix_meta::health::{Fault, ShardReport};
-use felix_meta::{BrokerId, ResourceId, ShardChange};
-use felix_model::StreamId;
+use felix_meta::{BrokerId, ShardChange};
 use felix_replication::{COMPARE_EVERY, Compared, MemberId};
 
 use super::cluster::{Cluster, NotServed, Role, ShardKey};
@@ -53,9 +52,9 @@ impl<S: Spec> Registry<S> {
             return Some((Fault::Failed, error));
         }
         let catalogue = cluster.catalogue.current();
-        // The positions of Kafka groups are written even on a full disk, so their stream never counts as full.
-        let is_full = store.refuses_records(key.assignment(&catalogue)?)
-            && key.resource != ResourceId::Stream(StreamId::kafka_groups());
+        // Groups' positions and transactions' decisions are written even on a full disk.
+        let is_full =
+            store.refuses_records(key.assignment(&catalogue)?) && !key.resource.is_internal();
         is_full.then(|| (Fault::Full, String::new()))
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_engine::replica::StartRecord;
+use felix_engine::transactions::KafkaEnds;
 use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
 use felix_journal::{
     CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
@@ -93,29 +94,15 @@ impl Opened {
     /// The log's end without its trailing control batches. Readers never receive those, so a reader that waited for the
     /// real end would wait forever. Blocking.
     pub(crate) fn visible_end(&self) -> Offset {
-        self.end_without(|header, _| header.is_control())
+        visible_end(&self.log.reader(), self.start..self.end)
     }
 
     /// Returns the log's end without the start records that new leaders wrote there. A start record that skips lost
     /// offsets still counts. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
-        self.end_without(|header, batch| {
+        end_without(&self.log.reader(), self.start..self.end, |header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
         })
-    }
-
-    fn end_without(&self, is_skipped: fn(&BatchHeader, &Bytes) -> bool) -> Offset {
-        let (reader, mut end) = (self.log.reader(), self.end);
-        while end > self.start
-            && let Ok(page) = reader.read(Offset(end.0 - 1), 1, end)
-            && let Some(batch) = page.batches.first()
-            && let Ok(last) = BatchHeader::parse(batch)
-            && is_skipped(&last, batch)
-            && last.base() < end
-        {
-            end = last.base();
-        }
-        end
     }
 
     /// The options for an engine shard that continues this log.
@@ -478,9 +465,14 @@ impl Completions for Progress {
 pub(crate) struct Marks {
     /// The oldest retained offset.
     pub(crate) start: Offset,
-    /// The end that the broker reports to clients. Only control batches lie between it and `committed`.
+    /// The end that the broker reports to native clients. Readers get no record between it and `stable`.
     pub(crate) visible: Offset,
-    /// Readers see the records below this offset.
+    /// Readers see the records below this offset. Only a trim can move `start` past it.
+    pub(crate) stable: Offset,
+    /// The ends for Kafka clients that read everything, and for those that read committed records.
+    pub(crate) kafka: KafkaEnds,
+    pub(crate) stable_kafka: KafkaEnds,
+    /// The records below this offset are never lost.
     pub(crate) committed: Offset,
     /// The next offset to assign.
     pub(crate) end: Offset,
@@ -488,13 +480,39 @@ pub(crate) struct Marks {
 
 impl Marks {
     pub(crate) fn of(shard: &Shard) -> Self {
+        let view = shard.transactions().visibility();
         Self {
+            stable: shard.stable(),
+            kafka: view.kafka_ends(shard.committed()),
+            stable_kafka: view.stable_kafka_ends(shard.committed()),
             start: shard.start(),
             visible: shard.visible_end().max(shard.start()),
             committed: shard.committed(),
             end: shard.end(),
         }
     }
+}
+
+/// The end of a range of a log, without its trailing control batches. Blocking.
+pub(crate) fn visible_end(reader: &LogReader, range: Range<Offset>) -> Offset {
+    end_without(reader, range, |header, _| header.is_control())
+}
+
+fn end_without(
+    reader: &LogReader,
+    Range { start, mut end }: Range<Offset>,
+    is_skipped: fn(&BatchHeader, &Bytes) -> bool,
+) -> Offset {
+    while end > start
+        && let Ok(page) = reader.read(Offset(end.0 - 1), 1, end)
+        && let Some(batch) = page.batches.first()
+        && let Ok(last) = BatchHeader::parse(batch)
+        && is_skipped(&last, batch)
+        && last.base() < end
+    {
+        end = last.base();
+    }
+    end
 }
 
 /// Converts a journal page into the engine's page.

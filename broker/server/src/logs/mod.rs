@@ -3,6 +3,7 @@
 //! This layer knows nothing of frames, connections or requests. It reports each outcome to a callback.
 
 mod assign;
+pub(crate) mod attached;
 pub(crate) mod cache;
 pub(crate) mod cluster;
 mod commit_wait;
@@ -30,6 +31,7 @@ mod stalled;
 pub(crate) mod standby;
 pub(crate) mod stream;
 pub(crate) mod timers;
+pub(crate) mod transactions;
 mod watch;
 pub(crate) mod work_queue;
 

@@ -16,4 +16,5 @@ pub(crate) mod records;
 pub(crate) mod shared;
 pub(crate) mod submit;
 pub(crate) mod subscriptions;
+pub(crate) mod transactions;
 pub(crate) mod trim;

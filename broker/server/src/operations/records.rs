@@ -161,7 +161,10 @@ pub(crate) fn draft(
             Ok(draft.with_native(payloads.clone()))
         }
         (Content::Records(batch), _) => {
-            Draft::from_log(BytesMut::from(batch.as_ref())).map_err(|error| invalid(&error))
+            let mut log = BytesMut::from(batch.as_ref());
+            // A batch that was copied from another log may have the bit, and must not join a transaction here.
+            felix_model::transaction::set_transactional(&mut log, false);
+            Draft::from_log(log).map_err(|error| invalid(&error))
         }
     }
 }

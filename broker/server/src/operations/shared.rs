@@ -1,8 +1,8 @@
 //! Holds the state that all requests share, and looks up streams and caches by name.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::catalogue::Names;
 use super::fair_queue::FairQueue;
+use super::forward::Tunnels;
 use super::quotas::{Exceeded, Quotas, TenantUse};
 use super::subscriptions::Subscriptions;
 use crate::config::Config;
@@ -22,6 +23,7 @@ use crate::logs::cluster::Cluster;
 use crate::logs::coordinator::Coordinators;
 use crate::logs::report::Survey;
 use crate::logs::stream::{StreamHandle, Streams};
+use crate::logs::transactions::Transactions;
 use crate::metrics::{Metrics, as_gauge};
 use crate::open_connections::OpenConnections;
 
@@ -36,6 +38,9 @@ pub(crate) struct Shared {
     pub(crate) queue: Arc<FairQueue>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) coordinators: Coordinators,
+    pub(crate) transactions: Transactions,
+    /// The tunnels for this broker's own calls. Set at start on a member of a cluster.
+    pub(crate) peers: OnceLock<Box<dyn Tunnels>>,
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
     pub(crate) port: u16,
@@ -216,6 +221,7 @@ impl Shared {
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
         self.shards.count_drops();
+        super::transactions::hanging::measure(self);
         let metrics = &self.metrics;
         if let Some(cluster) = self.shards.cluster() {
             cluster.measure(&self.survey(cluster), metrics);

@@ -7,7 +7,9 @@ use felix_wire::frame::Incoming;
 use felix_wire::session::{Heard, Session};
 
 use super::extensions::calls::{Caller, Family, Gathered};
-use super::extensions::{caches, commits, groups, kafka_groups, members, raw, reauth};
+use super::extensions::{
+    caches, commits, groups, kafka_groups, members, raw, reauth, transactions,
+};
 use super::stream::StreamState;
 use super::{publish, published};
 
@@ -76,6 +78,7 @@ pub(crate) async fn submit_calls(state: &StreamState, calls: Gathered) {
             Family::Groups => Box::pin(groups::calls(state, turn)).await,
             Family::Commits => Box::pin(commits::turn(&state.client, turn)).await,
             Family::Members => members::turn(state, turn),
+            Family::Transactions => Box::pin(transactions::turn(&state.client, turn)).await,
             Family::Raw => raw::turn(state, turn).await,
             Family::KafkaGroups => Box::pin(kafka_groups::calls(&state.client, turn)).await,
         }

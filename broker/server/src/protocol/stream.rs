@@ -56,7 +56,7 @@ impl StreamState {
         peer: Peer,
     ) -> Self {
         let dialer = conn.service.dialer.as_ref();
-        let tunnels = dialer.map(|dialer| Box::new(ClientTunnels::new(dialer, &login)) as _);
+        let tunnels = dialer.map(|dialer| Box::new(ClientTunnels::new(dialer, Some(&login))) as _);
         let router = Router::new(tunnels, matches!(conn.transport, Transport::Tunnel));
         Self {
             conn: Arc::clone(conn),

@@ -1,4 +1,5 @@
-//! Opens tunnels that forward one client stream's requests to other brokers, using the client's token.
+//! Opens tunnels that forward one client stream's requests to other brokers, using the client's token. A broker's own
+//! calls go through tunnels without one.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -17,13 +18,18 @@ use crate::operations::forward::{Opening, Tunnel, Tunnels, extensions};
 
 /// Connects to other brokers. The transport implements it.
 pub(crate) trait Dialer: Debug + Send + Sync {
-    /// Connects and sends `auth`. The cancellation token fires when the tunnel has closed.
-    fn dial(&self, broker: BrokerId, auth: Bytes) -> Opening<'_, (Tunnel, CancellationToken)>;
+    /// Connects and sends `auth`, if there is one. The cancellation token fires when the tunnel has closed.
+    fn dial(
+        &self,
+        broker: BrokerId,
+        auth: Option<Bytes>,
+    ) -> Opening<'_, (Tunnel, CancellationToken)>;
 }
 
-pub(super) struct ClientTunnels {
+pub(crate) struct ClientTunnels {
     dialer: Arc<dyn Dialer>,
-    login: Arc<Login>,
+    /// `None` for the broker's own calls.
+    login: Option<Arc<Login>>,
     /// A lock for each broker, so that dialling one does not delay requests to the others.
     tunnels: Mutex<HashMap<BrokerId, Arc<tokio::sync::Mutex<Option<Open>>>>>,
 }
@@ -36,21 +42,24 @@ struct Open {
 }
 
 impl ClientTunnels {
-    pub(super) fn new(dialer: &Arc<dyn Dialer>, login: &Arc<Login>) -> Self {
+    pub(crate) fn new(dialer: &Arc<dyn Dialer>, login: Option<&Arc<Login>>) -> Self {
         Self {
             dialer: Arc::clone(dialer),
-            login: Arc::clone(login),
+            login: login.cloned(),
             tunnels: Mutex::default(),
         }
     }
 
     fn usable(&self, open: &Open) -> Option<Tunnel> {
-        (open.serial == self.login.serial() && !open.tunnel.is_closed())
-            .then(|| open.tunnel.clone())
+        (open.serial == self.serial() && !open.tunnel.is_closed()).then(|| open.tunnel.clone())
     }
 
-    fn auth(&self) -> Bytes {
-        let holder = self.login.holder();
+    fn serial(&self) -> u64 {
+        self.login.as_ref().map_or(0, |login| login.serial())
+    }
+
+    fn auth(&self) -> Option<Bytes> {
+        let holder = self.login.as_ref()?.holder();
         let offer = Offer {
             flags: Some(Flags::ALL),
             features: Features::ALL,
@@ -58,7 +67,13 @@ impl ClientTunnels {
             extensions: extensions(),
         };
         let token = holder.token.0.as_deref().unwrap_or_default();
-        Message::from(offer.auth(holder.principal.tenant.as_str(), token)).encode()
+        Some(Message::from(offer.auth(holder.principal.tenant.as_str(), token)).encode())
+    }
+}
+
+impl Debug for ClientTunnels {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientTunnels").finish_non_exhaustive()
     }
 }
 
@@ -85,7 +100,7 @@ impl Tunnels for ClientTunnels {
             if let Some(closed) = slot.take().map(|open| open.closed) {
                 closed.cancelled().await;
             }
-            let serial = self.login.serial();
+            let serial = self.serial();
             let (tunnel, closed) = self.dialer.dial(broker, self.auth()).await?;
             *slot = Some(Open {
                 tunnel: tunnel.clone(),

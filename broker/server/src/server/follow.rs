@@ -201,8 +201,8 @@ pub(super) fn stream_spec(
     id: &StreamId,
     config: &Config,
 ) -> Option<StreamSpec> {
-    if *id == StreamId::kafka_groups() {
-        return Some(crate::logs::coordinator::spec());
+    if id.is_internal() {
+        return Some(crate::logs::attached::internal_spec(id.clone()));
     }
     let record = catalogue.stream(
         id.tenant.as_str(),

@@ -15,8 +15,8 @@ pub(crate) mod shard_copy;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use felix_controlplane_client::Held;
@@ -36,13 +36,16 @@ use crate::logs::cache::Caches;
 use crate::logs::coordinator::Coordinators;
 use crate::logs::log::Store;
 use crate::logs::stream::Streams;
+use crate::logs::transactions::Transactions;
 use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
 use crate::operations::quotas::Quotas;
 use crate::operations::shared::Shared;
 use crate::operations::subscriptions::Subscriptions;
+use crate::operations::transactions::{hanging, start_coordinators};
 use crate::protocol::service::Service;
+use crate::protocol::tunnels::ClientTunnels;
 use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tcp, tunnel};
@@ -62,7 +65,7 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// How often cache upkeep and compaction run.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often dropped records are counted and histogram samples are aggregated.
+/// How often dropped records are counted, histogram samples are aggregated and new coordinators are started.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Extra options for a process that embeds a broker.
@@ -170,6 +173,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let shards = Streams::new(store.clone(), Arc::clone(&metrics));
     let shared = Arc::new(Shared {
         coordinators: Coordinators::default(),
+        transactions: Transactions::default(),
+        peers: OnceLock::new(),
         caches: Caches::new(store, Arc::clone(&metrics)),
         shards,
         queue: FairQueue::new(
@@ -189,6 +194,9 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     });
     let member = join::join(&shared, api, node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
+    if let Some(dialer) = &dialer {
+        (shared.peers).get_or_init(|| Box::new(ClientTunnels::new(dialer, None)));
+    }
     let running = Running {
         stop_heartbeats: CancellationToken::new(),
         service: Service::new(Arc::clone(&shared), dialer),
@@ -427,6 +435,20 @@ impl Running {
         });
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.open_owed_groups()
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                start_coordinators(&shared).await;
+                tokio::time::sleep(UPKEEP_INTERVAL).await;
+            }
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                tokio::time::sleep(REPAIR_INTERVAL).await;
+                hanging::check(&shared).await;
+            }
         });
         for timers in [&self.shared.shards.timers, &self.shared.caches.timers].map(Arc::clone) {
             self.until_stopped(async move { timers.run().await });

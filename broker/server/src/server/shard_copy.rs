@@ -6,7 +6,7 @@ use std::sync::Arc;
 use felix_journal::data_dir::group_log_beside;
 use felix_journal::{backup, durable};
 use felix_meta::ResourceId;
-use felix_model::{ShardIndex, StreamId};
+use felix_model::ShardIndex;
 use serde::Serialize;
 
 use super::follow::{cache_spec, stream_spec};
@@ -95,7 +95,7 @@ pub(super) async fn copy_shard(
                 |files| !files.is_empty(),
             );
             let mut groups = None;
-            if (is_on_disk || log.role() != Role::Alone) && *id != StreamId::kafka_groups() {
+            if (is_on_disk || log.role() != Role::Alone) && !id.is_internal() {
                 let opening = shared.shards.open_groups(&handle, shard);
                 groups = Some(opening.await.map_err(failed)?.own_log());
             }

@@ -1,6 +1,7 @@
 //! Accepts clients and moves their frames: QUIC, TCP, TLS, connections and streams.
 
 mod alpn;
+mod broker_calls;
 mod connection;
 mod framed_stream;
 mod frames;

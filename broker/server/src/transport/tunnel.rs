@@ -47,7 +47,7 @@ const BUFFER_BYTES: usize = 32 * 1024;
 const PEER_CHECK: Duration = Duration::from_millis(250);
 
 /// The dialling broker closes an idle tunnel after this long. The other broker waits twice as long.
-const IDLE: Duration = Duration::from_secs(60);
+pub(super) const IDLE: Duration = Duration::from_secs(60);
 
 const ACCEPTS: Accepts = Accepts {
     payload_bytes_max: PAYLOAD_BYTES_MAX,
@@ -68,7 +68,11 @@ struct Peers {
 }
 
 impl Dialer for Peers {
-    fn dial(&self, broker: BrokerId, auth: Bytes) -> Opening<'_, (Tunnel, CancellationToken)> {
+    fn dial(
+        &self,
+        broker: BrokerId,
+        auth: Option<Bytes>,
+    ) -> Opening<'_, (Tunnel, CancellationToken)> {
         Box::pin(async move {
             let permit = Arc::clone(&self.sockets).try_acquire_owned().map_err(|_| {
                 Failure::new(
@@ -102,12 +106,15 @@ async fn peer_lost(cluster: &Cluster, broker: BrokerId) {
     }
 }
 
-async fn open(cluster: &Cluster, broker: BrokerId, auth: Bytes) -> Result<Socket, Failure> {
+async fn open(cluster: &Cluster, broker: BrokerId, auth: Option<Bytes>) -> Result<Socket, Failure> {
     let mut socket = cluster
         .replicas
         .tunnel(MemberId(broker.0))
         .await
         .map_err(|_| unreachable())?;
+    let Some(auth) = auth else {
+        return Ok(socket);
+    };
     write(&mut socket, &auth).await.ok_or_else(unreachable)?;
     let Some(Incoming::Published(answer)) = read(&mut socket, &mut BytesMut::new()).await else {
         return Err(unreachable());
@@ -223,11 +230,14 @@ pub(crate) async fn accept(service: Arc<Service>) {
 }
 
 async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) -> Option<()> {
-    let conn = Conn::new(0, remote, Transport::Tunnel, None, service);
     let (mut session, mut buffer) = (Session::new(Ways::Both), BytesMut::new());
     let first = timeout(AUTHENTICATION_TIMEOUT, read(&mut socket, &mut buffer))
         .await
         .ok()??;
+    if let Incoming::Extension(first) = first {
+        return super::broker_calls::serve(&service.shared, socket, first, buffer).await;
+    }
+    let conn = Conn::new(0, remote, Transport::Tunnel, None, service);
     let Heard::Auth(auth, offer) = session.hear(first) else {
         return None;
     };
@@ -270,7 +280,10 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
 }
 
 /// The next frame, or `None` when the tunnel has ended.
-async fn read(socket: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Option<Incoming> {
+pub(super) async fn read(
+    socket: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
+) -> Option<Incoming> {
     loop {
         if let Some(frame) = split(buffer, ACCEPTS).ok()? {
             return Some(frame);
@@ -284,7 +297,7 @@ async fn read(socket: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> O
     }
 }
 
-async fn write(socket: &mut (impl AsyncWrite + Unpin), frames: &[u8]) -> Option<()> {
+pub(super) async fn write(socket: &mut (impl AsyncWrite + Unpin), frames: &[u8]) -> Option<()> {
     socket.write_all(frames).await.ok()?;
     socket.flush().await.ok()
 }

@@ -3,25 +3,23 @@
 //! A group belongs to the shard that its tenant and name hash to, and is coordinated by that shard's leader.
 
 mod shard;
+mod transactions;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use felix_engine::CloseReason;
 use felix_engine::coordinator::{ConsumerOptions, GroupId, GroupOptions};
 use felix_engine::membership::ClassicOptions;
-use felix_journal::{RetentionPolicy, SyncMode};
-use felix_meta::{Catalogue, Cleanup, StreamRecord};
-use felix_model::limits::RECORD_BYTES_MAX;
-use felix_model::routing::{KAFKA_GROUP_SHARDS as SHARDS, kafka_group_shard};
-use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
+use felix_meta::{Catalogue, StreamRecord};
+use felix_model::routing::kafka_group_shard;
+use felix_model::{ShardIndex, StreamId};
 use felix_wire::error::Failure;
-use parking_lot::Mutex;
 
+use self::shard::Coordinating;
 pub(crate) use self::shard::CoordinatorShard;
+pub(crate) use self::transactions::NotHeld;
+use super::attached::Attached;
+use super::stream::Streams;
 use super::stream::shard::StreamActor;
-use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
-use crate::errors::closed;
 
 /// The limits of groups. The member limits are Kafka's defaults. The first rebalance waits briefly, so that members
 /// that start together need only one.
@@ -43,28 +41,11 @@ pub(crate) const OPTIONS: GroupOptions = GroupOptions {
 };
 
 /// The coordinators of the shards that this broker leads.
-#[derive(Debug, Default)]
-pub(crate) struct Coordinators {
-    handle: OnceLock<Arc<StreamHandle>>,
-    shards: Mutex<BTreeMap<ShardIndex, Arc<CoordinatorShard>>>,
-    opening: tokio::sync::Mutex<()>,
-}
+pub(crate) type Coordinators = Attached<Coordinating>;
 
-/// The spec of `_groups`. It belongs to no tenant, and clients cannot name it.
-pub(crate) fn spec() -> StreamSpec {
-    StreamSpec {
-        id: StreamId::kafka_groups(),
-        incarnation: Incarnation(1),
-        shards: SHARDS,
-        routing: Routing::Modulo,
-        max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
-        timestamps: felix_meta::Timestamps::default(),
-        retention_covers_commits: false,
-        kind: Kind::Durable {
-            sync: SyncMode::OnCommit,
-            retention: RetentionPolicy::default(),
-            cleanup: Cleanup::Compact,
-        },
+impl Default for Coordinators {
+    fn default() -> Self {
+        Self::new(StreamId::kafka_groups())
     }
 }
 
@@ -89,11 +70,6 @@ impl Coordinators {
         self.of_shard(streams, shard_of(group_id)).await
     }
 
-    /// The groups' stream.
-    pub(crate) fn handle(&self, streams: &Arc<Streams>) -> &Arc<StreamHandle> {
-        self.handle.get_or_init(|| streams.handle(spec()))
-    }
-
     /// The coordinator of a shard. Opens the shard if needed.
     pub(crate) async fn of_shard(
         &self,
@@ -104,39 +80,15 @@ impl Coordinators {
         self.of_open_shard(streams, shard, &admission.actor).await
     }
 
-    /// The coordinator of an open shard. Each time the shard is opened, a new coordinator replays it.
+    /// The coordinator of an open shard.
     pub(crate) async fn of_open_shard(
         &self,
         streams: &Arc<Streams>,
         shard: ShardIndex,
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<CoordinatorShard>, Failure> {
-        let is_same = |other: Arc<StreamActor>| Arc::ptr_eq(&other, actor);
-        let current = || {
-            let known = self.shards.lock().get(&shard).cloned();
-            known.filter(|coordinator| coordinator.stream().is_some_and(is_same))
-        };
-        if let Some(coordinator) = current() {
-            return Ok(coordinator);
-        }
-        // Two coordinators of one shard would each miss what the other writes.
-        let _opening = self.opening.lock().await;
-        if let Some(coordinator) = current() {
-            return Ok(coordinator);
-        }
-        let coordinator = CoordinatorShard::open(actor, OPTIONS, &streams.timers).await?;
-        // If the shard began to close meanwhile, this coordinator may have missed the notification.
-        if !self.handle(streams).open_actor(shard).is_some_and(is_same) {
-            return Err(closed(CloseReason::Reopening));
-        }
-        self.shards.lock().insert(shard, Arc::clone(&coordinator));
-        Ok(coordinator)
-    }
-
-    fn open(&self) -> Vec<Arc<CoordinatorShard>> {
-        let mut shards = self.shards.lock();
-        shards.retain(|_, coordinator| coordinator.stream().is_some());
-        shards.values().cloned().collect()
+        let replay = CoordinatorShard::open(actor, OPTIONS, &streams.timers);
+        self.get_or_replay((shard, actor), replay).await
     }
 
     /// Removes the native members that use a revoked login.
@@ -165,6 +117,8 @@ impl Coordinators {
 
 #[cfg(test)]
 mod tests {
+    use felix_model::routing::KAFKA_GROUP_SHARDS as SHARDS;
+
     use super::*;
 
     #[test]

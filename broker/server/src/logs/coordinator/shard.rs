@@ -10,12 +10,13 @@ use felix_engine::coordinator::{
 use felix_engine::membership::MembershipRefused;
 use felix_engine::{Draft, Ticket};
 use felix_model::batch::{BatchBuilder, BatchOptions};
-use felix_model::{Records, TimeMs};
+use felix_model::{ProducerId, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use slab::Slab;
 
 use crate::clock::{now, steady};
 use crate::logs::driver::{Driver, Input, Io, StateMachine};
+use crate::logs::log::replay_all;
 use crate::logs::stream::shard::{self as stream, StreamActor};
 use crate::logs::timers::{Due, Timers};
 
@@ -25,8 +26,10 @@ type Callback<T> = Box<dyn FnOnce(T) + Send>;
 pub(crate) type CoordinatorShard = Driver<Coordinating>;
 
 pub(crate) struct Coordinating {
-    core: Coordinator,
-    stream: Arc<StreamActor>,
+    pub(super) core: Coordinator,
+    pub(super) stream: Arc<StreamActor>,
+    /// The producer and tag of each transaction's offsets that are being written.
+    pub(super) tags_in_flight: Vec<(ProducerId, u64)>,
     /// The callbacks of calls that wait for a later event, such as the end of a rebalance.
     parked: HashMap<Ticket, Callback<GroupAnswer>>,
     last_ticket: u64,
@@ -44,9 +47,16 @@ struct Write {
 
 /// A report from the stream shard.
 pub(crate) enum Event {
-    Written { write: usize, is_committed: bool },
+    Written {
+        write: usize,
+        is_committed: bool,
+    },
+    /// Applies a settled write of a transaction.
+    Then(Then),
     Closed,
 }
+
+type Then = Box<dyn FnOnce(&mut Coordinating) -> Box<dyn FnOnce() + Send> + Send>;
 
 impl StateMachine for Coordinating {
     type Request = Event;
@@ -64,6 +74,7 @@ impl StateMachine for Coordinating {
                 }
                 self.reply(write, is_committed, io);
             }
+            Input::Request(Event::Then(then)) => io.answer(then(self)),
             Input::Request(Event::Closed) => {
                 self.is_closed = true;
                 for (_, done) in self.parked.drain() {
@@ -175,6 +186,7 @@ impl CoordinatorShard {
         let machine = Coordinating {
             core,
             stream: Arc::clone(stream),
+            tags_in_flight: Vec::new(),
             parked: HashMap::new(),
             last_ticket: 0,
             writes: Slab::new(),
@@ -283,14 +295,8 @@ fn read(actor: &StreamActor, options: GroupOptions) -> Result<Coordinator, Failu
         return Err(failed(&"the groups' stream has no log"));
     };
     let marks = actor.marks();
-    let read = log.replay(marks.start..marks.committed, |batch| {
-        for record in Records::new(batch)? {
-            let record = record?;
-            let key = record.key.as_deref().unwrap_or_default();
-            replay.take(Change::read(key, record.value.as_deref())?);
-        }
-        Ok(())
-    });
+    let each = |batch: &_| super::transactions::replay(&mut replay, batch);
+    let read = replay_all(&log.reader(), marks.start..marks.committed, each);
     read.map_err(|error| failed(&error))?;
     Ok(replay.done(steady()))
 }

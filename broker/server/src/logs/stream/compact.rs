@@ -86,7 +86,7 @@ impl Streams {
         log.roll()?;
         let reader = log.reader();
         let options = CompactOptions {
-            below: actor.marks().committed.min(reader.closed_end()),
+            below: actor.marks().stable.min(reader.closed_end()),
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
         let gathered = NewestByKey::gather(&reader, options, &mut |_| self.go_on());

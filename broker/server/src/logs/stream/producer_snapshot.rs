@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use felix_engine::{CommitWhen, ProducerSnapshot, ProducerTable, Shard, ShardOptions};
+use felix_engine::{CommitWhen, ProducerSnapshot, ProducerTable, ShardOptions};
 use felix_journal::{LogReader, durable};
 use felix_model::{BatchHeader, Offset, ShardIndex};
 
@@ -14,7 +14,7 @@ use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::StreamActor;
 use super::{StreamHandle, Streams};
-use crate::logs::log::{RecoveryError, Store};
+use crate::logs::log::{RecoveryError, Store, visible_end};
 use crate::logs::position::cut_below;
 use crate::logs::spec::Spec;
 use crate::logs::standby::Followed;
@@ -110,7 +110,7 @@ pub(super) fn save_follower(
     let producers = recover(store, directory, &log, &options, saved)?;
     // Check the log again, because a compacted copy may have replaced it during the read.
     if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
-        let snapshot = ProducerSnapshot::of(&Shard::new(options, producers));
+        let snapshot = ProducerSnapshot::of_table(&producers, generation, end);
         durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;
         *saved = end;
     }
@@ -130,6 +130,9 @@ fn recover(
     let mut producers = ProducerTable::new(options.limits.producers_max);
     *saved = Offset::ZERO;
     match durable::read(disk, &path)?.map(|bytes| ProducerSnapshot::decode(&bytes)) {
+        // Retention or compaction may have removed the marker that would end one of its transactions.
+        Some(Some(snapshot))
+            if snapshot.has_undecided() && snapshot.end < log.start().max(log.cleaned_to()) => {}
         Some(Some(snapshot)) if cut_below(log, snapshot.generation, snapshot.end)?.is_none() => {
             snapshot.restore(&mut producers);
             *saved = snapshot.end;
@@ -139,6 +142,11 @@ fn recover(
             durable::unlink(disk, &path)?;
         }
         None => {}
+    }
+    let transactions = &mut producers.transactions;
+    transactions.forget_aborted(log.start());
+    if transactions.is_unused() {
+        transactions.start_at(visible_end(log, log.start()..*saved));
     }
     replay_trims(disk, directory, log, *saved..options.end)?;
     if rebuild(log, *saved..options.end, &mut producers)? {

@@ -2,24 +2,25 @@
 
 use std::ops::Range;
 
-use felix_engine::{KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
+use felix_engine::{BatchKind, KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
 use felix_model::forms::Commit;
 use felix_model::native::{digest_from_records, internal_headers, payload_digest};
 use felix_model::{BatchHeader, Offset, Records};
 
-use crate::logs::log::{RecoveryError, replay};
+use crate::logs::log::{RecoveryError, replay_all};
 
-/// Adds every idempotent batch in `range` to the table. Returns whether there is a commit in the range.
+/// Adds every idempotent batch and transaction in `range` to the table. Returns whether there is a commit in the range.
 pub(super) fn rebuild(
     log: &LogReader,
     range: Range<Offset>,
     producers: &mut ProducerTable,
 ) -> Result<bool, RecoveryError> {
     let mut has_commits = false;
-    replay(log, range, |bytes| {
+    replay_all(log, range, |bytes| {
         let batch = felix_engine::Batch::from_log(bytes.clone())?;
-        if observe_kafka(bytes, &batch, producers)? {
+        producers.transactions.observe(&batch);
+        if batch.kind == BatchKind::Control || observe_kafka(bytes, &batch, producers)? {
             return Ok(());
         }
         match produced(bytes) {

@@ -109,13 +109,13 @@ impl Streams {
             }
             policy = RetentionPolicy::default();
         }
-        let by_log = log_of(actor)?.first_retained(policy, now, marks.committed)?;
+        let by_log = log_of(actor)?.first_retained(policy, now, marks.stable)?;
         // An earlier leader may have recorded the append times of records that this broker copied much later.
         let by_record = policy.max_age_ms.map_or(Offset::ZERO, |age| {
             let oldest = TimeMs(now.0.saturating_sub(age));
             actor.retained(|retained| retained.appended_before(oldest))
         });
-        Ok(by_log.max(by_record.min(marks.committed)).max(marks.start))
+        Ok(by_log.max(by_record.min(marks.stable)).max(marks.start))
     }
 
     fn raise_start(
@@ -190,7 +190,9 @@ fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> 
 /// Frees the disk space below a shard's start. If the entity state may need commits from there, `sift` compacts that
 /// range instead.
 fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
-    let (start, log) = (actor.marks().start, log_of(actor)?);
+    let (marks, log) = (actor.marks(), log_of(actor)?);
+    // A replay needs the `Begin` of every open transaction, even after a trim.
+    let start = marks.start.min(marks.stable);
     if log.reader().start() >= start || actor.has_state() {
         return Ok(());
     }

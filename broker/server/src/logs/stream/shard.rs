@@ -1,6 +1,7 @@
 //! The state machine of a stream shard.
 
 mod commits;
+mod transactions;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

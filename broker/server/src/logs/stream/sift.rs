@@ -37,7 +37,8 @@ impl Streams {
         let (Some(files), Some(log)) = (handle.state(*shard), actor.log()) else {
             return Ok(());
         };
-        let (reader, start) = (log.reader(), actor.marks().start);
+        let (reader, marks) = (log.reader(), actor.marks());
+        let start = marks.start.min(marks.stable);
         let sifted = reader.bytes_below(*files.sifted_to.lock());
         let unsifted = reader.bytes_below(start).saturating_sub(sifted);
         if !is_worth_freeing(unsifted, reader.bytes()) {

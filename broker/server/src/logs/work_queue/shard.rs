@@ -110,8 +110,8 @@ pub(super) fn moment(stream: &StreamActor) -> Moment {
         now: steady(),
         wall: now(),
         start: marks.start,
-        tail: marks.committed,
-        visible_end: stream.visible_end().min(marks.committed),
+        tail: marks.stable.max(marks.start),
+        visible_end: stream.visible_end().min(marks.stable),
     }
 }
 

@@ -21,7 +21,7 @@ use felix_wire::publish::{Names, PublishTooLong};
 use tokio::sync::mpsc;
 
 /// The tunnels of one client stream.
-pub(crate) trait Tunnels: Send + Sync {
+pub(crate) trait Tunnels: std::fmt::Debug + Send + Sync {
     /// The tunnel to a broker, if one is open with the client's current token.
     fn get(&self, broker: BrokerId) -> Option<Tunnel>;
     /// Like `get`, but opens it if need be.
@@ -128,7 +128,7 @@ fn extension_answer(frame: Incoming) -> Result<Answer, Refused> {
     let Incoming::Extension(frame) = frame else {
         return Err(unreadable().into());
     };
-    match frame.answer(extensions()) {
+    match frame.answer(Extension::ALL.into_iter().collect()) {
         Ok(Answer::Refused(refused)) if refused.owner.is_some() => Err(unreachable().into()),
         Ok(Answer::Refused(refused)) => Err(refused),
         Ok(answer) => Ok(answer),

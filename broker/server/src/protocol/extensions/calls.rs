@@ -8,7 +8,8 @@ use bytes::Bytes;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::raw::FetchHead;
-use felix_wire::extension::requests::{Ask, Call, Reply};
+use felix_wire::extension::requests::{Ask, Call, List, Reply};
+use felix_wire::extension::transactions::{Aborted, KafkaFetched};
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
@@ -63,12 +64,28 @@ impl Caller {
         self.answer(Err(failure.into()));
     }
 
-    /// Answers a fetch without copying the batches.
-    pub(crate) fn answer_fetch(mut self, head: FetchHead, batches: Vec<Bytes>) {
+    /// Answers a fetch without copying the batches. Only a `KafkaFetch` has a list of aborted transactions.
+    pub(crate) fn answer_fetch(
+        mut self,
+        head: FetchHead,
+        aborted: Option<List<Aborted>>,
+        batches: Vec<Bytes>,
+    ) {
         let To::Stream(correlation) = self.to else {
-            return self.answer(Ok(head.with(batches)));
+            return self.answer(Ok(match aborted {
+                None => head.with(batches),
+                Some(aborted) => Reply::KafkaFetch(KafkaFetched {
+                    shards: head.shards,
+                    aborted,
+                    batches: batches.into_iter().collect(),
+                }),
+            }));
         };
-        match head.encode(correlation) {
+        let encoded = match aborted {
+            None => head.encode(correlation),
+            Some(aborted) => KafkaFetched::head(head, aborted, correlation),
+        };
+        match encoded {
             Ok(head) => {
                 self.answered = true;
                 self.answers.call_ends_with(head.freeze(), batches);
@@ -141,6 +158,7 @@ pub(crate) enum Family {
     Members,
     Raw,
     KafkaGroups,
+    Transactions,
 }
 
 impl Family {
@@ -192,25 +210,25 @@ impl Family {
             | Ask::RawDeleteRecords(_)
             | Ask::RawProducerId(_)
             | Ask::RawDescribe(_)
-            | Ask::TransactionInit(_)
+            | Ask::TransactionAppend(_)
+            | Ask::KafkaFetch(_)
+            | Ask::KafkaListOffsets(_) => Self::Raw,
+            Ask::TransactionInit(_)
             | Ask::TransactionAdd(_)
             | Ask::TransactionEnd(_)
             | Ask::TransactionAbort(_)
             | Ask::TransactionList(_)
             | Ask::TransactionDescribe(_)
-            | Ask::ParticipantControl(_)
-            | Ask::TransactionKnown(_)
-            | Ask::TransactionOffsets(_)
-            | Ask::TransactionAppend(_)
             | Ask::ShardProducers(_)
             | Ask::ShardAbort(_)
-            | Ask::KafkaFetch(_)
-            | Ask::KafkaListOffsets(_) => Self::Raw,
+            | Ask::ParticipantControl(_)
+            | Ask::TransactionKnown(_) => Self::Transactions,
             Ask::KafkaJoin(_)
             | Ask::KafkaSync(_)
             | Ask::KafkaHeartbeat(_)
             | Ask::KafkaLeave(_)
             | Ask::KafkaCommit(_)
+            | Ask::TransactionOffsets(_)
             | Ask::KafkaOffsets(_)
             | Ask::KafkaForget(_)
             | Ask::KafkaDescribe(_)

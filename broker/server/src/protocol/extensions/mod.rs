@@ -9,3 +9,4 @@ pub(crate) mod kafka_groups;
 pub(super) mod members;
 pub(super) mod raw;
 pub(crate) mod reauth;
+pub(super) mod transactions;

@@ -33,7 +33,7 @@ pub(crate) async fn offset_for_time(
     let marks = actor.marks();
     // Records have millisecond timestamps, so round the time up.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
-    let found = blocking(move || log.reader().offset_for_time(time_ms, marks.committed)).await?;
+    let found = blocking(move || log.reader().offset_for_time(time_ms, marks.stable)).await?;
     // The log may still hold records below the start.
     let offset = found.map_err(unreadable)?.and_then(|point| {
         let offset = point.offset.max(marks.start);
@@ -82,17 +82,17 @@ async fn read_page(
     }
     let until = ask
         .end
-        .map_or(marks.committed, |end| Offset(end).min(marks.committed));
+        .map_or(marks.stable, |end| Offset(end).min(marks.stable));
     let mut page = Page {
         records: Vec::new(),
         next: from,
         until,
-        committed: marks.committed,
+        stable: marks.stable,
         records_max: bound(u64::from(ask.max_records), READ_RECORDS_MAX),
         bytes_left: bound(ask.max_bytes, READ_BYTES_MAX),
     };
     if from < until {
-        let read = blocking(move || page.fill(&log).map(|()| page)).await?;
+        let read = blocking(move || page.fill(&actor, &log).map(|()| page)).await?;
         page = match read {
             Ok(page) => page,
             Err(PageFailed::Read(ReadRefused::BelowStart { oldest })) => {
@@ -126,8 +126,8 @@ struct Page {
     next: Offset,
     /// The exclusive end of the requested range. It may lie inside a batch.
     until: Offset,
-    /// The committed mark. It never lies inside a batch.
-    committed: Offset,
+    /// The stable mark. It never lies inside a batch.
+    stable: Offset,
     records_max: usize,
     bytes_left: usize,
 }
@@ -141,14 +141,16 @@ enum PageFailed {
 }
 
 impl Page {
-    fn fill(&mut self, log: &Log) -> Result<(), PageFailed> {
-        let page = log
-            .reader()
-            .read(self.next, self.bytes_left, self.committed)?;
+    fn fill(&mut self, actor: &StreamActor, log: &Log) -> Result<(), PageFailed> {
+        let page = log.reader().read(self.next, self.bytes_left, self.stable)?;
         for batch in page.batches {
             let runs = payloads_from_records(&batch, self.next).map_err(NotDeliverable::from)?;
             let end = runs.header().next_offset();
-            for run in runs {
+            let is_aborted = actor.is_aborted(runs.header()).ok_or_else(|| {
+                let oldest = actor.marks().start;
+                ReadRefused::BelowStart { oldest }
+            })?;
+            for run in runs.filter(|_| !is_aborted) {
                 let run = run.map_err(NotDeliverable::from)?;
                 for (index, payload) in run.payloads.iter().enumerate() {
                     let offset = run.base.plus(index as u64);

@@ -3,7 +3,7 @@
 
 use bytes::BytesMut;
 
-use crate::extension::raw::{FetchStream, FetchedShard, OffsetAsk, Pieces, lengthen};
+use crate::extension::raw::{FetchHead, FetchStream, FetchedShard, OffsetAsk, Pieces, lengthen};
 use crate::extension::requests::Reply;
 use crate::extension::requests::field::{List, item, layout};
 use crate::publish::PublishTooLong;
@@ -53,16 +53,20 @@ impl KafkaFetched {
     ///
     /// # Errors
     /// If the frame would exceed the size limit.
-    pub fn head(&self, correlation: u64) -> Result<BytesMut, PublishTooLong> {
+    pub fn head(
+        head: FetchHead,
+        aborted: List<Aborted>,
+        correlation: u64,
+    ) -> Result<BytesMut, PublishTooLong> {
         let reply = Reply::KafkaFetch(Self {
-            shards: self.shards.clone(),
-            aborted: self.aborted.clone(),
+            shards: head.shards,
+            aborted,
             batches: Pieces::default(),
         });
-        let mut head = BytesMut::new();
-        reply.encode_into(correlation, &mut head)?;
-        lengthen(&mut head, self.batches.len())?;
-        Ok(head)
+        let mut frame = BytesMut::new();
+        reply.encode_into(correlation, &mut frame)?;
+        lengthen(&mut frame, head.bytes)?;
+        Ok(frame)
     }
 }
 

@@ -22,7 +22,7 @@ const ALLOWED_MAX: usize = 1_024;
 pub(super) type Group = (GroupId, Arc<CoordinatorShard>);
 
 /// Checks the group's name and the caller's permission, and returns the group's id.
-pub(super) fn allow(client: &Client, group: &Text, action: Action) -> Result<GroupId, Failure> {
+pub(crate) fn allow(client: &Client, group: &Text, action: Action) -> Result<GroupId, Failure> {
     let group = group.as_str();
     if group.is_empty() || group.len() > NAME_BYTES_MAX {
         let message = format!("a group name must have 1 to {NAME_BYTES_MAX} bytes");

@@ -70,6 +70,7 @@ fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
         Ask::KafkaHeartbeat(ask) => &ask.group,
         Ask::KafkaLeave(ask) => &ask.group,
         Ask::KafkaCommit(ask) => &ask.group,
+        Ask::TransactionOffsets(ask) => &ask.group,
         Ask::KafkaOffsets(ask) => &ask.group,
         Ask::ConsumerHeartbeat(ask) => &ask.group,
         _ => return None,
@@ -154,6 +155,9 @@ impl Request for Call {
                 classic(client, &group, Parked::Leave, caller, input);
             }
             Ask::KafkaCommit(ask) => offsets::commit(client, group, &ask, caller).await,
+            Ask::TransactionOffsets(ask) => {
+                offsets::commit_in_transaction(client, group, ask, caller).await;
+            }
             Ask::KafkaOffsets(ask) => offsets::fetch(client, group, &ask, caller).await,
             Ask::KafkaForget(ask) => offsets::forget(client, group, &ask, caller).await,
             Ask::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, caller),

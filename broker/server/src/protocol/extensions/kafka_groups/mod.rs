@@ -7,4 +7,5 @@ mod describe;
 mod offsets;
 mod topics;
 
+pub(super) use self::access::allow;
 pub(crate) use self::calls::calls;

@@ -1,25 +1,30 @@
 //! Commits, fetches and deletes the positions of Kafka groups, and deletes groups.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
+use felix_engine::AppendRefused;
 use felix_engine::coordinator::{
-    GroupId, GroupView, METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Partition, Position,
+    Coordinator, GroupId, GroupView, METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Partition,
+    Position,
 };
-use felix_engine::membership::Who;
-use felix_model::StreamId;
+use felix_engine::membership::{MembershipRefused, Who};
+use felix_model::transaction::ProducerEpoch;
+use felix_model::{ProducerId, StreamId};
 use felix_wire::extension::raw::{
-    CommittedShard, CommittedStream, KafkaCommit, KafkaCommitted, KafkaDeleted, KafkaForget,
-    KafkaOffsets, RawError, ShardsOf,
+    CommittedShard, CommittedStream, KafkaCommit, KafkaCommits, KafkaCommitted, KafkaDeleted,
+    KafkaForget, KafkaOffsets, RawError, ShardsOf,
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
+use felix_wire::extension::transactions::{TransactionError, TransactionOffsets};
 
 use super::access::{Group, coordinator};
-use super::answers::{Reply, list, not_committed, text};
+use super::answers::{Reply, list, not_committed, refused, text};
 use crate::clock::now;
-use crate::logs::coordinator::{CoordinatorShard, number};
+use crate::logs::coordinator::{CoordinatorShard, NotHeld, number};
 use crate::operations::client::Client;
+use crate::operations::transactions::writer;
 use crate::protocol::extensions::calls::Caller;
 
 /// Returns a stream's number and width, if the caller may use the group on that stream.
@@ -47,16 +52,12 @@ async fn numbered(
     Ok((number, spec.shards))
 }
 
-pub(super) async fn commit(
-    client: &Client,
-    (group_id, group_shard): Group,
-    ask: &KafkaCommit,
-    caller: Caller,
-) {
+/// Checks the positions of a commit. Returns those that passed, and an error code or 0 for each one.
+async fn admit(client: &Client, group_id: &GroupId, ask: &KafkaCommit) -> (OffsetCommit, Vec<i16>) {
     let committed_at = now();
     let (mut errors, mut positions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(client, &group_id, &stream.namespace, &stream.stream).await;
+        let found = numbered(client, group_id, &stream.namespace, &stream.stream).await;
         for at in stream.shards.iter() {
             let metadata = at.metadata.as_ref().map_or("", Text::as_str);
             let checked = found.and_then(|(number, width)| {
@@ -89,6 +90,67 @@ pub(super) async fn commit(
         generation: ask.generation,
         positions,
     };
+    (commit, errors)
+}
+
+pub(super) async fn commit_in_transaction(
+    client: &Client,
+    (group_id, group_shard): Group,
+    ask: TransactionOffsets,
+    caller: Caller,
+) {
+    let (id, epoch) = (ProducerId(ask.producer), ask.epoch);
+    let number = ask.number.map(Into::into);
+    let writer = match writer(client, ask.id.as_str(), ProducerEpoch { id, epoch }, number) {
+        Ok(writer) => writer,
+        Err(failure) => return caller.fail(failure),
+    };
+    let plain = KafkaCommit {
+        group: ask.group,
+        generation: ask.generation,
+        member: ask.member,
+        instance: ask.instance,
+        streams: ask.streams,
+    };
+    let (commit, errors) = admit(client, &group_id, &plain).await;
+    let done = move |held: Result<(), NotHeld>| {
+        let error = held.err().map_or(0, |why| not_stored(&why).number());
+        let errors = list(
+            errors
+                .into_iter()
+                .map(|it| if it == 0 { error } else { it }),
+        );
+        caller.answer(Ok(WireReply::TransactionOffsets(KafkaCommits {
+            error: 0,
+            errors,
+        })));
+    };
+    if commit.positions.is_empty() {
+        return done(Ok(()));
+    }
+    if id > ProducerId::MAX {
+        return done(Err(NotHeld::Append(AppendRefused::NoTransaction)));
+    }
+    group_shard.commit_in_transaction((&group_id, &commit), (writer, ask.tag), done);
+}
+
+fn not_stored(why: &NotHeld) -> RawError {
+    match why {
+        NotHeld::Append(AppendRefused::NoTransaction) => RawError::InvalidProducerEpoch,
+        NotHeld::Append(_) | NotHeld::Group(MembershipRefused::NotCoordinator) => {
+            RawError::CoordinatorNotAvailable
+        }
+        NotHeld::Group(why) => refused(why),
+    }
+}
+
+pub(super) async fn commit(
+    client: &Client,
+    (group_id, group_shard): Group,
+    ask: &KafkaCommit,
+    caller: Caller,
+) {
+    let (commit, errors) = admit(client, &group_id, ask).await;
     group_shard.write(answer(caller), |core| {
         match core.commit(&group_id, &commit) {
             Ok(changes) => (changes, Reply::Commit(errors)),
@@ -121,20 +183,25 @@ pub(super) async fn fetch(
         })));
         return;
     }
+    let unstable = |core: &Coordinator| match ask.stable {
+        true => core.unstable(&group_id),
+        false => BTreeSet::new(),
+    };
     let streams = match &ask.streams {
         Some(named) => {
             let mut streams = Vec::with_capacity(named.len());
             for of in named.iter() {
                 let found = numbered(client, &group_id, &of.namespace, &of.stream).await;
-                streams.push(
-                    group_shard.look(|core| committed(&of, found, core.positions(&group_id))),
-                );
+                streams.push(group_shard.look(|core| {
+                    committed(&of, found, core.positions(&group_id), &unstable(core))
+                }));
             }
             streams
         }
         None => {
-            let held = group_shard.look(|core| core.positions(&group_id).cloned());
-            everything(client, &group_id, &held.unwrap_or_default())
+            let (held, unstable) =
+                group_shard.look(|core| (core.positions(&group_id).cloned(), unstable(core)));
+            everything(client, &group_id, &held.unwrap_or_default(), &unstable)
         }
     };
     // A deposed coordinator would return stale offsets, so confirm its leadership with the replicas. Wait on a separate
@@ -161,8 +228,12 @@ fn committed(
     of: &ShardsOf,
     found: Result<(u64, u32), RawError>,
     positions: Option<&Positions>,
+    unstable: &BTreeSet<Partition>,
 ) -> CommittedStream {
     let shards = of.shards.iter().map(|shard| {
+        if found.is_ok_and(|(number, _)| unstable.contains(&Partition { number, shard })) {
+            return shown(shard, TransactionError::UnstableOffset.number(), None);
+        }
         let position = found
             .ok()
             .and_then(|(number, _)| positions?.get(&Partition { number, shard }));
@@ -191,7 +262,12 @@ fn shown(shard: u32, error: i16, position: Option<&Position>) -> CommittedShard 
 }
 
 /// Returns all positions of a group, leaving out deleted streams and those that the caller has no permission for.
-fn everything(client: &Client, group_id: &GroupId, positions: &Positions) -> Vec<CommittedStream> {
+fn everything(
+    client: &Client,
+    group_id: &GroupId,
+    positions: &Positions,
+    unstable: &BTreeSet<Partition>,
+) -> Vec<CommittedStream> {
     let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return Vec::new();
@@ -199,7 +275,14 @@ fn everything(client: &Client, group_id: &GroupId, positions: &Positions) -> Vec
     let mut of: HashMap<u64, Vec<CommittedShard>> = HashMap::new();
     for (partition, position) in positions {
         let shards = of.entry(partition.number).or_default();
-        shards.push(shown(partition.shard, 0, Some(position)));
+        shards.push(match unstable.contains(partition) {
+            true => shown(
+                partition.shard,
+                TransactionError::UnstableOffset.number(),
+                None,
+            ),
+            false => shown(partition.shard, 0, Some(position)),
+        });
     }
     let streams = entry.namespaces.values().flat_map(|it| it.streams.values());
     streams

@@ -4,14 +4,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use felix_engine::transactions::Writer;
 use felix_engine::{Appended, Draft};
 use felix_meta::{Cleanup, Timestamps};
+use felix_model::transaction::ProducerEpoch;
 use felix_model::{
     BatchHeader, BatchRefused, Records, ShardIndex, TimestampType, verify_from_client,
 };
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Refused;
 use felix_wire::extension::raw::{RawAppend, RawAppended, RawError};
 use felix_wire::extension::requests::Reply;
+use felix_wire::extension::transactions::TransactionAppend;
 use felix_wire::publish::Names;
 
 use super::shards::{failure, no_such_shard};
@@ -22,9 +26,55 @@ use crate::operations::client::{Client, StreamName};
 use crate::operations::publish::{self, Ack, KafkaBatch, Outcome};
 use crate::operations::records::Size;
 use crate::operations::submit::Target;
-use crate::protocol::extensions::calls::{self, Caller};
+use crate::operations::transactions;
+use crate::protocol::extensions::calls::Caller;
 
-pub(super) async fn append(client: &Arc<Client>, names: &Names, ask: RawAppend, caller: Caller) {
+/// Appends a batch to its producer's open transaction.
+pub(super) async fn in_transaction(
+    client: &Arc<Client>,
+    names: &Names,
+    ask: TransactionAppend,
+    caller: Caller,
+) {
+    let writer = BatchHeader::parse(&ask.batch)
+        .map_err(|error| refused(&error))
+        .and_then(|header| {
+            let id = header
+                .producer()
+                .filter(|_| header.is_transactional())
+                .ok_or_else(|| {
+                    let message =
+                        "a transaction's batch needs a producer id and the transactional bit";
+                    failure(Code::InvalidRequest, RawError::InvalidRecord, message)
+                })?;
+            let epoch = header.producer_epoch;
+            let number = ask.number.map(Into::into);
+            transactions::writer(client, ask.id.as_str(), ProducerEpoch { id, epoch }, number)
+        });
+    let raw = RawAppend {
+        shard: ask.shard,
+        generation: ask.generation,
+        early: false,
+        batch: ask.batch,
+    };
+    match writer {
+        Ok(writer) => append(client, names, (raw, Some(Box::new(writer))), caller).await,
+        Err(failure) => caller.answer(
+            encode(publish::failed(client, failure), Times::NONE).map(Reply::TransactionAppend),
+        ),
+    }
+}
+
+pub(super) async fn append(
+    client: &Arc<Client>,
+    names: &Names,
+    (ask, writer): (RawAppend, Option<Box<Writer>>),
+    caller: Caller,
+) {
+    let wrap = match writer {
+        Some(_) => Reply::TransactionAppend,
+        None => Reply::RawAppend,
+    };
     let (started, shard) = (Instant::now(), ShardIndex(ask.shard));
     let ack = if ask.early {
         Ack::Queued
@@ -32,10 +82,10 @@ pub(super) async fn append(client: &Arc<Client>, names: &Names, ask: RawAppend, 
         Ack::Committed
     };
     let handle = publish::stream(client, StreamName::Binary(names)).await;
-    match handle.and_then(|handle| Ok((admit(client, &handle.spec(), ask)?, handle))) {
+    match handle.and_then(|handle| Ok((admit(client, &handle.spec(), ask, writer)?, handle))) {
         Ok(((batch, times), handle)) => {
             let handle = &handle;
-            let reply = move |outcome| caller.answer(encode(outcome, times));
+            let reply = move |outcome| caller.answer(encode(outcome, times).map(wrap));
             publish::append(
                 Target {
                     client,
@@ -48,7 +98,9 @@ pub(super) async fn append(client: &Arc<Client>, names: &Names, ask: RawAppend, 
             )
             .await;
         }
-        Err(failure) => caller.answer(encode(publish::failed(client, failure), Times::NONE)),
+        Err(failure) => {
+            caller.answer(encode(publish::failed(client, failure), Times::NONE).map(wrap))
+        }
     }
 }
 
@@ -72,9 +124,22 @@ fn admit(
     client: &Client,
     spec: &StreamSpec,
     ask: RawAppend,
+    writer: Option<Box<Writer>>,
 ) -> Result<(KafkaBatch, Times), Failure> {
     let (raw, generation) = (ask.batch, ask.generation);
-    let valid = validate(&raw, spec)?;
+    let mut valid = validate(&raw, spec)?;
+    match writer {
+        Some(writer) => valid.draft = valid.draft.in_transaction(*writer),
+        None if valid.header.is_transactional() => {
+            let message = "a transactional batch must name its transactional id";
+            return Err(failure(
+                Code::InvalidRequest,
+                RawError::InvalidTxnState,
+                message,
+            ));
+        }
+        None => {}
+    }
     let (bytes, records) = (raw.len() as u64, valid.header.records());
     let times = Times {
         append_ms: valid.append_time_ms,
@@ -96,7 +161,7 @@ fn admit(
     Ok((batch, times))
 }
 
-fn encode(outcome: Outcome, times: Times) -> calls::Outcome {
+fn encode(outcome: Outcome, times: Times) -> Result<RawAppended, Refused> {
     let (appended, start) = match outcome {
         Outcome::Appended {
             appended, start, ..
@@ -116,13 +181,13 @@ fn encode(outcome: Outcome, times: Times) -> calls::Outcome {
         },
         Appended::Accepted => Times::NONE,
     };
-    Ok(Reply::RawAppend(RawAppended {
+    Ok(RawAppended {
         base_offset: appended.base().map(|base| base.0),
         append_time_ms: times.append_ms,
         start: start.0,
         throttle_ms: times.throttle_ms,
         repeated: matches!(appended, Appended::Duplicate { .. }),
-    }))
+    })
 }
 
 /// Validates a batch's header, checksum and records, and prepares it for appending.
@@ -141,12 +206,6 @@ fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
         Err(error) => return Err(refused(&error)),
     };
     let invalid = |error, message: &str| Err(failure(Code::InvalidRequest, error, message));
-    if header.is_transactional() {
-        return invalid(
-            RawError::InvalidTxnState,
-            "transactions are not served, but this batch is transactional",
-        );
-    }
     if header.timestamp_type() == TimestampType::Append {
         return invalid(
             RawError::InvalidTimestamp,

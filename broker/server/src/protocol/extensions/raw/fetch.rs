@@ -7,18 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_engine::{Batch, Page};
 use felix_model::forms::shown;
-use felix_model::{BatchHeader, Incarnation, Offset, ShardIndex};
+use felix_model::{BatchHeader, Incarnation, Offset, ProducerId, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::raw::{
     EpochEnd, FetchHead, FetchShard, FetchedShard, RawError, RawFetch,
 };
 use felix_wire::extension::requests::List;
+use felix_wire::extension::transactions::Aborted;
 use felix_wire::publish::Names;
 use tokio::time::Instant;
 
 use super::lookup::{blocking, end_of};
 use super::shards::Shard;
+use super::view::View;
 use super::watch::Watch;
 use crate::errors::check_generation;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
@@ -46,6 +48,7 @@ struct Fetch {
     targets: Vec<Target>,
     max_bytes: usize,
     min_bytes: usize,
+    view: View,
 }
 
 /// The results from all shards of a fetch.
@@ -53,6 +56,7 @@ struct Fetch {
 struct Collected {
     shards: Vec<FetchedShard>,
     batches: Vec<Bytes>,
+    aborted: Vec<Aborted>,
     bytes: usize,
     has_error: bool,
     actors: Vec<Arc<StreamActor>>,
@@ -63,25 +67,31 @@ struct Collected {
 struct ShardBatches {
     marks: Marks,
     batches: Vec<Bytes>,
+    aborted: Vec<(ProducerId, Offset)>,
 }
 
-pub(super) async fn fetch(state: &StreamState, names: &Names, ask: RawFetch, caller: Caller) {
+pub(super) async fn fetch(
+    state: &StreamState,
+    names: &Names,
+    (ask, view): (RawFetch, View),
+    caller: Caller,
+) {
     let deadline =
         Instant::now() + Duration::from_millis(ask.max_wait_ms.into()).min(FETCH_WAIT_MAX);
-    let fetch = match prepare(state, names, &ask).await {
+    let fetch = match prepare(state, names, &ask, view).await {
         Ok(fetch) => fetch,
         Err(failure) => return caller.fail(failure),
     };
     // Most fetches of a busy stream are answered at once, and need no task.
     let found = match fetch.in_memory() {
         Some(found) if found.has_error || found.bytes >= fetch.min_bytes => {
-            return answer(caller, found);
+            return answer(caller, found, fetch.view);
         }
         found => found,
     };
     let waits = deadline > Instant::now();
     if let Some(found) = found.filter(|_| !waits) {
-        return answer(caller, found);
+        return answer(caller, found, fetch.view);
     }
     let gone = state.gone.clone();
     state.conn.tasks.spawn(async move {
@@ -94,7 +104,12 @@ pub(super) async fn fetch(state: &StreamState, names: &Names, ask: RawFetch, cal
 }
 
 /// Looks up the streams. An error for one stream goes into its shards' results and does not fail the fetch.
-async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<Fetch, Failure> {
+async fn prepare(
+    state: &StreamState,
+    names: &Names,
+    ask: &RawFetch,
+    view: View,
+) -> Result<Fetch, Failure> {
     state.client.check_tenant(names.tenant())?;
     let shards: usize = ask.streams.iter().map(|stream| stream.shards.len()).sum();
     if shards > FETCH_SHARDS_MAX {
@@ -126,6 +141,7 @@ async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<F
         targets,
         max_bytes: (ask.max_bytes as usize).min(FETCH_BYTES_MAX),
         min_bytes: ask.min_bytes as usize,
+        view,
     })
 }
 
@@ -137,7 +153,7 @@ async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
         let found = fetch.read_all(has_room).await;
         let over = Instant::now() >= deadline;
         if found.has_error || found.bytes >= fetch.min_bytes || over {
-            return answer(caller, found);
+            return answer(caller, found, fetch.view);
         }
         match &watch {
             // Read again at once, to catch commits between the first read and the start of the watch.
@@ -163,8 +179,8 @@ impl Fetch {
                 return None;
             }
             let budget = self.budget(&collected, ask);
-            let result = read_memory(&actor, ask, budget)?;
-            collected.take(result, ask);
+            let result = read_memory(&actor, ask, budget, self.view)?;
+            collected.take(result, ask, self.view);
         }
         Some(collected)
     }
@@ -194,13 +210,13 @@ impl Fetch {
             };
             match divergence(&actor, ask).await {
                 Ok(None) => {
-                    let result = match read_memory(&actor, ask, budget) {
+                    let result = match read_memory(&actor, ask, budget, self.view) {
                         Some(result) => result,
-                        None => read(&actor, ask, budget).await,
+                        None => read(&actor, ask, budget, self.view).await,
                     };
-                    collected.take(result, ask);
+                    collected.take(result, ask, self.view);
                 }
-                Ok(Some(end)) => collected.diverge(actor.marks(), &end),
+                Ok(Some(end)) => collected.diverge(&actor.marks(), &end, self.view),
                 Err(error) => collected.refuse(Some(error)),
             }
             collected.actors.push(actor);
@@ -264,12 +280,13 @@ impl Collected {
     }
 
     /// Reports that the client's log diverges from the shard's. The fetch is then answered without waiting.
-    fn diverge(&mut self, marks: Marks, end: &EpochEnd) {
+    fn diverge(&mut self, marks: &Marks, end: &EpochEnd, view: View) {
+        let (high_watermark, stable) = view.ends(marks);
         self.has_error = true;
         self.shards.push(FetchedShard {
             error: 0,
-            high_watermark: marks.committed.0,
-            stable: marks.committed.0,
+            high_watermark: high_watermark.0,
+            stable: stable.0,
             start: marks.start.0,
             diverging: Some(end.generation.cast_unsigned()),
             diverging_end: end.end.cast_unsigned(),
@@ -277,8 +294,12 @@ impl Collected {
         });
     }
 
-    fn take(&mut self, result: Result<ShardBatches, RawError>, ask: &FetchShard) {
-        let ShardBatches { marks, batches } = match result {
+    fn take(&mut self, result: Result<ShardBatches, RawError>, ask: &FetchShard, view: View) {
+        let ShardBatches {
+            marks,
+            batches,
+            aborted,
+        } = match result {
             Ok(found) => found,
             Err(error) => {
                 tracing::debug!(shard = ask.shard, ?error, "cannot fetch from a shard");
@@ -288,10 +309,18 @@ impl Collected {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         self.bytes += bytes;
         self.batches.extend(batches);
+        let (index, (high_watermark, stable)) = (self.shards.len() as u32, view.ends(&marks));
+        for (ProducerId(producer), Offset(first)) in aborted {
+            self.aborted.push(Aborted {
+                index,
+                producer,
+                first,
+            });
+        }
         self.shards.push(FetchedShard {
             error: 0,
-            high_watermark: marks.committed.0,
-            stable: marks.committed.0,
+            high_watermark: high_watermark.0,
+            stable: stable.0,
             start: marks.start.0,
             diverging: None,
             diverging_end: 0,
@@ -331,6 +360,7 @@ fn read_memory(
     actor: &Arc<StreamActor>,
     ask: &FetchShard,
     budget: Budget,
+    view: View,
 ) -> Option<Result<ShardBatches, RawError>> {
     if let Err(error) = check_generation(ask.generation, actor.generation()) {
         return Some(Err(error));
@@ -340,18 +370,21 @@ fn read_memory(
     if from < marks.start || from > marks.committed {
         return Some(Err(RawError::OffsetOutOfRange));
     }
-    let nothing = ShardBatches {
-        marks,
-        batches: Vec::new(),
-    };
-    if from == marks.committed || budget.is_none() {
-        return Some(Ok(nothing));
+    if from >= view.until(&marks) || budget.is_none() {
+        return Some(found(actor, (marks, view), &[], budget));
     }
-    Some(found(marks, &recent?, budget))
+    Some(found(actor, (marks, view), &recent?, budget))
 }
 
-fn found(marks: Marks, batches: &[Arc<Batch>], budget: Budget) -> Result<ShardBatches, RawError> {
-    let raw = batches.iter().map(|batch| raw(batch));
+fn found(
+    actor: &StreamActor,
+    (marks, view): (Marks, View),
+    batches: &[Arc<Batch>],
+    budget: Budget,
+) -> Result<ShardBatches, RawError> {
+    let until = view.until(&marks);
+    let readable = batches.iter().take_while(|batch| batch.base < until);
+    let raw = readable.map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
     // No frame could carry this batch.
     if raw
@@ -360,9 +393,11 @@ fn found(marks: Marks, batches: &[Arc<Batch>], budget: Budget) -> Result<ShardBa
     {
         return Err(RawError::MessageTooLarge);
     }
+    let mut batches = budget.cut(raw);
     Ok(ShardBatches {
         marks,
-        batches: budget.cut(raw),
+        aborted: view.aborted(actor, &mut batches)?,
+        batches,
     })
 }
 
@@ -389,6 +424,7 @@ async fn read(
     actor: &Arc<StreamActor>,
     ask: &FetchShard,
     budget: Budget,
+    view: View,
 ) -> Result<ShardBatches, RawError> {
     let Some(log) = actor.log() else {
         // An in-memory stream has no log, so records that have left memory are gone.
@@ -397,9 +433,9 @@ async fn read(
     let actor = Arc::clone(actor);
     let (from, max_bytes) = (Offset(ask.offset), budget.bytes as u32);
     let reading = tokio::task::spawn_blocking(move || {
-        match log.page(from, max_bytes, actor.marks().committed) {
+        match log.page(from, max_bytes, view.until(&actor.marks())) {
             Page::Batches(batches) | Page::Sparse { batches, .. } => {
-                found(actor.marks(), &batches, budget)
+                found(&actor, (actor.marks(), view), &batches, budget)
             }
             Page::BelowStart { .. } => Err(RawError::OffsetOutOfRange),
             Page::Unreadable => Err(RawError::StorageError),
@@ -408,15 +444,15 @@ async fn read(
     reading.await.unwrap_or(Err(RawError::StorageError))
 }
 
-fn answer(caller: Caller, found: Collected) {
-    let Collected {
-        shards,
-        batches,
-        bytes,
-        ..
-    } = found;
-    match List::build(shards) {
-        Ok(shards) => caller.answer_fetch(FetchHead { shards, bytes }, batches),
-        Err(error) => caller.fail(Failure::new(Code::LimitExceeded, error.to_string())),
+fn answer(caller: Caller, found: Collected, view: View) {
+    let aborted = (view != View::Filtered).then(|| List::build(found.aborted));
+    match (List::build(found.shards), aborted.transpose()) {
+        (Ok(shards), Ok(aborted)) => {
+            let bytes = found.bytes;
+            caller.answer_fetch(FetchHead { shards, bytes }, aborted, found.batches);
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            caller.fail(Failure::new(Code::LimitExceeded, error.to_string()));
+        }
     }
 }

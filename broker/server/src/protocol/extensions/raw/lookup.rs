@@ -7,13 +7,14 @@ use felix_model::{BatchHeader, Generation, Offset, ShardIndex};
 use felix_wire::error::Failure;
 use felix_wire::extension::Refused;
 use felix_wire::extension::raw::{
-    EpochAsk, EpochEnd, OffsetAsk, OffsetFound, RawEpochEnd, RawEpochEnded, RawError, RawOffsets,
+    EpochAsk, EpochEnd, OffsetAsk, OffsetFound, RawEpochEnd, RawEpochEnded, RawError,
     RawOffsetsFound,
 };
 use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
 use super::shards::{Shard, answer, signed};
+use super::view::View;
 use crate::errors::check_generation;
 use crate::logs::position::kept_by_takeover;
 use crate::logs::stream::StreamHandle;
@@ -30,22 +31,32 @@ mod place {
     pub(super) const EARLIEST_LOCAL: i64 = -4;
 }
 
-pub(super) async fn offsets(state: &StreamState, names: &Names, ask: &RawOffsets, caller: Caller) {
+pub(super) async fn offsets(
+    state: &StreamState,
+    names: &Names,
+    (asks, view): (List<OffsetAsk>, View),
+    caller: Caller,
+) {
     let handle = match stream(state, names).await {
         Ok(handle) => handle,
         Err(failure) => return caller.fail(failure),
     };
-    let (shared, asks) = (Arc::clone(&state.conn.shared), ask.asks.clone());
+    let shared = Arc::clone(&state.conn.shared);
     state.conn.tasks.spawn(async move {
         let mut found = Vec::new();
         for ask in asks.iter() {
-            let looked = offset(&shared, &shard(&handle, ask.shard), &ask).await;
+            let looked = offset(&shared, &shard(&handle, ask.shard), &ask, view).await;
             found.push(looked.unwrap_or_else(|error| OffsetFound {
                 error: error.number(),
                 ..NO_OFFSET
             }));
         }
-        let reply = list(found, |found| Reply::RawOffsets(RawOffsetsFound { found }));
+        let reply = list(found, |found| match view {
+            View::Filtered => Reply::RawOffsets(RawOffsetsFound { found }),
+            View::ReadCommitted | View::ReadUncommitted => {
+                Reply::KafkaListOffsets(RawOffsetsFound { found })
+            }
+        });
         answer(caller, reply);
     });
 }
@@ -125,7 +136,12 @@ pub(super) async fn blocking<T: Send + 'static>(
         .map_err(|refused| unreadable(&refused))
 }
 
-async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<OffsetFound, RawError> {
+async fn offset(
+    shared: &Shared,
+    shard: &Shard,
+    ask: &OffsetAsk,
+    view: View,
+) -> Result<OffsetFound, RawError> {
     let actor = actor(shared, shard).await?;
     check_generation(ask.generation, actor.generation())?;
     let marks = actor.marks();
@@ -137,7 +153,7 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
     };
     let reader = actor.log().map(|log| log.reader());
     match (ask.at, reader) {
-        (place::LATEST, _) => Ok(at(marks.visible)),
+        (place::LATEST, _) => Ok(at(view.latest(&marks))),
         (place::EARLIEST | place::EARLIEST_LOCAL, None) => Ok(at(marks.start)),
         (place::EARLIEST | place::EARLIEST_LOCAL, Some(reader)) => {
             let (start, end) = (marks.start, marks.committed);
@@ -148,10 +164,10 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
             })
         }
         (place::MAX_TIMESTAMP, Some(reader)) => {
-            let found = newest(reader, marks.start, marks.committed).await?;
+            let found = newest(reader, marks.start, view.until(&marks)).await?;
             Ok(found.unwrap_or(NO_OFFSET))
         }
-        (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, marks.committed)
+        (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, view.until(&marks))
             .await?
             .unwrap_or(NO_OFFSET)),
         // In-memory streams have no lookup by time, and Felix has no tiered storage.

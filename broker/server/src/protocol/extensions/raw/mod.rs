@@ -9,12 +9,14 @@ mod fetch;
 mod lookup;
 pub(super) mod shards;
 mod trim;
+mod view;
 mod watch;
 
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::raw::{RawProducerGiven, RawProducerId};
+use felix_wire::extension::raw::{RawFetch, RawProducerGiven, RawProducerId};
 use felix_wire::extension::requests::{Ask, Reply};
 
+use self::view::View;
 use super::calls::Turn;
 use crate::protocol::stream::StreamState;
 
@@ -26,15 +28,35 @@ use crate::protocol::stream::StreamState;
 pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
     for (ask, caller) in requests {
         match ask {
-            Ask::RawAppend(ask) => append::append(&state.client, &names, ask, caller).await,
-            Ask::RawFetch(ask) => fetch::fetch(state, &names, ask, caller).await,
+            Ask::RawAppend(ask) => append::append(&state.client, &names, (ask, None), caller).await,
+            Ask::TransactionAppend(ask) => {
+                Box::pin(append::in_transaction(&state.client, &names, ask, caller)).await;
+            }
+            Ask::RawFetch(ask) => fetch::fetch(state, &names, (ask, View::Filtered), caller).await,
+            Ask::KafkaFetch(ask) => {
+                let view = View::of_kafka(ask.committed);
+                let ask = RawFetch {
+                    max_bytes: ask.max_bytes,
+                    min_bytes: ask.min_bytes,
+                    max_wait_ms: ask.max_wait_ms,
+                    committed: ask.committed,
+                    streams: ask.streams,
+                };
+                fetch::fetch(state, &names, (ask, view), caller).await;
+            }
             Ask::RawProducerId(ask) => {
                 let given = state.client.check_tenant(names.tenant());
                 let given = given.and_then(|()| producer_id(&ask));
                 shards::answer(caller, given.map(Reply::RawProducerId));
             }
             Ask::RawDescribe(ask) => describe::describe(state, &names, &ask, caller).await,
-            Ask::RawOffsets(ask) => lookup::offsets(state, &names, &ask, caller).await,
+            Ask::RawOffsets(ask) => {
+                lookup::offsets(state, &names, (ask.asks, View::Filtered), caller).await
+            }
+            Ask::KafkaListOffsets(ask) => {
+                let view = View::of_kafka(ask.committed);
+                lookup::offsets(state, &names, (ask.asks, view), caller).await;
+            }
             Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
             Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
             _ => caller.fail(Failure::new(Code::Internal, "the call is not a raw call")),

@@ -1,0 +1,151 @@
+//! Holds the offsets that open transactions have committed, until their markers arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use felix_model::ProducerId;
+use felix_model::transaction::Outcome;
+
+use super::assign::Partition;
+use super::change::Change;
+use super::consumer::NotCommitted;
+use super::core::Coordinator;
+use super::group::{GroupId, Position};
+use super::offsets::OffsetCommit;
+use crate::membership::MembershipRefused;
+
+/// The pending offsets of one shard of `_groups`.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    by_group: BTreeMap<GroupId, BTreeMap<ProducerId, Offsets>>,
+    groups_of: BTreeMap<ProducerId, BTreeSet<GroupId>>,
+    /// How many offsets were held so far. It gives their order in the log.
+    held: u64,
+}
+
+/// One transaction's offsets for one group.
+#[derive(Debug, Default)]
+struct Offsets {
+    /// Identifies the connection that sent them.
+    tag: u64,
+    positions: BTreeMap<Partition, Held>,
+}
+
+#[derive(Debug)]
+struct Held {
+    position: Position,
+    order: u64,
+    /// A later change of this position took effect first, and wins.
+    is_replaced: bool,
+}
+
+impl Pending {
+    pub(super) fn has(&self, id: &GroupId) -> bool {
+        self.by_group.contains_key(id)
+    }
+
+    /// Notes that a change of a position has taken effect. It replaces the pending ones that precede `order`.
+    pub(super) fn replace(&mut self, id: &GroupId, partition: Partition, order: u64) {
+        for offsets in self.by_group.get_mut(id).into_iter().flatten() {
+            if let Some(held) = offsets.1.positions.get_mut(&partition) {
+                held.is_replaced |= held.order < order;
+            }
+        }
+    }
+}
+
+impl Offsets {
+    fn equal(&self, positions: &[(Partition, Position)]) -> bool {
+        let asked: BTreeMap<_, _> = positions.iter().map(|(at, it)| (at, it)).collect();
+        let is_same = |(partition, held): (&Partition, &Held)| {
+            asked.get(partition).is_some_and(|it| {
+                (it.offset, &it.metadata) == (held.position.offset, &held.position.metadata)
+            })
+        };
+        asked.len() == self.positions.len() && self.positions.iter().all(is_same)
+    }
+}
+
+impl Coordinator {
+    /// Checks a transaction's commit of offsets. Returns the changes to write, and the tag to store with them. Pass
+    /// both to [`Self::hold`] once they are in the log.
+    ///
+    /// A transaction takes a group's offsets from one connection. A call under another tag may be a late copy from an
+    /// earlier transaction, so it may only repeat what is pending.
+    ///
+    /// # Errors
+    /// Why the commit is refused. Nothing changed.
+    pub fn commit_in_transaction(
+        &self,
+        id: &GroupId,
+        ask: &OffsetCommit,
+        (producer, tag): (ProducerId, u64),
+    ) -> Result<(Vec<Change>, u64), MembershipRefused> {
+        let named = u32::try_from(ask.generation).unwrap_or(u32::MAX);
+        let stale = MembershipRefused::IllegalGeneration { current: 0, named };
+        let names_member = ask.generation >= 0 || !ask.who.member.is_empty();
+        if names_member || !self.has(id) {
+            match self.check_commit(id, ask) {
+                Ok(()) | Err(NotCommitted::Membership(MembershipRefused::RebalanceInProgress)) => {}
+                Err(NotCommitted::Membership(refused)) => return Err(refused),
+                // The Java producer treats `STALE_MEMBER_EPOCH` as fatal.
+                Err(NotCommitted::StaleEpoch { .. } | NotCommitted::NoGroup) => return Err(stale),
+            }
+        }
+        let pending = self.pending.by_group.get(id);
+        match pending.and_then(|pending| pending.get(&producer)) {
+            Some(held) if held.tag != tag && !held.equal(&ask.positions) => Err(stale),
+            held => Ok((ask.changes(id), held.map_or(tag, |held| held.tag))),
+        }
+    }
+
+    /// Takes a transaction's offset that has reached the log. Call it in log order.
+    pub fn hold(&mut self, (producer, tag): (ProducerId, u64), change: Change) {
+        let Change::Position {
+            group_id,
+            partition,
+            position: Some(position),
+        } = change
+        else {
+            return;
+        };
+        let pending = &mut self.pending;
+        pending.held += 1;
+        let held = Held {
+            position,
+            order: pending.held,
+            is_replaced: false,
+        };
+        let groups = pending.groups_of.entry(producer).or_default();
+        groups.insert(group_id.clone());
+        let of_group = pending.by_group.entry(group_id).or_default();
+        let offsets = of_group.entry(producer).or_default();
+        offsets.tag = tag;
+        offsets.positions.insert(partition, held);
+    }
+
+    /// Applies a marker that has reached the log. Call it in log order.
+    pub fn end_transaction(&mut self, producer: ProducerId, outcome: Outcome) {
+        for id in self.pending.groups_of.remove(&producer).unwrap_or_default() {
+            let Some(of_group) = self.pending.by_group.get_mut(&id) else {
+                continue;
+            };
+            let offsets = of_group.remove(&producer).unwrap_or_default();
+            if of_group.is_empty() {
+                self.pending.by_group.remove(&id);
+            }
+            for (partition, held) in offsets.positions {
+                if outcome == Outcome::Commit && !held.is_replaced {
+                    self.pending.replace(&id, partition, held.order);
+                    self.set_position(&id, partition, held.position);
+                }
+            }
+        }
+    }
+
+    /// The partitions in which an open transaction has committed an offset of the group.
+    pub fn unstable(&self, id: &GroupId) -> BTreeSet<Partition> {
+        let pending = self.pending.by_group.get(id).into_iter().flatten();
+        let partitions = pending.flat_map(|(_, offsets)| offsets.positions.keys());
+        partitions.copied().collect()
+    }
+}

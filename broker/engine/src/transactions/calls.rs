@@ -1,0 +1,210 @@
+//! The inputs and effects of a transaction coordinator.
+
+use std::collections::BTreeSet;
+
+use felix_model::ProducerId;
+use felix_model::transaction::{
+    Control, Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, TIMEOUT_MS_MAX,
+};
+
+use super::record::{Participant, Record, TransactionalId};
+use crate::input::Ticket;
+
+/// The limits of a coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// How long a call waits for its id or its participants, in milliseconds.
+    pub wait_ms: u64,
+    /// How long the answer to a decision waits for the markers, in milliseconds.
+    pub markers_wait_ms: u64,
+    /// How long an unused id is kept, in milliseconds.
+    pub idle_ms: u64,
+    /// The most ids of one tenant in one shard. Beyond it, the oldest unused one is dropped.
+    pub ids_of_tenant_max: usize,
+}
+
+/// A client's call about one transactional id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// Takes the id: aborts its open transaction and raises its epoch.
+    Init {
+        /// The timeout of the producer's transactions.
+        timeout_ms: u32,
+        /// The sender's producer, if it holds the id already.
+        current: Option<ProducerEpoch>,
+        /// An unused producer id, in case one is needed.
+        fresh: ProducerId,
+    },
+    /// Opens a transaction unless one is open, and adds participants.
+    Add {
+        /// The sender.
+        producer: ProducerEpoch,
+        /// The stamp that the id must have, or `None` for any.
+        stamp: Option<Stamp>,
+        /// The participants. None of them may be [prepared](super::ParticipantKind::is_prepared).
+        participants: BTreeSet<Participant>,
+    },
+    /// Decides the open transaction.
+    End {
+        /// The sender.
+        producer: ProducerEpoch,
+        /// The stamp that the id must have.
+        stamp: Stamp,
+        /// The outcome that the sender wants.
+        outcome: Outcome,
+        /// The participants whose writes travel with a commit. If one rejects them, the transaction aborts.
+        prepared: BTreeSet<Participant>,
+    },
+    /// Aborts the open transaction and fences its producer, as a timeout does.
+    Abort,
+}
+
+/// An event for [`Coordinator::handle`](super::Coordinator::handle).
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// A call. It gets exactly one [`Effect::Answer`].
+    Call {
+        /// Comes back with the answer.
+        ticket: Ticket,
+        /// The id.
+        id: TransactionalId,
+        /// The call.
+        call: Call,
+    },
+    /// Answers [`Effect::Write`], in the order of the writes. If a write's outcome is unknown, pass `Close` instead.
+    Written {
+        /// The id.
+        id: TransactionalId,
+        /// The committed record's position, or `None` if it is certainly not in the log.
+        position: Option<Stamp>,
+    },
+    /// Answers [`Effect::Send`].
+    Sent {
+        /// The message.
+        message: Message,
+        /// Its result.
+        delivery: Delivery,
+    },
+    /// The time given by [`Coordinator::next_timeout`](super::Coordinator::next_timeout) has passed.
+    Timeout,
+    /// Stops the coordinator. Every call is then answered with [`Refused::NotCoordinator`].
+    Close,
+}
+
+/// An action for the driver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Append an id's record to the log.
+    Write {
+        /// The id.
+        id: TransactionalId,
+        /// The record, or `None` to delete it.
+        record: Option<Record>,
+    },
+    /// Send a `Begin` or a marker.
+    Send(Message),
+    /// Answer a call.
+    Answer {
+        /// The call.
+        ticket: Ticket,
+        /// The answer.
+        answer: Answer,
+        /// The call wrote nothing, so confirm leadership first. A deposed leader would report an earlier state.
+        must_confirm: bool,
+    },
+}
+
+/// A control record on its way to a participant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The transaction's id.
+    pub id: TransactionalId,
+    /// The recipient.
+    pub participant: Participant,
+    /// The record.
+    pub control: Control,
+    /// For the `Begin` of a prepared participant: the call that carries its writes.
+    pub writes_of: Option<Ticket>,
+    /// How many earlier attempts failed. The driver pauses accordingly.
+    pub failures: u32,
+}
+
+/// The result of sending a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// The participant has committed it.
+    Committed,
+    /// The participant's stream or cache was deleted.
+    Gone,
+    /// It may not have arrived, or was refused for now.
+    Failed,
+    /// A prepared participant will not apply its writes.
+    Rejected(Rejection),
+}
+
+/// A participant's reason to abort a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the transaction was aborted: {message}")]
+pub struct Rejection {
+    /// The kind of reason.
+    pub kind: RejectionKind,
+    /// The details, for the client.
+    pub message: String,
+}
+
+/// The kinds of [`Rejection`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectionKind {
+    /// Another transaction holds a key, or a shard was unavailable.
+    Conflict,
+    /// A condition on a cache key did not hold.
+    ConditionFailed,
+    /// The worker no longer holds a record that it acknowledged.
+    ClaimLost,
+    /// A write can never be applied.
+    WriteRefused,
+}
+
+/// A coordinator's answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The id's producer, or why the call failed.
+    pub result: Result<ProducerEpoch, Refused>,
+    /// The id's stamp, if it is known.
+    pub stamp: Option<Stamp>,
+}
+
+/// Why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refused {
+    /// The id or a participant was not ready in time.
+    #[error("the transactional id is busy, or one of its shards is unavailable; try again")]
+    Busy,
+    /// The coordinator has closed. The call may have taken effect.
+    #[error("this broker no longer coordinates the transactional id; try again")]
+    NotCoordinator,
+    /// The id is unknown, or has another producer id.
+    #[error("the transactional id has expired or has another producer; initialise it again")]
+    UnknownProducer,
+    /// The sender's epoch is not the current one.
+    #[error("the transaction timed out or was aborted, or a newer producer has taken its id")]
+    Fenced,
+    /// The call may be a late copy from an earlier transaction.
+    #[error("the call does not carry the current stamp of its transactional id; send it again")]
+    StaleStamp,
+    /// There is no transaction to end, or it ended the other way.
+    #[error("the transactional id has no open transaction; its state is {}", .0.name())]
+    InvalidState(super::State),
+    /// The timeout is out of range.
+    #[error("a transaction's timeout must be from 1 to {TIMEOUT_MS_MAX} ms")]
+    InvalidTimeout,
+    /// The transaction would have too many participants.
+    #[error("a transaction can change at most {PARTICIPANTS_MAX} shards; split it")]
+    TooManyParticipants,
+    /// The tenant is at its limit of ids, and the oldest ones are all in use.
+    #[error("the tenant has too many open transactions; finish some, or reuse their ids")]
+    TooManyIds,
+    /// A participant made the transaction abort.
+    #[error(transparent)]
+    Rejected(Rejection),
+}

@@ -1,0 +1,203 @@
+//! Keeps the transactional ids of one shard of `_transactions`, with their timers and their tenants' limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use felix_model::transaction::Stamp;
+use felix_model::{ShardIndex, TimeMs};
+
+use super::calls::{Answer, Call, Effect, Input, Options, Refused};
+use super::entry::{Context, Entry};
+use super::record::{Record, TransactionalId};
+
+/// How many of a tenant's oldest ids are searched for an unused one.
+const EVICTION_SEARCH_MAX: usize = 1024;
+
+/// The coordinator of one shard.
+#[derive(Debug)]
+pub struct Coordinator {
+    options: Options,
+    shard: ShardIndex,
+    /// The position of the newest record that is known to be committed.
+    committed: Stamp,
+    entries: BTreeMap<TransactionalId, Entry>,
+    timers: BTreeSet<(TimeMs, TransactionalId)>,
+    /// Each tenant's stored ids, least recently used first.
+    by_age: BTreeMap<Arc<str>, BTreeSet<(TimeMs, Arc<str>)>>,
+    /// The ids whose transaction is open, or still needs markers.
+    unfinished: BTreeSet<TransactionalId>,
+    is_closed: bool,
+}
+
+impl Coordinator {
+    /// Takes over a shard whose log ends at `committed`. It resends missing markers and restarts the timeouts.
+    pub fn open(
+        now: TimeMs,
+        options: Options,
+        (shard, committed): (ShardIndex, Stamp),
+        records: impl IntoIterator<Item = (TransactionalId, Record)>,
+        effects: &mut Vec<Effect>,
+    ) -> Self {
+        let mut coordinator = Self {
+            options,
+            shard,
+            committed,
+            entries: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            by_age: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
+            is_closed: false,
+        };
+        for (id, record) in records {
+            coordinator.update(now, &id, effects, |entry, cx| entry.adopt(Some(record), cx));
+        }
+        coordinator
+    }
+
+    /// Handles one input and adds the resulting effects. `now` must not decrease.
+    pub fn handle(&mut self, now: TimeMs, input: Input, effects: &mut Vec<Effect>) {
+        match input {
+            Input::Call { ticket, id, call } => match self.admit(now, &id, &call, effects) {
+                Ok(()) => self.update(now, &id, effects, |entry, cx| entry.call(ticket, call, cx)),
+                Err(refused) => effects.push(Effect::Answer {
+                    ticket,
+                    answer: Answer {
+                        result: Err(refused),
+                        stamp: None,
+                    },
+                    must_confirm: false,
+                }),
+            },
+            _ if self.is_closed => {}
+            Input::Written { id, position } => {
+                self.committed = self.committed.max(position.unwrap_or_default());
+                self.update(now, &id, effects, |entry, cx| entry.written(position, cx));
+            }
+            Input::Sent { message, delivery } => {
+                let id = message.id.clone();
+                self.update(now, &id, effects, |it, cx| it.sent(message, delivery, cx));
+            }
+            Input::Timeout => {
+                while let Some((_, id)) = self.timers.first().filter(|it| it.0 <= now).cloned() {
+                    self.update(now, &id, effects, |_, _| {});
+                }
+            }
+            Input::Close => {
+                self.is_closed = true;
+                self.timers.clear();
+                self.entries.values_mut().for_each(|it| it.close(effects));
+            }
+        }
+    }
+
+    /// When to pass in the next [`Input::Timeout`].
+    pub fn next_timeout(&self) -> Option<TimeMs> {
+        self.timers.first().map(|(due, _)| *due)
+    }
+
+    /// Whether it has stopped.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// An id's committed record.
+    pub fn record(&self, id: &TransactionalId) -> Option<&Record> {
+        self.entries.get(id)?.record()
+    }
+
+    /// The records of `after`'s tenant whose ids follow it, in order.
+    pub fn records_after<'a>(
+        &'a self,
+        after: &'a TransactionalId,
+    ) -> impl Iterator<Item = (&'a TransactionalId, &'a Record)> {
+        self.entries
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .take_while(|(id, _)| id.tenant == after.tenant)
+            .filter_map(|(id, entry)| Some((id, entry.record()?)))
+    }
+
+    /// The ids of all tenants whose transaction is open or still needs markers, in order.
+    pub fn unfinished(&self) -> impl Iterator<Item = (&TransactionalId, &Record)> {
+        let ids = self.unfinished.iter();
+        ids.filter_map(|id| Some((id, self.record(id)?)))
+    }
+
+    /// Checks that a call may proceed. If it needs room for a new id, drops the tenant's oldest unused one.
+    fn admit(
+        &mut self,
+        now: TimeMs,
+        id: &TransactionalId,
+        call: &Call,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refused> {
+        if self.is_closed {
+            return Err(Refused::NotCoordinator);
+        }
+        if !matches!(call, Call::Init { .. }) || self.entries.contains_key(id) {
+            return Ok(());
+        }
+        let ids = self.by_age.get(&id.tenant);
+        let Some(ids) = ids.filter(|ids| ids.len() >= self.options.ids_of_tenant_max) else {
+            return Ok(());
+        };
+        let oldest = ids.iter().take(EVICTION_SEARCH_MAX);
+        let unused = oldest
+            .map(|(_, name)| TransactionalId {
+                tenant: Arc::clone(&id.tenant),
+                id: Arc::clone(name),
+            })
+            .find(|id| self.entries.get(id).is_some_and(Entry::is_unused))
+            .ok_or(Refused::TooManyIds)?;
+        self.update(now, &unused, effects, Entry::delete);
+        Ok(())
+    }
+
+    /// Changes an id's entry, lets it do what has become due, and updates the indexes.
+    fn update(
+        &mut self,
+        now: TimeMs,
+        id: &TransactionalId,
+        effects: &mut Vec<Effect>,
+        change: impl FnOnce(&mut Entry, &mut Context<'_>),
+    ) {
+        let entry = self.entries.entry(id.clone()).or_default();
+        let updated = |entry: &Entry| entry.record().map(|record| record.updated);
+        let before = updated(entry);
+        if let Some(due) = entry.due.take() {
+            self.timers.remove(&(due, id.clone()));
+        }
+        let mut context = Context {
+            now,
+            id,
+            options: &self.options,
+            shard: self.shard,
+            committed: self.committed,
+            effects,
+        };
+        change(entry, &mut context);
+        entry.advance(&mut context);
+
+        entry.due = (entry.next_timeout(&self.options)).map(|due| due.max(now.plus(1)));
+        self.timers.extend(entry.due.map(|due| (due, id.clone())));
+        if entry.state().is_unfinished() {
+            self.unfinished.insert(id.clone());
+        } else {
+            self.unfinished.remove(id);
+        }
+        let after = updated(entry);
+        if after.is_none() && entry.is_unused() {
+            self.entries.remove(id);
+        }
+        if before != after {
+            let ids = self.by_age.entry(Arc::clone(&id.tenant)).or_default();
+            if let Some(before) = before {
+                ids.remove(&(before, Arc::clone(&id.id)));
+            }
+            ids.extend(after.map(|after| (after, Arc::clone(&id.id))));
+            if ids.is_empty() {
+                self.by_age.remove(&id.tenant);
+            }
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! Runs the transactions of one transactional id.
+//!
+//! An id handles one call at a time, and has at most one write in flight. Its record changes only when a write is
+//! committed, so every message and answer rests on committed state.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use felix_model::transaction::{Control, Outcome, ProducerEpoch, Stamp, Step};
+use felix_model::{ShardIndex, TimeMs};
+
+use super::calls::{
+    Answer, Call, Delivery, Effect, Message, Options, Refused, Rejection, RejectionKind,
+};
+use super::plan::{Goal, decided, fenced, plan};
+use super::record::{Participant, Record, State, Transaction, TransactionalId};
+use crate::input::Ticket;
+
+/// The most calls that wait for one id. A correct client sends one at a time.
+const QUEUED_MAX: usize = 16;
+
+/// The pause before a write that no call waits for is tried again, and before a finished transaction is recorded as
+/// such. A busy id never needs that record, because its next transaction replaces it.
+const BACKGROUND_PAUSE_MS: u64 = 1_000;
+
+/// The coordinator's part in one step of an id.
+pub(super) struct Context<'a> {
+    pub(super) now: TimeMs,
+    pub(super) id: &'a TransactionalId,
+    pub(super) options: &'a Options,
+    pub(super) shard: ShardIndex,
+    /// The position of the coordinator's newest committed record.
+    pub(super) committed: Stamp,
+    pub(super) effects: &'a mut Vec<Effect>,
+}
+
+/// The state of one id.
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    record: Option<Record>,
+    /// The record in flight. The inner `None` deletes the id.
+    writing: Option<Box<Option<Record>>>,
+    active: Option<Box<Active>>,
+    queued: VecDeque<Queued>,
+    /// The participants whose `Begin` was sent by this coordinator, and those among them that have committed it.
+    asked: BTreeSet<Participant>,
+    begun: BTreeSet<Participant>,
+    /// When the open transaction times out.
+    expires: TimeMs,
+    /// The last marker was committed, and the log does not say so yet.
+    is_unsaved: bool,
+    /// No write without a call starts before this time.
+    paused_until: TimeMs,
+    /// Its place in the coordinator's timers.
+    pub(super) due: Option<TimeMs>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    ticket: Ticket,
+    call: Call,
+    deadline: TimeMs,
+}
+
+/// The call that is being carried out.
+#[derive(Debug)]
+struct Active {
+    ticket: Ticket,
+    deadline: TimeMs,
+    goal: Goal,
+    /// The participants whose `Begin` it waits for.
+    awaited: BTreeSet<Participant>,
+    rejection: Option<Rejection>,
+    has_written: bool,
+}
+
+impl Entry {
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.record.as_ref()
+    }
+
+    pub(super) fn state(&self) -> State {
+        self.record().map_or(State::Empty, Record::state)
+    }
+
+    /// Whether it has no call, write or unfinished transaction.
+    pub(super) fn is_unused(&self) -> bool {
+        self.writing.is_none()
+            && self.active.is_none()
+            && self.queued.is_empty()
+            && !self.state().is_unfinished()
+    }
+
+    fn transaction(&self) -> Option<&Transaction> {
+        self.record()?.transaction.as_ref()
+    }
+
+    pub(super) fn call(&mut self, ticket: Ticket, call: Call, cx: &mut Context<'_>) {
+        if self.queued.len() >= QUEUED_MAX {
+            return self.answer(ticket, Err(Refused::Busy), false, cx.effects);
+        }
+        self.queued.push_back(Queued {
+            ticket,
+            call,
+            deadline: cx.now.plus(cx.options.wait_ms),
+        });
+    }
+
+    pub(super) fn delete(&mut self, cx: &mut Context<'_>) {
+        self.write(None, cx);
+    }
+
+    pub(super) fn close(&mut self, effects: &mut Vec<Effect>) {
+        let active = self.active.take().map(|active| active.ticket);
+        let queued = std::mem::take(&mut self.queued).into_iter();
+        for ticket in active.into_iter().chain(queued.map(|it| it.ticket)) {
+            self.answer(ticket, Err(Refused::NotCoordinator), false, effects);
+        }
+    }
+
+    pub(super) fn written(&mut self, position: Option<Stamp>, cx: &mut Context<'_>) {
+        let Some(record) = self.writing.take() else {
+            return;
+        };
+        let Some(position) = position else {
+            self.paused_until = cx.now.plus(BACKGROUND_PAUSE_MS);
+            if let Some(active) = self.active.take() {
+                self.answer(active.ticket, Err(Refused::Busy), false, cx.effects);
+            }
+            return;
+        };
+        self.adopt(record.map(|record| record.written_at(position)), cx);
+        if let Some(active) = &mut self.active {
+            active.has_written = true;
+            if active.goal == Goal::Finish {
+                active.deadline = cx.now.plus(cx.options.markers_wait_ms);
+            }
+        }
+        self.send_begins(cx);
+    }
+
+    /// Takes a committed record, and sends the markers of a decision that it brings.
+    pub(super) fn adopt(&mut self, record: Option<Record>, cx: &mut Context<'_>) {
+        let was_open = self.state() == State::Open;
+        (self.record, self.is_unsaved) = (record, false);
+        let Some(record) = &self.record else { return };
+        if record.state() == State::Open {
+            if !was_open {
+                self.expires = cx.now.plus(record.timeout_ms.into());
+                self.paused_until = TimeMs::ZERO;
+            }
+            return;
+        }
+        self.asked.clear();
+        self.begun.clear();
+        for participant in self.transaction().iter().flat_map(|it| &it.participants) {
+            self.send(participant.clone(), 0, cx);
+        }
+    }
+
+    pub(super) fn sent(&mut self, message: Message, delivery: Delivery, cx: &mut Context<'_>) {
+        let Message {
+            participant,
+            control,
+            ..
+        } = message;
+        let is_marker = matches!(control.step, Step::Marker(_));
+        let record = self.record.as_mut();
+        let Some(transaction) = record.and_then(|record| record.transaction.as_mut()) else {
+            return;
+        };
+        if transaction.number != control.number || transaction.outcome.is_some() != is_marker {
+            return;
+        }
+        match delivery {
+            Delivery::Committed | Delivery::Gone if is_marker => {
+                transaction.participants.remove(&participant);
+                if transaction.participants.is_empty() {
+                    self.is_unsaved = true;
+                    self.paused_until = cx.now.plus(BACKGROUND_PAUSE_MS);
+                }
+            }
+            Delivery::Gone if participant.kind.is_prepared() => self.reject(Rejection {
+                kind: RejectionKind::WriteRefused,
+                message: format!("`{}` was deleted", participant.name),
+            }),
+            Delivery::Rejected(rejection) if !is_marker && participant.kind.is_prepared() => {
+                self.reject(rejection);
+            }
+            Delivery::Committed | Delivery::Gone => {
+                if let Some(active) = &mut self.active {
+                    active.awaited.remove(&participant);
+                }
+                self.begun.insert(participant);
+            }
+            Delivery::Failed | Delivery::Rejected(_) => {
+                self.send(participant, message.failures.saturating_add(1), cx);
+            }
+        }
+    }
+
+    fn reject(&mut self, rejection: Rejection) {
+        if let Some(active) = self.active.as_mut().filter(|it| it.goal == Goal::Prepare) {
+            active.rejection.get_or_insert(rejection);
+        }
+    }
+
+    /// Does everything that needs no further event.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
+        while self.writing.is_none() && self.step(cx) {}
+        while let Some(late) = self.queued.pop_front_if(|it| it.deadline <= cx.now) {
+            self.answer(late.ticket, Err(Refused::Busy), false, cx.effects);
+        }
+    }
+
+    /// Takes the next step, and returns whether there was one.
+    fn step(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.active.is_some() {
+            return self.continue_call(cx);
+        }
+        let is_due = self
+            .background_due(cx.options)
+            .is_some_and(|it| it <= cx.now);
+        // An abort that is due comes before any call. Tidying up comes after them.
+        if self.must_abort(cx.now) || (is_due && self.queued.is_empty()) {
+            if is_due {
+                self.write(self.background_write(cx.now), cx);
+            }
+            return is_due;
+        }
+        self.start_call(cx)
+    }
+
+    pub(super) fn next_timeout(&self, options: &Options) -> Option<TimeMs> {
+        let own = match (&self.writing, &self.active) {
+            (Some(_), _) => None,
+            (None, Some(active)) => Some(active.deadline),
+            (None, None) => self.background_due(options),
+        };
+        let queued = self.queued.front().map(|queued| queued.deadline);
+        own.into_iter().chain(queued).min()
+    }
+
+    /// Whether the open transaction reserved writes for a commit that no call is waiting for.
+    fn is_abandoned(&self) -> bool {
+        // Prepared kinds sort last.
+        let last = self.transaction().and_then(|it| it.participants.last());
+        last.is_some_and(|last| last.kind.is_prepared())
+    }
+
+    fn must_abort(&self, now: TimeMs) -> bool {
+        self.state() == State::Open && (self.expires <= now || self.is_abandoned())
+    }
+
+    /// When the id next writes without a call.
+    fn background_due(&self, options: &Options) -> Option<TimeMs> {
+        let due = match self.record()?.state() {
+            State::Open if self.is_abandoned() => TimeMs::ZERO,
+            State::Open => self.expires,
+            State::Decided(_) => return None,
+            State::Finished(_) if self.is_unsaved => TimeMs::ZERO,
+            State::Empty | State::Finished(_) => self.record()?.updated.plus(options.idle_ms),
+        };
+        Some(due.max(self.paused_until))
+    }
+
+    fn background_write(&self, now: TimeMs) -> Option<Record> {
+        let record = self.record()?;
+        match record.state() {
+            State::Open if self.expires <= now => Some(fenced(record, now)),
+            State::Open => Some(decided(record, Outcome::Abort, now)),
+            State::Empty | State::Decided(_) | State::Finished(_) => {
+                self.is_unsaved.then(|| record.clone())
+            }
+        }
+    }
+
+    fn start_call(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(next) = self.queued.front() else {
+            return false;
+        };
+        // The next transaction replaces the list of participants, so it waits until they all have their markers.
+        let waits = matches!(next.call, Call::Init { .. } | Call::Add { .. });
+        if waits && matches!(self.state(), State::Decided(_)) {
+            return false;
+        }
+        let Some(next) = self.queued.pop_front() else {
+            return false;
+        };
+        let plan = match plan(self.record(), next.call, cx.now) {
+            Ok(plan) => plan,
+            Err(refused) => {
+                self.answer(next.ticket, Err(refused), true, cx.effects);
+                return true;
+            }
+        };
+        self.active = Some(Box::new(Active {
+            ticket: next.ticket,
+            deadline: match plan.goal {
+                Goal::Begin | Goal::Prepare => next.deadline,
+                Goal::Finish => cx.now.plus(cx.options.markers_wait_ms),
+            },
+            goal: plan.goal,
+            awaited: &plan.participants - &self.begun,
+            rejection: None,
+            has_written: false,
+        }));
+        match plan.write {
+            Some(record) => self.write(Some(record), cx),
+            None => self.send_begins(cx),
+        }
+        true
+    }
+
+    fn continue_call(&mut self, cx: &mut Context<'_>) -> bool {
+        let is_decided = matches!(self.state(), State::Decided(_));
+        let (Some(active), Some(record)) = (&mut self.active, &self.record) else {
+            return false;
+        };
+        let is_done = match active.goal {
+            Goal::Begin | Goal::Prepare => active.awaited.is_empty() || active.rejection.is_some(),
+            Goal::Finish => !is_decided,
+        };
+        if !is_done && cx.now < active.deadline {
+            return false;
+        }
+        let result = match active.goal {
+            Goal::Begin if is_done => Ok(record.producer),
+            Goal::Begin => Err(Refused::Busy),
+            Goal::Finish => match active.rejection.take() {
+                Some(rejection) => Err(Refused::Rejected(rejection)),
+                None => Ok(record.producer),
+            },
+            Goal::Prepare => {
+                if let Some(late) = active.awaited.first() {
+                    active.rejection.get_or_insert_with(|| Rejection {
+                        kind: RejectionKind::Conflict,
+                        message: format!("shard {} of `{}` is unavailable", late.shard, late.name),
+                    });
+                }
+                let outcome = match active.rejection {
+                    Some(_) => Outcome::Abort,
+                    None => Outcome::Commit,
+                };
+                active.goal = Goal::Finish;
+                active.awaited.clear();
+                self.write(Some(decided(record, outcome, cx.now)), cx);
+                return true;
+            }
+        };
+        let (ticket, must_confirm) = (active.ticket, !active.has_written);
+        self.active = None;
+        self.answer(ticket, result, must_confirm, cx.effects);
+        true
+    }
+
+    /// Sends `Begin` to the active call's participants. They are in the committed record, so a marker will follow.
+    fn send_begins(&mut self, cx: &mut Context<'_>) {
+        let Some(active) = &self.active else { return };
+        for participant in &active.awaited - &self.asked {
+            self.asked.insert(participant.clone());
+            self.send(participant, 0, cx);
+        }
+    }
+
+    /// Sends `Begin` or the marker, whichever the committed record calls for.
+    fn send(&self, participant: Participant, failures: u32, cx: &mut Context<'_>) {
+        let Some((record, transaction)) = self.record().zip(self.transaction()) else {
+            return;
+        };
+        let (step, position) = match transaction.outcome {
+            Some(outcome) => (Step::Marker(outcome), record.stamp),
+            None => {
+                let (id, timeout_ms) = (cx.id.hashed(), record.timeout_ms);
+                (Step::Begin { id, timeout_ms }, cx.committed)
+            }
+        };
+        let mut writes_of = None;
+        if transaction.outcome.is_none() && participant.kind.is_prepared() {
+            let Some(active) = self.active.as_ref().filter(|it| it.goal == Goal::Prepare) else {
+                return;
+            };
+            writes_of = Some(active.ticket);
+        }
+        cx.effects.push(Effect::Send(Message {
+            id: cx.id.clone(),
+            participant,
+            control: Control {
+                producer: transaction.producer,
+                coordinator: cx.shard,
+                number: transaction.number,
+                position,
+                step,
+            },
+            writes_of,
+            failures,
+        }));
+    }
+
+    fn write(&mut self, record: Option<Record>, cx: &mut Context<'_>) {
+        self.writing = Some(Box::new(record.clone()));
+        let id = cx.id.clone();
+        cx.effects.push(Effect::Write { id, record });
+    }
+
+    fn answer(
+        &self,
+        ticket: Ticket,
+        result: Result<ProducerEpoch, Refused>,
+        must_confirm: bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let stamp = self.record().map(|record| record.stamp);
+        effects.push(Effect::Answer {
+            ticket,
+            answer: Answer { result, stamp },
+            must_confirm,
+        });
+    }
+}

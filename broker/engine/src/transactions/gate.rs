@@ -1,0 +1,173 @@
+//! Decides which transactional batches a participant appends.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
+use felix_model::{Offset, ProducerId, ShardIndex, TimeMs};
+
+use crate::refused::AppendRefused;
+
+/// The open transactions of one participant, and its fences against late `Begin`s.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gate {
+    open: BTreeMap<ProducerId, Begun>,
+    /// For each coordinator, the position of the newest decision whose marker is in the log.
+    fences: BTreeMap<ShardIndex, Stamp>,
+}
+
+/// A transaction that is open on a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Begun {
+    /// Its `Begin`.
+    pub control: Control,
+    /// The offset of its `Begin`.
+    pub offset: Offset,
+    /// When its `Begin` was made.
+    pub at: TimeMs,
+}
+
+/// The sender of a transactional write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The producer.
+    pub producer: ProducerEpoch,
+    /// The transactional id that the sender may use.
+    pub id: IdHash,
+    /// The transaction's number. Kafka clients know none.
+    pub number: Option<Stamp>,
+}
+
+/// The way to handle a `Begin` or a marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    /// Append it.
+    Append,
+    /// Append nothing, and answer once the earlier writes are committed.
+    Acknowledge,
+    /// Refuse it. A marker is never refused.
+    Refuse(AppendRefused),
+}
+
+impl Gate {
+    /// Checks a `Begin` or a marker.
+    pub fn judge(&self, control: &Control) -> Ruling {
+        let open = self.open(control.producer.id);
+        let is_open = open.is_some_and(|open| open.is_for(control));
+        let fence = self.fence(control.coordinator);
+        match control.step {
+            Step::Begin { .. } if is_open => Ruling::Acknowledge,
+            // Its marker may be in the log already, and no other would follow.
+            Step::Begin { .. } if control.position < fence => {
+                Ruling::Refuse(AppendRefused::LateBegin)
+            }
+            Step::Begin { .. } if open.is_some() => Ruling::Refuse(AppendRefused::TransactionOpen),
+            Step::Begin { .. } => Ruling::Append,
+            Step::Marker(_) if is_open || control.position > fence => Ruling::Append,
+            // Kafka clients would take a repeated marker for the end of the producer's next transaction.
+            Step::Marker(_) => Ruling::Acknowledge,
+        }
+    }
+
+    /// Returns the open transaction that a write belongs to.
+    ///
+    /// # Errors
+    /// [`AppendRefused::NoTransaction`] if there is none.
+    pub fn admit(&self, writer: &Writer) -> Result<&Begun, AppendRefused> {
+        let matches = |Begun { control, .. }: &&Begun| {
+            control.producer == writer.producer
+                && matches!(control.step, Step::Begin { id, .. } if id == writer.id)
+                && writer.number.is_none_or(|number| number == control.number)
+        };
+        let open = self.open(writer.producer.id).filter(matches);
+        open.ok_or(AppendRefused::NoTransaction)
+    }
+
+    /// Applies a control record at `offset`. Returns `false` for a marker that leaves another transaction of its
+    /// producer open.
+    pub fn apply(&mut self, control: Control, offset: Offset, at: TimeMs) -> bool {
+        let producer = control.producer.id;
+        if let Step::Begin { .. } = control.step {
+            let begun = Begun {
+                control,
+                offset,
+                at,
+            };
+            self.open.insert(producer, begun);
+            return true;
+        }
+        let fence = self.fences.entry(control.coordinator).or_default();
+        *fence = control.position.max(*fence);
+        let ends = self.open(producer).is_none_or(|it| it.is_for(&control));
+        if ends {
+            self.open.remove(&producer);
+        }
+        ends
+    }
+
+    /// A producer's open transaction.
+    pub fn open(&self, producer: ProducerId) -> Option<&Begun> {
+        self.open.get(&producer)
+    }
+
+    /// The open transactions, by producer.
+    pub fn iter(&self) -> impl Iterator<Item = &Begun> {
+        self.open.values()
+    }
+
+    /// The position of a coordinator's newest decision that reached this participant.
+    pub fn fence(&self, coordinator: ShardIndex) -> Stamp {
+        self.fences.get(&coordinator).copied().unwrap_or_default()
+    }
+
+    /// Whether it has seen no control record.
+    pub fn is_unused(&self) -> bool {
+        self.open.is_empty() && self.fences.is_empty()
+    }
+
+    /// Appends it to a snapshot.
+    ///
+    /// ```text
+    /// count u32, each: coordinator u32 | position
+    /// count u32, each: offset u64 | time u64 | length u32 | the `Begin` batch
+    /// ```
+    pub fn put(&self, to: &mut Vec<u8>) {
+        to.put_u32(self.fences.len() as u32);
+        for (coordinator, position) in &self.fences {
+            to.put_u32(coordinator.0);
+            position.put(to);
+        }
+        to.put_u32(self.open.len() as u32);
+        for begun in self.iter() {
+            // An empty batch cannot be read, so a failure here makes recovery replay the log.
+            let batch = begun.control.batch(0).unwrap_or_default();
+            to.put_u64(begun.offset.0);
+            to.put_u64(begun.at.0);
+            to.put_u32(batch.len() as u32);
+            to.put_slice(&batch);
+        }
+    }
+
+    /// Reads it from a snapshot. `None` if the bytes are malformed.
+    pub fn read(from: &mut &[u8]) -> Option<Self> {
+        let mut gate = Self::default();
+        for _ in 0..from.try_get_u32().ok()? {
+            let coordinator = ShardIndex(from.try_get_u32().ok()?);
+            gate.fences.insert(coordinator, Stamp::read(from)?);
+        }
+        for _ in 0..from.try_get_u32().ok()? {
+            let offset = Offset(from.try_get_u64().ok()?);
+            let at = TimeMs(from.try_get_u64().ok()?);
+            let length = from.try_get_u32().ok()? as usize;
+            let batch = Bytes::copy_from_slice(from.split_off(..length)?);
+            gate.apply(Control::parse(&batch)?, offset, at);
+        }
+        Some(gate)
+    }
+}
+
+impl Begun {
+    fn is_for(&self, control: &Control) -> bool {
+        (self.control.coordinator, self.control.number) == (control.coordinator, control.number)
+    }
+}

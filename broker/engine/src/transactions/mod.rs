@@ -1,0 +1,27 @@
+//! Changes several shards together, all or none.
+//!
+//! A [`Coordinator`] keeps the transactional ids of one shard of `_transactions`. It records each participant, sends it
+//! `Begin`, records the outcome, and sends every participant a marker. Clients write to the participants directly.
+//!
+//! A participant keeps a [`TransactionTable`]. Its [`Gate`] decides which batches may enter the log, and its
+//! [`Visibility`] decides which of them readers see. `docs/internals/transactions.md` has the protocol.
+
+mod calls;
+mod coordinator;
+mod entry;
+mod gate;
+mod plan;
+mod record;
+mod table;
+mod visibility;
+
+pub use self::calls::{
+    Answer, Call, Delivery, Effect, Input, Message, Options, Refused, Rejection, RejectionKind,
+};
+pub use self::coordinator::Coordinator;
+pub use self::gate::{Begun, Gate, Ruling, Writer};
+pub use self::record::{
+    BadRecord, Participant, ParticipantKind, Record, State, Transaction, TransactionalId,
+};
+pub use self::table::TransactionTable;
+pub use self::visibility::{KafkaEnds, Visibility};

@@ -1,0 +1,202 @@
+//! Checks a call against its id's record, and works out the record that it writes.
+
+use std::collections::BTreeSet;
+
+use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, TIMEOUT_MS_MAX};
+use felix_model::{ProducerId, TimeMs};
+
+use super::calls::{Call, Refused};
+use super::record::{OWN_POSITION, Participant, Record, State, Transaction};
+
+/// The last epoch that a producer gets. The one above it is kept for fencing after a timeout.
+const EPOCH_MAX: i16 = i16::MAX - 1;
+
+/// The first step of a call.
+pub(super) struct Plan {
+    pub(super) write: Option<Record>,
+    pub(super) goal: Goal,
+    /// The participants that must begin.
+    pub(super) participants: BTreeSet<Participant>,
+}
+
+/// The event that a call waits for after its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// Answer once the participants have begun.
+    Begin,
+    /// Commit once the participants have reserved their writes.
+    Prepare,
+    /// Answer once the markers are committed.
+    Finish,
+}
+
+impl Plan {
+    fn finish(write: Option<Record>) -> Self {
+        Self {
+            write,
+            goal: Goal::Finish,
+            participants: BTreeSet::new(),
+        }
+    }
+}
+
+pub(super) fn plan(record: Option<&Record>, call: Call, now: TimeMs) -> Result<Plan, Refused> {
+    match call {
+        Call::Init {
+            timeout_ms,
+            current,
+            fresh,
+        } => init(record, timeout_ms, (current, fresh), now).map(Plan::finish),
+        Call::Add {
+            producer,
+            stamp,
+            participants,
+        } => Ok(Plan {
+            write: added(check(record, producer, stamp)?, &participants, now)?,
+            goal: Goal::Begin,
+            participants,
+        }),
+        Call::End {
+            producer,
+            stamp,
+            outcome,
+            prepared,
+        } => end(
+            check(record, producer, Some(stamp))?,
+            outcome,
+            prepared,
+            now,
+        ),
+        Call::Abort => {
+            let record = record.ok_or(Refused::UnknownProducer)?;
+            match record.state() {
+                State::Open => Ok(Plan::finish(Some(fenced(record, now)))),
+                state @ (State::Empty | State::Decided(_) | State::Finished(_)) => {
+                    Err(Refused::InvalidState(state))
+                }
+            }
+        }
+    }
+}
+
+/// Checks that the sender holds the id, and that its call is not a late copy from an earlier transaction.
+fn check(
+    record: Option<&Record>,
+    producer: ProducerEpoch,
+    stamp: Option<Stamp>,
+) -> Result<&Record, Refused> {
+    let record = record.filter(|record| record.producer.id == producer.id);
+    let record = record.ok_or(Refused::UnknownProducer)?;
+    if record.producer != producer || producer.epoch > EPOCH_MAX {
+        return Err(Refused::Fenced);
+    }
+    if stamp.is_some_and(|stamp| stamp != record.stamp) {
+        return Err(Refused::StaleStamp);
+    }
+    Ok(record)
+}
+
+/// The record that gives the id to a new epoch. `None` for a repeat of the call that made the current one.
+fn init(
+    record: Option<&Record>,
+    timeout_ms: u32,
+    (current, fresh): (Option<ProducerEpoch>, ProducerId),
+    now: TimeMs,
+) -> Result<Option<Record>, Refused> {
+    if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+        return Err(Refused::InvalidTimeout);
+    }
+    let (id, epoch) = match record {
+        None => (fresh, 0),
+        Some(record) if current.is_some() && current == record.previous => return Ok(None),
+        Some(record) if current.is_some_and(|it| it != record.producer) => {
+            return Err(Refused::Fenced);
+        }
+        // Flink takes epoch 0 to mean that the id was never used.
+        Some(record) if record.producer.epoch >= EPOCH_MAX => (fresh, 1),
+        Some(record) => (record.producer.id, record.producer.epoch + 1),
+    };
+    let open = record.filter(|record| record.state() == State::Open);
+    Ok(Some(Record {
+        producer: ProducerEpoch { id, epoch },
+        previous: current,
+        timeout_ms,
+        updated: now,
+        stamp: OWN_POSITION,
+        transaction: open.and_then(|open| decided(open, Outcome::Abort, now).transaction),
+    }))
+}
+
+/// The record with an open transaction that has these participants. `None` if the current one has them all.
+fn added(
+    record: &Record,
+    participants: &BTreeSet<Participant>,
+    now: TimeMs,
+) -> Result<Option<Record>, Refused> {
+    let open = record
+        .transaction
+        .as_ref()
+        .filter(|it| it.outcome.is_none());
+    if open.is_some_and(|open| open.participants.is_superset(participants)) {
+        return Ok(None);
+    }
+    let mut transaction = open.cloned().unwrap_or(Transaction {
+        number: OWN_POSITION,
+        producer: record.producer,
+        started: now,
+        outcome: None,
+        participants: BTreeSet::new(),
+    });
+    let all = &mut transaction.participants;
+    all.extend(participants.iter().cloned());
+    if all.len() > PARTICIPANTS_MAX {
+        return Err(Refused::TooManyParticipants);
+    }
+    Ok(Some(Record {
+        updated: now,
+        stamp: transaction.number,
+        transaction: Some(transaction),
+        ..*record
+    }))
+}
+
+fn end(
+    record: &Record,
+    outcome: Outcome,
+    prepared: BTreeSet<Participant>,
+    now: TimeMs,
+) -> Result<Plan, Refused> {
+    let is_own = (record.transaction.as_ref()).is_some_and(|it| it.producer == record.producer);
+    match record.state() {
+        State::Open if outcome == Outcome::Commit && !prepared.is_empty() => Ok(Plan {
+            write: added(record, &prepared, now)?,
+            goal: Goal::Prepare,
+            participants: prepared,
+        }),
+        State::Open => Ok(Plan::finish(Some(decided(record, outcome, now)))),
+        _ if !is_own => Err(Refused::InvalidState(State::Empty)),
+        State::Decided(it) | State::Finished(it) if it == outcome => Ok(Plan::finish(None)),
+        state @ (State::Empty | State::Decided(_) | State::Finished(_)) => {
+            Err(Refused::InvalidState(state))
+        }
+    }
+}
+
+/// The record that decides the open transaction.
+pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record {
+    let mut record = record.clone();
+    (record.stamp, record.updated) = (OWN_POSITION, now);
+    if let Some(transaction) = &mut record.transaction {
+        transaction.outcome = Some(outcome);
+    }
+    record
+}
+
+/// The record that aborts the open transaction behind its producer's back. The epoch rises, because the producer would
+/// otherwise commit the rest of its work as a new transaction.
+pub(super) fn fenced(record: &Record, now: TimeMs) -> Record {
+    let mut record = decided(record, Outcome::Abort, now);
+    record.producer.epoch = record.producer.epoch.saturating_add(1);
+    record.previous = None;
+    record
+}

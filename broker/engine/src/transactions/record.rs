@@ -1,0 +1,340 @@
+//! The records of `_transactions`: one for each tenant and transactional id. The newest one of a key wins.
+//!
+//! ```text
+//! key:         tenant_len u16, tenant, id
+//! value:       version u8 (1) | producer | timeout_ms u32 | updated_ms u64 | stamp | 0 u8, or 1 u8 and the previous
+//!              producer | nothing, or a transaction
+//! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none) | participants to the end
+//! participant: 255 u8 if it differs from the one before only in its shard, or else
+//!              kind u8, namespace_len u16, namespace, name_len u16, name, incarnation u64; then shard u32
+//! producer:    id u64 | epoch i16
+//! ```
+//!
+//! A stamp or number of all zeros stands for the record's own position, which is unknown while it is written.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use felix_model::transaction::{IdHash, Outcome, ProducerEpoch, Stamp};
+use felix_model::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
+use sha2::{Digest, Sha256};
+
+const VERSION: u8 = 1;
+const SAME_NAMES: u8 = 255;
+
+/// Stands for the position of the record that holds it.
+pub(super) const OWN_POSITION: Stamp = Stamp {
+    generation: Generation::ZERO,
+    end: Offset::ZERO,
+};
+
+/// A transactional id and its tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TransactionalId {
+    /// The tenant.
+    pub tenant: Arc<str>,
+    /// The id that the client chose.
+    pub id: Arc<str>,
+}
+
+/// The kind of log that takes part in a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ParticipantKind {
+    /// A stream's records.
+    Stream = 0,
+    /// The offsets of Kafka groups, in `_groups`.
+    Offsets = 1,
+    /// The acknowledgements of a stream's consumer groups.
+    Groups = 2,
+    /// A cache's entries and counters.
+    Cache = 3,
+}
+
+/// One shard in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Participant {
+    /// The kind of log.
+    pub kind: ParticipantKind,
+    /// The namespace; empty for offsets.
+    pub namespace: Arc<str>,
+    /// The stream or cache; empty for offsets.
+    pub name: Arc<str>,
+    /// The incarnation of the stream or cache.
+    pub incarnation: Incarnation,
+    /// The shard.
+    pub shard: ShardIndex,
+}
+
+/// The stored state of a transactional id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The only producer that may use the id.
+    pub producer: ProducerEpoch,
+    /// The producer that asked for the current epoch, and may ask again.
+    pub previous: Option<ProducerEpoch>,
+    /// How long each transaction may stay open, in milliseconds.
+    pub timeout_ms: u32,
+    /// When the id was last used.
+    pub updated: TimeMs,
+    /// The position at which the id last changed hands, opened a transaction or decided one.
+    pub stamp: Stamp,
+    /// Its latest transaction.
+    pub transaction: Option<Transaction>,
+}
+
+/// One transaction of an id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    /// The position of the record that opened it.
+    pub number: Stamp,
+    /// The producer that opened it.
+    pub producer: ProducerEpoch,
+    /// When it was opened.
+    pub started: TimeMs,
+    /// `None` while it is open.
+    pub outcome: Option<Outcome>,
+    /// The shards that still need its marker.
+    pub participants: BTreeSet<Participant>,
+}
+
+/// How far an id's latest transaction has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The current producer has opened none.
+    Empty,
+    /// It is open.
+    Open,
+    /// It is decided, but some markers are not committed.
+    Decided(Outcome),
+    /// Every marker is committed.
+    Finished(Outcome),
+}
+
+/// A record of `_transactions` that is malformed, or has a newer version than this build knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot decode a record of the transactions' log")]
+pub struct BadRecord;
+
+impl TransactionalId {
+    /// The key of its record.
+    pub fn key(&self) -> Vec<u8> {
+        let mut key = Vec::new();
+        put_text(&mut key, &self.tenant);
+        key.put_slice(self.id.as_bytes());
+        key
+    }
+
+    /// Reads the key of a record.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn read(mut key: &[u8]) -> Result<Self, BadRecord> {
+        Ok(Self {
+            tenant: text(&mut key).ok_or(BadRecord)?,
+            id: str::from_utf8(key).map_err(|_| BadRecord)?.into(),
+        })
+    }
+
+    /// The hash that `Begin` carries.
+    pub fn hashed(&self) -> IdHash {
+        let digest = Sha256::digest(self.key());
+        IdHash(digest.first_chunk().copied().unwrap_or_default())
+    }
+}
+
+impl ParticipantKind {
+    /// The kind with this stored number.
+    pub fn from_number(number: u16) -> Option<Self> {
+        let all = [Self::Stream, Self::Offsets, Self::Groups, Self::Cache];
+        all.get(usize::from(number)).copied()
+    }
+
+    /// The name in listings.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Stream => "stream",
+            Self::Offsets => "offsets",
+            Self::Groups => "groups",
+            Self::Cache => "cache",
+        }
+    }
+
+    /// Whether its writes travel with the commit, and are checked and reserved by `Begin`.
+    pub fn is_prepared(self) -> bool {
+        matches!(self, Self::Groups | Self::Cache)
+    }
+}
+
+impl State {
+    /// Whether some participant may still wait for a marker.
+    pub fn is_unfinished(self) -> bool {
+        matches!(self, Self::Open | Self::Decided(_))
+    }
+
+    /// Kafka's name for it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::Open => "Ongoing",
+            Self::Decided(Outcome::Commit) => "PrepareCommit",
+            Self::Decided(Outcome::Abort) => "PrepareAbort",
+            Self::Finished(Outcome::Commit) => "CompleteCommit",
+            Self::Finished(Outcome::Abort) => "CompleteAbort",
+        }
+    }
+}
+
+impl Record {
+    /// The state of its latest transaction.
+    pub fn state(&self) -> State {
+        let Some(transaction) = &self.transaction else {
+            return State::Empty;
+        };
+        match transaction.outcome {
+            None => State::Open,
+            Some(outcome) if transaction.participants.is_empty() => State::Finished(outcome),
+            Some(outcome) => State::Decided(outcome),
+        }
+    }
+
+    /// The outcome, if this record has not been written yet and decides a transaction.
+    pub fn decision(&self) -> Option<Outcome> {
+        let outcome = self.transaction.as_ref()?.outcome;
+        outcome.filter(|_| self.stamp == OWN_POSITION)
+    }
+
+    /// Fills in the position at which the record was written.
+    #[must_use]
+    pub fn written_at(mut self, position: Stamp) -> Self {
+        let number = self.transaction.as_mut().map(|it| &mut it.number);
+        for stamp in number.into_iter().chain([&mut self.stamp]) {
+            if *stamp == OWN_POSITION {
+                *stamp = position;
+            }
+        }
+        self
+    }
+
+    /// The record's value.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut to = vec![VERSION];
+        put_producer(&mut to, self.producer);
+        to.put_u32(self.timeout_ms);
+        to.put_u64(self.updated.0);
+        self.stamp.put(&mut to);
+        to.put_u8(self.previous.is_some().into());
+        if let Some(previous) = self.previous {
+            put_producer(&mut to, previous);
+        }
+        if let Some(transaction) = &self.transaction {
+            transaction.put(&mut to);
+        }
+        to
+    }
+
+    /// Reads a value. Follow it with [`Self::written_at`].
+    ///
+    /// # Errors
+    /// If it is malformed or of a newer version.
+    pub fn decode(mut value: &[u8]) -> Result<Self, BadRecord> {
+        Self::read(&mut value).ok_or(BadRecord)
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        from.try_get_u8().ok().filter(|it| *it == VERSION)?;
+        Some(Self {
+            producer: producer(from)?,
+            timeout_ms: from.try_get_u32().ok()?,
+            updated: TimeMs(from.try_get_u64().ok()?),
+            stamp: Stamp::read(from)?,
+            previous: match from.try_get_u8().ok()? {
+                0 => None,
+                1 => Some(producer(from)?),
+                _ => return None,
+            },
+            transaction: match from.is_empty() {
+                true => None,
+                false => Some(Transaction::read(from)?),
+            },
+        })
+    }
+}
+
+impl Transaction {
+    fn put(&self, to: &mut Vec<u8>) {
+        self.number.put(to);
+        put_producer(to, self.producer);
+        to.put_u64(self.started.0);
+        to.put_u8(match self.outcome {
+            Some(Outcome::Abort) => 0,
+            Some(Outcome::Commit) => 1,
+            None => 2,
+        });
+        let mut before = None;
+        for it in &self.participants {
+            let names = (it.kind, &it.namespace, &it.name, it.incarnation);
+            if before.replace(names) == Some(names) {
+                to.put_u8(SAME_NAMES);
+            } else {
+                to.put_u8(it.kind as u8);
+                put_text(to, &it.namespace);
+                put_text(to, &it.name);
+                to.put_u64(it.incarnation.0);
+            }
+            to.put_u32(it.shard.0);
+        }
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        let mut transaction = Self {
+            number: Stamp::read(from)?,
+            producer: producer(from)?,
+            started: TimeMs(from.try_get_u64().ok()?),
+            outcome: match from.try_get_u8().ok()? {
+                0 => Some(Outcome::Abort),
+                1 => Some(Outcome::Commit),
+                2 => None,
+                _ => return None,
+            },
+            participants: BTreeSet::new(),
+        };
+        while let Ok(kind) = from.try_get_u8() {
+            let mut participant = match kind {
+                SAME_NAMES => transaction.participants.last()?.clone(),
+                kind => Participant {
+                    kind: ParticipantKind::from_number(kind.into())?,
+                    namespace: text(from)?,
+                    name: text(from)?,
+                    incarnation: Incarnation(from.try_get_u64().ok()?),
+                    shard: ShardIndex::ZERO,
+                },
+            };
+            participant.shard = ShardIndex(from.try_get_u32().ok()?);
+            transaction.participants.insert(participant);
+        }
+        Some(transaction)
+    }
+}
+
+fn put_producer(to: &mut Vec<u8>, producer: ProducerEpoch) {
+    to.put_u64(producer.id.0);
+    to.put_i16(producer.epoch);
+}
+
+fn producer(from: &mut &[u8]) -> Option<ProducerEpoch> {
+    Some(ProducerEpoch {
+        id: ProducerId(from.try_get_u64().ok()?),
+        epoch: from.try_get_i16().ok()?,
+    })
+}
+
+fn put_text(to: &mut Vec<u8>, text: &str) {
+    to.put_u16(text.len() as u16);
+    to.put_slice(text.as_bytes());
+}
+
+fn text(from: &mut &[u8]) -> Option<Arc<str>> {
+    let length = usize::from(from.try_get_u16().ok()?);
+    Some(str::from_utf8(from.split_off(..length)?).ok()?.into())
+}

@@ -1,0 +1,146 @@
+//! Keeps a participant's transactions in step with its log.
+
+use felix_model::transaction::{Control, Outcome, Step};
+use felix_model::{BatchHeader, Offset};
+
+use super::gate::Gate;
+use super::visibility::Visibility;
+use crate::batch::{Batch, BatchKind};
+
+/// The transactions of one log. It can be rebuilt by observing the log's batches in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransactionTable {
+    /// The gate after the batches in flight. New batches are checked against it.
+    admitted: Gate,
+    committed: Gate,
+    visibility: Visibility,
+}
+
+impl TransactionTable {
+    /// The open transactions and fences, including the batches in flight.
+    pub fn admitted(&self) -> &Gate {
+        &self.admitted
+    }
+
+    /// The open transactions and fences as of the committed mark.
+    pub fn committed(&self) -> &Gate {
+        &self.committed
+    }
+
+    /// The readers' view.
+    pub fn visibility(&self) -> &Visibility {
+        &self.visibility
+    }
+
+    /// Whether the log has no trace of a transaction.
+    pub fn is_unused(&self) -> bool {
+        self.committed.is_unused() && self.visibility.is_unused()
+    }
+
+    /// Sets the end of the last record of a log without transactions. It does nothing on any other.
+    pub fn start_at(&mut self, visible_end: Offset) {
+        if self.is_unused() {
+            self.visibility.set_visible_end(visible_end);
+        }
+    }
+
+    /// Forgets the aborted transactions that ended below `offset`. Their records must be out of every reader's reach.
+    pub fn forget_aborted(&mut self, offset: Offset) {
+        self.visibility.forget_aborted(offset);
+    }
+
+    /// Records a batch that is in the log, of any kind. Call it in offset order.
+    pub fn observe(&mut self, batch: &Batch) {
+        self.admit(batch);
+        self.commit(batch);
+    }
+
+    /// Releases the records that have neither a `Begin` nor a marker. Earlier releases stored the transactional bit of
+    /// a native publish as it came, and showed those records.
+    pub(crate) fn finish_replay(&mut self, end: Offset) {
+        for producer in self.visibility.undecided_producers() {
+            if self.committed.open(producer).is_none() {
+                self.visibility.resolve(producer, Outcome::Commit, end);
+            }
+        }
+    }
+
+    pub(crate) fn admit(&mut self, batch: &Batch) {
+        if let Some(control) = control(batch) {
+            self.admitted.apply(control, batch.base, batch.timestamp_ms);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn commit(&mut self, batch: &Batch) {
+        if batch.is_transactional {
+            self.commit_transactional(batch);
+        } else {
+            let has_records = batch.kind == BatchKind::Data;
+            self.visibility.plain(batch.end, has_records);
+        }
+    }
+
+    #[inline(never)]
+    fn commit_transactional(&mut self, batch: &Batch) {
+        let has_records = batch.kind == BatchKind::Data;
+        if let Some(control) = control(batch) {
+            let applies = (self.committed).apply(control, batch.base, batch.timestamp_ms);
+            let (view, producer) = (&mut self.visibility, control.producer.id);
+            match control.step {
+                Step::Begin { .. } => view.begin(producer, batch.base),
+                Step::Marker(it) => view.marker(producer, applies.then_some(it), batch.base),
+            }
+        } else if has_records && let Some(producer) = header(batch).and_then(|it| it.producer()) {
+            self.visibility.write(producer, batch.base..batch.end);
+        } else {
+            self.visibility.plain(batch.end, has_records);
+        }
+    }
+
+    /// Forgets the batches whose write failed. `in_flight` are those that remain.
+    pub(crate) fn roll_back<'a>(&mut self, in_flight: impl Iterator<Item = &'a Batch>) {
+        self.admitted = self.committed.clone();
+        in_flight.for_each(|batch| self.admit(batch));
+    }
+
+    /// Whether readers must skip a committed batch.
+    #[inline]
+    pub(crate) fn hides(&self, batch: &Batch) -> bool {
+        batch.kind == BatchKind::Control
+            || (batch.is_transactional
+                && header(batch).is_some_and(|header| self.visibility.is_aborted(&header)))
+    }
+
+    /// A copy without the batches in flight.
+    pub(crate) fn as_committed(&self) -> Self {
+        let mut copy = self.clone();
+        copy.roll_back(std::iter::empty());
+        copy
+    }
+
+    /// Appends the committed state to a snapshot.
+    pub fn put(&self, to: &mut Vec<u8>) {
+        self.committed.put(to);
+        self.visibility.put(to);
+    }
+
+    /// Reads it from a snapshot. `None` if the bytes are malformed.
+    pub fn read(from: &mut &[u8]) -> Option<Self> {
+        let committed = Gate::read(from)?;
+        Some(Self {
+            admitted: committed.clone(),
+            committed,
+            visibility: Visibility::read(from)?,
+        })
+    }
+}
+
+fn header(batch: &Batch) -> Option<BatchHeader> {
+    BatchHeader::parse(batch.log()?).ok()
+}
+
+fn control(batch: &Batch) -> Option<Control> {
+    let is_control = batch.is_transactional && batch.kind == BatchKind::Control;
+    Control::parse(batch.log().filter(|_| is_control)?)
+}

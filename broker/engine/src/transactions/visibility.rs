@@ -1,0 +1,249 @@
+//! Tracks which committed batches readers may see: the stable mark, the aborted transactions and the log's ends.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::{Buf, BufMut};
+use felix_model::transaction::Outcome;
+use felix_model::{BatchHeader, Offset, ProducerId};
+
+/// The readers' view of a log, as of its committed mark.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Visibility {
+    /// The end of the last record below the stable mark that is not aborted.
+    visible: Offset,
+    /// Plain batches update this only while a transaction is undecided. See [`Self::kafka_ends`].
+    ends: KafkaEnds,
+    /// The transactions whose marker is not committed, by their first offset.
+    undecided: BTreeMap<Offset, Undecided>,
+    by_producer: BTreeMap<ProducerId, Offset>,
+    /// The first record of each aborted transaction, by its producer and the offset of its marker.
+    aborted: BTreeMap<(ProducerId, Offset), Offset>,
+}
+
+/// The ends that Kafka clients see. Kafka has no `Begin`, so neither counts one that trails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KafkaEnds {
+    /// The end of the last record or marker, for offset lookups.
+    pub listed: Offset,
+    /// The end of the last batch that is not a `Begin`, for fetches.
+    pub fetched: Offset,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Undecided {
+    producer: ProducerId,
+    /// The log's ends just before it began.
+    before: KafkaEnds,
+    /// The end of the last deliverable record between its start and that of the next undecided transaction.
+    deliverable: Offset,
+    first_record: Option<Offset>,
+    /// The end of its last batch before each later transaction began, and of its last batch of all.
+    batch_ends: Vec<Offset>,
+}
+
+impl Visibility {
+    /// The offset of the oldest undecided transaction. Readers stop there.
+    pub fn oldest_undecided(&self) -> Option<Offset> {
+        self.undecided.first_key_value().map(|(first, _)| *first)
+    }
+
+    /// The end of the last record that native readers are sent.
+    pub fn visible_end(&self) -> Offset {
+        self.visible
+    }
+
+    /// The ends for Kafka clients that read everything.
+    pub fn kafka_ends(&self, committed: Offset) -> KafkaEnds {
+        if !self.undecided.is_empty() {
+            return self.ends;
+        }
+        KafkaEnds {
+            listed: self.ends.listed.max(self.visible),
+            fetched: committed,
+        }
+    }
+
+    /// The ends for Kafka clients that read committed records.
+    pub fn stable_kafka_ends(&self, committed: Offset) -> KafkaEnds {
+        let oldest = self.undecided.first_key_value();
+        oldest.map_or_else(|| self.kafka_ends(committed), |(_, it)| it.before)
+    }
+
+    /// The offset of the first record in a producer's undecided transaction.
+    pub fn first_record(&self, producer: ProducerId) -> Option<Offset> {
+        let first = self.by_producer.get(&producer)?;
+        self.undecided.get(first)?.first_record
+    }
+
+    /// Whether a batch holds records of an aborted transaction.
+    pub fn is_aborted(&self, batch: &BatchHeader) -> bool {
+        let is_write = batch.is_transactional() && !batch.is_control();
+        let Some(producer) = batch.producer().filter(|_| is_write) else {
+            return false;
+        };
+        let later = (producer, batch.base())..=(producer, Offset::MAX);
+        let next = self.aborted.range(later).next();
+        next.is_some_and(|(_, first)| *first <= batch.base())
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.undecided.is_empty() && self.aborted.is_empty()
+    }
+
+    pub(super) fn set_visible_end(&mut self, end: Offset) {
+        self.visible = end;
+    }
+
+    /// Forgets the aborted transactions that ended below `offset`.
+    pub(super) fn forget_aborted(&mut self, offset: Offset) {
+        self.aborted.retain(|(_, marker), _| *marker >= offset);
+    }
+
+    /// Applies a batch that belongs to no transaction.
+    #[inline]
+    pub(super) fn plain(&mut self, end: Offset, has_records: bool) {
+        if !self.undecided.is_empty() {
+            self.plain_behind_undecided(end, has_records);
+        } else if has_records {
+            self.visible = end;
+        }
+    }
+
+    #[cold]
+    fn plain_behind_undecided(&mut self, end: Offset, has_records: bool) {
+        self.ends.fetched = end;
+        if has_records {
+            self.ends.listed = end;
+            self.deliver_up_to(end);
+        }
+    }
+
+    pub(super) fn begin(&mut self, producer: ProducerId, offset: Offset) {
+        // See `TransactionTable::finish_replay` for how a producer can still have records here.
+        self.resolve(producer, Outcome::Commit, offset);
+        self.ends = self.kafka_ends(offset);
+        let undecided = Undecided {
+            producer,
+            before: self.ends,
+            deliverable: Offset::ZERO,
+            first_record: None,
+            batch_ends: Vec::new(),
+        };
+        self.undecided.insert(offset, undecided);
+        self.by_producer.insert(producer, offset);
+    }
+
+    pub(super) fn write(&mut self, producer: ProducerId, offsets: Range<Offset>) {
+        if !self.by_producer.contains_key(&producer) {
+            // Retention has removed its `Begin`.
+            self.begin(producer, offsets.start);
+        }
+        self.count_up_to(offsets.end);
+        let newest = self.undecided.last_key_value().map(|(first, _)| *first);
+        let first = self.by_producer.get(&producer);
+        if let Some(undecided) = first.and_then(|first| self.undecided.get_mut(first)) {
+            undecided.first_record.get_or_insert(offsets.start);
+            undecided.batch_ends.pop_if(|end| Some(*end) > newest);
+            undecided.batch_ends.push(offsets.end);
+        }
+    }
+
+    /// Applies a marker. `outcome` is `None` if it ends no transaction.
+    pub(super) fn marker(&mut self, producer: ProducerId, outcome: Option<Outcome>, at: Offset) {
+        self.count_up_to(at.plus(1));
+        if let Some(outcome) = outcome {
+            self.resolve(producer, outcome, at);
+        }
+    }
+
+    pub(super) fn undecided_producers(&self) -> Vec<ProducerId> {
+        self.by_producer.keys().copied().collect()
+    }
+
+    pub(super) fn resolve(&mut self, producer: ProducerId, outcome: Outcome, marker: Offset) {
+        let first = self.by_producer.remove(&producer);
+        let Some(ended) = first.and_then(|first| self.undecided.remove(&first)) else {
+            return;
+        };
+        self.deliver_up_to(ended.deliverable);
+        match (outcome, ended.first_record) {
+            (Outcome::Commit, _) => {
+                for end in ended.batch_ends {
+                    self.deliver_up_to(end);
+                }
+            }
+            (Outcome::Abort, Some(first)) => drop(self.aborted.insert((producer, marker), first)),
+            (Outcome::Abort, None) => {}
+        }
+    }
+
+    fn count_up_to(&mut self, end: Offset) {
+        (self.ends.listed, self.ends.fetched) = (end, end);
+    }
+
+    /// Notes that readers get the batch that ends at `end`, once every earlier transaction is decided.
+    fn deliver_up_to(&mut self, end: Offset) {
+        let known = match self.undecided.range_mut(..end).next_back() {
+            Some((_, earlier)) => &mut earlier.deliverable,
+            None => &mut self.visible,
+        };
+        *known = end.max(*known);
+    }
+
+    /// Appends it to a snapshot. Every number is a u64, and a first record of 0 is stored as 1 so that 0 means none.
+    ///
+    /// ```text
+    /// visible | listed | fetched
+    /// count, each: offset | producer | listed | fetched | deliverable | first record + 1 | count | batch ends
+    /// count, each: producer | marker | first record
+    /// ```
+    pub(super) fn put(&self, to: &mut Vec<u8>) {
+        let mut put = |numbers: &[u64]| numbers.iter().for_each(|number| to.put_u64(*number));
+        put(&[self.visible.0, self.ends.listed.0, self.ends.fetched.0]);
+        put(&[self.undecided.len() as u64]);
+        for (first, it) in &self.undecided {
+            put(&[first.0, it.producer.0]);
+            put(&[it.before.listed.0, it.before.fetched.0, it.deliverable.0]);
+            put(&[it.first_record.map_or(0, |first| first.0 + 1)]);
+            put(&[it.batch_ends.len() as u64]);
+            it.batch_ends.iter().for_each(|end| put(&[end.0]));
+        }
+        put(&[self.aborted.len() as u64]);
+        for ((producer, marker), first) in &self.aborted {
+            put(&[producer.0, marker.0, first.0]);
+        }
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let mut next = || from.try_get_u64().ok().map(Offset);
+        let mut read = Self {
+            visible: next()?,
+            ends: KafkaEnds {
+                listed: next()?,
+                fetched: next()?,
+            },
+            ..Self::default()
+        };
+        for _ in 0..next()?.0 {
+            let first = next()?;
+            let undecided = Undecided {
+                producer: ProducerId(next()?.0),
+                before: KafkaEnds {
+                    listed: next()?,
+                    fetched: next()?,
+                },
+                deliverable: next()?,
+                first_record: next()?.0.checked_sub(1).map(Offset),
+                batch_ends: (0..next()?.0).map(|_| next()).collect::<Option<_>>()?,
+            };
+            read.by_producer.insert(undecided.producer, first);
+            read.undecided.insert(first, undecided);
+        }
+        for _ in 0..next()?.0 {
+            let key = (ProducerId(next()?.0), next()?);
+            read.aborted.insert(key, next()?);
+        }
+        Some(read)
+    }
+}

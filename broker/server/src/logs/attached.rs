@@ -1,0 +1,115 @@
+//! Keeps one coordinator for each open shard of an internal stream.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+
+use felix_engine::CloseReason;
+use felix_journal::{RetentionPolicy, SyncMode};
+use felix_meta::Cleanup;
+use felix_model::limits::RECORD_BYTES_MAX;
+use felix_model::routing::KAFKA_GROUP_SHARDS;
+use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
+use felix_wire::error::Failure;
+use parking_lot::Mutex;
+
+use super::driver::{Driver, StateMachine};
+use super::stream::shard::StreamActor;
+use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::errors::closed;
+
+/// The spec of `_groups` or `_transactions`. They belong to no tenant, and clients cannot name them.
+pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
+    StreamSpec {
+        id,
+        incarnation: Incarnation(1),
+        shards: KAFKA_GROUP_SHARDS,
+        routing: Routing::Modulo,
+        max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
+        timestamps: felix_meta::Timestamps::default(),
+        retention_covers_commits: false,
+        kind: Kind::Durable {
+            sync: SyncMode::OnCommit,
+            retention: RetentionPolicy::default(),
+            cleanup: Cleanup::Compact,
+        },
+    }
+}
+
+/// A coordinator, and the opening of its shard that it replayed.
+type Pair<M> = (Weak<StreamActor>, Arc<Driver<M>>);
+
+/// The coordinators of one internal stream.
+pub(crate) struct Attached<M: StateMachine> {
+    id: StreamId,
+    handle: OnceLock<Arc<StreamHandle>>,
+    shards: Mutex<BTreeMap<ShardIndex, Pair<M>>>,
+    opening: tokio::sync::Mutex<()>,
+}
+
+impl<M: StateMachine> Attached<M> {
+    pub(super) fn new(id: StreamId) -> Self {
+        Self {
+            id,
+            handle: OnceLock::new(),
+            shards: Mutex::default(),
+            opening: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// The internal stream.
+    pub(crate) fn handle(&self, streams: &Arc<Streams>) -> &Arc<StreamHandle> {
+        let spec = || internal_spec(self.id.clone());
+        self.handle.get_or_init(|| streams.handle(spec()))
+    }
+
+    /// The coordinator of an open shard. Each time the shard is opened, `replay` makes a new one.
+    pub(super) async fn get_or_replay(
+        &self,
+        (shard, actor): (ShardIndex, &Arc<StreamActor>),
+        replay: impl Future<Output = Result<Arc<Driver<M>>, Failure>>,
+    ) -> Result<Arc<Driver<M>>, Failure> {
+        let opened = Arc::downgrade(actor);
+        let current = || {
+            let shards = self.shards.lock();
+            let (_, coordinator) = shards.get(&shard).filter(|it| it.0.ptr_eq(&opened))?;
+            Some(Arc::clone(coordinator))
+        };
+        if let Some(coordinator) = current() {
+            return Ok(coordinator);
+        }
+        // Two coordinators of one shard would each miss what the other writes.
+        let _opening = self.opening.lock().await;
+        if let Some(coordinator) = current() {
+            return Ok(coordinator);
+        }
+        // A coordinator of a shard that has begun to close would miss the notification, so check before and after.
+        let check = || match self.is_open(shard, &opened) {
+            true => Ok(()),
+            false => Err(closed(CloseReason::Reopening)),
+        };
+        check()?;
+        let coordinator = replay.await?;
+        check()?;
+        let pair = (opened, Arc::clone(&coordinator));
+        self.shards.lock().insert(shard, pair);
+        Ok(coordinator)
+    }
+
+    /// The coordinators whose shards are still open.
+    pub(crate) fn open(&self) -> Vec<Arc<Driver<M>>> {
+        let mut shards = self.shards.lock();
+        shards.retain(|shard, (opened, _)| self.is_open(*shard, opened));
+        shards.values().map(|it| Arc::clone(&it.1)).collect()
+    }
+
+    fn is_open(&self, shard: ShardIndex, opened: &Weak<StreamActor>) -> bool {
+        let actor = self.handle.get().and_then(|it| it.open_actor(shard));
+        actor.is_some_and(|actor| Arc::downgrade(&actor).ptr_eq(opened))
+    }
+}
+
+impl<M: StateMachine> std::fmt::Debug for Attached<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Attached").field(&self.id).finish()
+    }
+}

@@ -1,0 +1,170 @@
+//! Lets a shard of `_groups` take part in transactions.
+//!
+//! A transaction's offsets are a transactional batch between its `Begin` and its marker, as on any stream. Each record
+//! has a header `tag` with the eight bytes that identify the connection that sent it.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use felix_engine::coordinator::{Change, GroupId, OffsetCommit, Replay};
+use felix_engine::membership::MembershipRefused;
+use felix_engine::transactions::Writer;
+use felix_engine::{AppendRefused, Appended, Draft};
+use felix_model::batch::{BatchBuilder, BatchOptions};
+use felix_model::transaction::{Control, Step, set_transactional};
+use felix_model::{ProducerStamp, Records};
+
+use super::shard::{Coordinating, CoordinatorShard, Event};
+use crate::clock::now;
+use crate::logs::driver::Io;
+use crate::logs::log::RecoveryError;
+use crate::logs::stream::shard as stream;
+
+const TAG: &[u8] = b"tag";
+
+/// Why a transaction's offsets were not stored.
+#[derive(Debug)]
+pub(crate) enum NotHeld {
+    Group(MembershipRefused),
+    Append(AppendRefused),
+}
+
+impl CoordinatorShard {
+    /// Stores a transaction's offsets. They take effect with its commit marker.
+    pub(crate) fn commit_in_transaction(
+        self: &Arc<Self>,
+        (id, commit): (&GroupId, &OffsetCommit),
+        (writer, tag): (Writer, u64),
+        done: impl FnOnce(Result<(), NotHeld>) + Send + 'static,
+    ) {
+        let producer = writer.producer.id;
+        self.with(|machine, io| {
+            let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
+                Ok(planned) => planned,
+                Err(refused) => return io.answer(Box::new(|| done(Err(NotHeld::Group(refused))))),
+            };
+            machine.tags_in_flight.push((producer, sender));
+            machine.append_then(batch, io, move |machine, outcome| {
+                let tags = &mut machine.tags_in_flight;
+                if let Some(at) = tags.iter().position(|it| *it == (producer, sender)) {
+                    tags.swap_remove(at);
+                }
+                for change in changes.into_iter().filter(|_| outcome.is_ok()) {
+                    machine.core.hold((producer, sender), change);
+                }
+                Box::new(move || done(outcome.map(drop).map_err(NotHeld::Append)))
+            });
+        });
+    }
+
+    /// Appends a `Begin` or a marker.
+    pub(crate) fn control(
+        self: &Arc<Self>,
+        (control, batch): (Control, Draft),
+        done: impl FnOnce(Result<Appended, AppendRefused>) + Send + 'static,
+    ) {
+        self.with(|machine, io| {
+            machine.append_then(batch, io, move |machine, outcome| {
+                if let (Ok(Appended::Committed { .. }), Step::Marker(decided)) =
+                    (outcome, control.step)
+                {
+                    machine.core.end_transaction(control.producer.id, decided);
+                }
+                Box::new(move || done(outcome))
+            });
+        });
+    }
+}
+
+impl Coordinating {
+    /// Checks a commit, and returns its batch, its changes and the tag that they are stored under.
+    fn plan(
+        &self,
+        id: &GroupId,
+        commit: &OffsetCommit,
+        (writer, tag): (Writer, u64),
+    ) -> Result<(Draft, Vec<Change>, u64), MembershipRefused> {
+        let (producer, core) = (writer.producer.id, &self.core);
+        let (changes, tag) = core.commit_in_transaction(id, commit, (producer, tag))?;
+        // The core knows only committed writes. Let the client try again once the other connection's has settled.
+        let mut in_flight = self.tags_in_flight.iter();
+        if in_flight.any(|it| it.0 == producer && it.1 != tag) {
+            return Err(MembershipRefused::NotCoordinator);
+        }
+        let batch = draft(&changes, writer, tag).map_err(|error| {
+            tracing::error!(%error, "failed to encode a transaction's offsets");
+            MembershipRefused::NotCoordinator
+        })?;
+        Ok((batch, changes, tag))
+    }
+
+    /// Appends a batch. `then` runs in log order, and returns the answer to give.
+    fn append_then(
+        &self,
+        batch: Draft,
+        io: &mut Io<Self>,
+        then: impl FnOnce(&mut Self, Result<Appended, AppendRefused>) -> Box<dyn FnOnce() + Send>
+        + Send
+        + 'static,
+    ) {
+        let mut then = Some(then);
+        let link = io.link(move |outcome| {
+            let then = then.take()?;
+            Some(Event::Then(Box::new(move |machine| then(machine, outcome))))
+        });
+        let append = stream::Request::Append {
+            batch,
+            expected: None,
+            producer: None,
+            reply: stream::Reply::Driver(link),
+        };
+        io.send_to(&self.stream, append);
+    }
+}
+
+fn draft(changes: &[Change], writer: Writer, tag: u64) -> Result<Draft, RecoveryError> {
+    let mut batch = BatchBuilder::new(BatchOptions {
+        producer: Some(ProducerStamp {
+            id: writer.producer.id,
+            epoch: writer.producer.epoch,
+            base_sequence: -1,
+        }),
+        ..BatchOptions::default()
+    });
+    let (time, tag) = (now().0.cast_signed(), tag.to_be_bytes());
+    for change in changes {
+        let (key, value) = (change.key(), change.value());
+        batch.push(time, Some(&key), value.as_deref(), &[(TAG, Some(&tag))])?;
+    }
+    let mut log = batch.finish()?;
+    set_transactional(&mut log, true);
+    Ok(Draft::from_log(log)?.in_transaction(writer))
+}
+
+/// Replays one batch of `_groups`, of any kind.
+pub(super) fn replay(replay: &mut Replay, batch: &Bytes) -> Result<(), RecoveryError> {
+    let records = Records::new(batch)?;
+    let header = *records.header();
+    if header.is_control() {
+        if let Some(control) = Control::parse(batch)
+            && let Step::Marker(outcome) = control.step
+        {
+            replay.end_transaction(control.producer.id, outcome);
+        }
+        return Ok(());
+    }
+    for record in records {
+        let record = record?;
+        let key = record.key.as_deref().unwrap_or_default();
+        let change = Change::read(key, record.value.as_deref())?;
+        match header.producer().filter(|_| header.is_transactional()) {
+            None => replay.take(change),
+            Some(producer) => {
+                let tag = record.headers.iter().find(|(name, _)| name == TAG);
+                let mut tag = tag.and_then(|it| it.1).ok_or("an offset has no tag")?;
+                replay.hold((producer, tag.try_get_u64()?), change);
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Takes a coordinator's messages to their participants, on this broker or on another.
+
+use std::sync::{Arc, Weak};
+
+use felix_engine::transactions::{Delivery, Message, Rejection};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Ask, Call, List, Reply};
+use felix_wire::extension::transactions::{
+    ParticipantAnswer, ParticipantControl, TransactionError,
+};
+use felix_wire::publish::Names;
+use tokio::sync::oneshot;
+
+use super::REJECTIONS;
+use super::participant::{self, NotDone};
+use crate::clock::now;
+use crate::logs::transactions::{Courier, Writes};
+use crate::operations::forward::{Leader, unreachable, unreadable};
+use crate::operations::shared::Shared;
+
+/// A message's failures are logged once it has failed this often, which takes a few seconds.
+const FAILURES_LOGGED: u32 = 25;
+
+pub(super) fn new(shared: Weak<Shared>) -> Courier {
+    Arc::new(move |message, writes| {
+        let (shared, message) = (shared.upgrade(), message.clone());
+        Box::pin(async move {
+            let Some(shared) = shared else {
+                return Delivery::Failed;
+            };
+            let answer = async { call(&shared, encode(&message, writes)?).await };
+            answer.await.map(|it| delivery(&it)).unwrap_or_else(|failure| {
+                if message.failures == FAILURES_LOGGED {
+                    let (id, to) = (&message.id, &message.participant);
+                    tracing::warn!(tenant = &*id.tenant, id = &*id.id, kind = to.kind.name(), name = &*to.name, shard = to.shard.0, %failure, "a transaction cannot reach one of its shards; retrying");
+                }
+                Delivery::Failed
+            })
+        })
+    })
+}
+
+fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
+    let internal = |error: &dyn std::fmt::Display| Failure::new(Code::Internal, error.to_string());
+    let (to, batch) = (
+        &message.participant,
+        message.control.batch(now().0.cast_signed()),
+    );
+    let ask = ParticipantControl {
+        kind: to.kind as u16,
+        incarnation: to.incarnation.0,
+        shard: to.shard.0,
+        batch: batch.map_err(|it| internal(&it))?.freeze(),
+        caches: List::build(writes.caches).map_err(|it| internal(&it))?,
+        claims: List::build(writes.claims).map_err(|it| internal(&it))?,
+    };
+    Ok(Call {
+        names: Names::new(&message.id.tenant, &to.namespace, &to.name)
+            .map_err(|it| internal(&it))?,
+        ask: Ask::ParticipantControl(ask),
+    })
+}
+
+fn delivery(answer: &ParticipantAnswer) -> Delivery {
+    match REJECTIONS.iter().find(|it| it.1.number() == answer.error) {
+        Some(&(kind, _)) => Delivery::Rejected(Rejection {
+            kind,
+            message: answer.message.to_string(),
+        }),
+        None if answer.error == 0 => Delivery::Committed,
+        None if answer.error == TransactionError::NotFound.number() => Delivery::Gone,
+        None => Delivery::Failed,
+    }
+}
+
+/// Makes a call between brokers: here if this broker leads the call's shard, and otherwise on its leader.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "brokers make only these calls"
+)]
+pub(super) async fn call(shared: &Arc<Shared>, call: Call) -> Result<ParticipantAnswer, Failure> {
+    let (broker, owner) = match participant::serve(shared, &call).await {
+        Ok(answer) => return Ok(answer),
+        Err(NotDone::Failed(failure)) => return Err(failure),
+        Err(NotDone::Elsewhere(broker, owner)) => (broker, owner),
+    };
+    let tunnels = shared.peers.get().ok_or_else(unreachable)?;
+    let leader = Leader::new(tunnels.open(broker).await?, owner, ());
+    let (sender, answer) = oneshot::channel();
+    let names = [
+        call.names.tenant(),
+        call.names.namespace(),
+        call.names.stream(),
+    ];
+    leader
+        .call(names, call.ask, |it| drop(sender.send(it)))
+        .await;
+    match answer
+        .await
+        .map_err(|_| unreachable())?
+        .map_err(|it| it.failure)?
+    {
+        Reply::ParticipantControl(answer) | Reply::TransactionKnown(answer) => Ok(answer),
+        _ => Err(unreadable()),
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds the transactions that are open on a participant, but that no coordinator will end.
+//!
+//! That happens only after data was lost, or when a `Begin` arrives after retention has removed its marker. On a stream
+//! the operator decides, because the transaction may have been committed elsewhere and its records can still be read
+//! uncommitted. Other participants hold nothing that could be saved, so they abort it.
+
+use std::sync::Arc;
+
+use felix_engine::transactions::Begun;
+use felix_model::transaction::{Control, Outcome, Stamp, Step};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Ask, Call};
+use felix_wire::extension::transactions::TransactionKnown;
+use felix_wire::publish::Names;
+
+use super::{courier, participant};
+use crate::clock::now;
+use crate::logs::stream::shard::StreamActor;
+use crate::metrics::as_gauge;
+use crate::operations::shared::Shared;
+
+/// Whether a transaction has been open here for longer than its timeout.
+pub(crate) fn is_overdue(begun: &Begun) -> bool {
+    let age = now().since(begun.at);
+    matches!(begun.control.step, Step::Begin { timeout_ms, .. } if age > timeout_ms.into())
+}
+
+/// Whether a transaction's coordinator has no more markers to send. If it is still open afterwards, it hangs.
+pub(crate) async fn is_forgotten(shared: &Arc<Shared>, begun: &Begun) -> Result<bool, Failure> {
+    let names = Names::new("", "", "");
+    let call = Call {
+        names: names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?,
+        ask: Ask::TransactionKnown(TransactionKnown {
+            shard: begun.control.coordinator.0,
+            number: begun.control.number.into(),
+        }),
+    };
+    Ok(courier::call(shared, call).await?.error != 0)
+}
+
+/// Whether a transaction hangs on a stream's shard.
+pub(crate) async fn hangs(
+    shared: &Arc<Shared>,
+    actor: &StreamActor,
+    begun: &Begun,
+) -> Result<bool, Failure> {
+    Ok(is_forgotten(shared, begun).await? && actor.open_transactions().contains(begun))
+}
+
+/// The marker that aborts a hanging transaction. It stands for no decision, so it raises no fence.
+pub(crate) fn abort_marker(begun: &Begun) -> Control {
+    Control {
+        position: Stamp::default(),
+        step: Step::Marker(Outcome::Abort),
+        ..begun.control
+    }
+}
+
+/// Asks the coordinators about every overdue transaction on the shards that this broker leads.
+pub(crate) async fn check(shared: &Arc<Shared>) {
+    let mut hanging = 0;
+    for (handle, shard, actor) in shared.shards.open_shards() {
+        for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
+            // An unreachable coordinator may still end it. The age of the oldest open transaction shows the delay.
+            if !hangs(shared, &actor, begun).await.unwrap_or(false) {
+                continue;
+            }
+            let (spec, producer) = (handle.spec(), begun.control.producer.id.0);
+            if spec.id.is_internal() {
+                tracing::error!(
+                    producer,
+                    "a coordinator has lost a transaction; aborting its offsets, so their group may read records again"
+                );
+                let aborted = participant::append(shared, (&handle, shard), abort_marker(begun));
+                hanging += u64::from(aborted.await.is_err());
+            } else {
+                tracing::error!(stream = %spec.id, shard = shard.0, producer, offset = begun.offset.0, "a transaction hangs and holds readers back; end it with `felixctl transaction abort`");
+                hanging += 1;
+            }
+        }
+    }
+    shared.metrics.transactions_hanging.set(as_gauge(hanging));
+}
+
+/// Samples the gauges of open transactions.
+pub(crate) fn measure(shared: &Shared) {
+    let coordinators = shared.transactions.open();
+    let open = coordinators
+        .iter()
+        .map(|it| it.look(|core| core.unfinished().count()));
+    let metrics = &shared.metrics;
+    metrics
+        .transactions_open
+        .set(as_gauge(open.sum::<usize>() as u64));
+    let shards = shared.shards.open_shards();
+    let begun = shards.iter().flat_map(|it| it.2.open_transactions());
+    let age = begun.map(|it| now().since(it.at)).max().unwrap_or(0);
+    metrics.transaction_age.set(as_gauge(age) / 1000.0);
+}

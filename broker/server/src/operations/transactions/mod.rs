@@ -1,0 +1,133 @@
+//! Admits the calls of transactions, and connects coordinators with their participants.
+
+pub(crate) mod caches;
+pub(crate) mod claims;
+mod courier;
+pub(crate) mod hanging;
+pub(crate) mod participant;
+
+use std::sync::Arc;
+
+use felix_auth::{Action, Principal, Resource};
+use felix_engine::transactions::{RejectionKind, TransactionalId, Writer};
+use felix_meta::TRANSACTIONS;
+use felix_model::transaction::{ID_BYTES_MAX, ProducerEpoch, Stamp};
+use felix_model::{ShardIndex, StreamId};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::transactions::TransactionError;
+
+use super::client::Client;
+use super::shared::Shared;
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::transactions::TransactionShard;
+
+/// The error code of each reason for which a participant aborts a transaction.
+pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 4] = [
+    (RejectionKind::Conflict, TransactionError::Conflict),
+    (
+        RejectionKind::ConditionFailed,
+        TransactionError::ConditionFailed,
+    ),
+    (RejectionKind::ClaimLost, TransactionError::ClaimLost),
+    (RejectionKind::WriteRefused, TransactionError::WriteRefused),
+];
+
+pub(crate) fn error_of(kind: RejectionKind) -> TransactionError {
+    let found = REJECTIONS.into_iter().find(|it| it.0 == kind);
+    found.map_or(TransactionError::WriteRefused, |it| it.1)
+}
+
+/// Builds a failure whose reason names this error.
+pub(crate) fn failure(code: Code, error: TransactionError, message: impl Into<String>) -> Failure {
+    Failure::new(code, message).with_reason(error.word())
+}
+
+/// Refuses while some broker of the cluster may not know transactions.
+pub(crate) fn check_enabled(shared: &Shared) -> Result<(), Failure> {
+    if !shared
+        .names
+        .catalogue()
+        .cluster()
+        .awaits_finalize(TRANSACTIONS)
+    {
+        return Ok(());
+    }
+    let message =
+        "transactions are not enabled; upgrade every broker, then run `felixctl cluster finalize`";
+    Err(failure(
+        Code::FeatureNotEnabled,
+        TransactionError::NotEnabled,
+        message,
+    ))
+}
+
+pub(crate) fn may_use(principal: &Principal, id: &str) -> bool {
+    let tenant = principal.tenant.as_str();
+    principal.allows(
+        Action::TransactionUse,
+        &Resource::Transaction { tenant, id },
+    )
+}
+
+/// Checks a transactional id and the client's permission for it.
+pub(crate) fn allow(client: &Client, id: &str) -> Result<TransactionalId, Failure> {
+    check_enabled(&client.shared)?;
+    if id.is_empty() || id.len() > ID_BYTES_MAX {
+        let message = format!("a transactional id must have 1 to {ID_BYTES_MAX} bytes");
+        return Err(Failure::new(Code::InvalidRequest, message));
+    }
+    let tenant = client.principal.tenant.as_str();
+    if !may_use(&client.principal, id) {
+        let action = Action::TransactionUse;
+        let message = format!("the token does not allow {action} on transaction:{tenant}/{id}");
+        return Err(failure(
+            Code::Forbidden,
+            TransactionError::Forbidden,
+            message,
+        ));
+    }
+    Ok(TransactionalId {
+        tenant: tenant.into(),
+        id: id.into(),
+    })
+}
+
+/// Like [`allow`], for a write to a participant.
+pub(crate) fn writer(
+    client: &Client,
+    id: &str,
+    producer: ProducerEpoch,
+    number: Option<Stamp>,
+) -> Result<Writer, Failure> {
+    Ok(Writer {
+        producer,
+        id: allow(client, id)?.hashed(),
+        number,
+    })
+}
+
+/// The coordinator of an open shard of `_transactions`.
+pub(crate) async fn coordinator(
+    shared: &Arc<Shared>,
+    shard: (ShardIndex, &Arc<StreamActor>),
+) -> Result<Arc<TransactionShard>, Failure> {
+    let courier = || courier::new(Arc::downgrade(shared));
+    (shared.transactions)
+        .of_open_shard(&shared.shards, shard, courier)
+        .await
+}
+
+/// Starts a coordinator on each open shard that has none. It has markers to send and timeouts to watch even if no
+/// client calls.
+pub(crate) async fn start_coordinators(shared: &Arc<Shared>) {
+    if shared.shards.get(&StreamId::transactions()).is_none() {
+        return;
+    }
+    let handle = shared.transactions.handle(&shared.shards);
+    for shard in handle.indexes() {
+        if let Some(actor) = handle.open_actor(shard) {
+            // A failure was logged, and the next pass tries again.
+            let _ = coordinator(shared, (shard, &actor)).await;
+        }
+    }
+}

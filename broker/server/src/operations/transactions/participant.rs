@@ -1,0 +1,188 @@
+//! Serves the calls that coordinators and participants make to each other. They carry no token, because a client's
+//! token may expire before its transaction ends.
+
+use std::sync::Arc;
+
+use felix_engine::transactions::{ParticipantKind, Rejection};
+use felix_engine::{AppendRefused, Appended, Draft};
+use felix_meta::BrokerId;
+use felix_model::transaction::Control;
+use felix_model::{Incarnation, ShardIndex, StreamId};
+use felix_wire::ack::Owner;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Ask, Call, Text};
+use felix_wire::extension::transactions::{
+    ParticipantAnswer, ParticipantControl, TransactionError, TransactionKnown,
+};
+use felix_wire::publish::Names;
+use tokio::sync::oneshot;
+
+use super::{caches, claims, coordinator, error_of};
+use crate::clock::now;
+use crate::errors::append_failure;
+use crate::logs::cluster::NotServed;
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::stream::StreamHandle;
+use crate::logs::stream::marker::Marker;
+use crate::logs::stream::shard::Reply;
+use crate::operations::shared::Shared;
+
+/// Why this broker did not carry out a call. The caller tries again.
+#[derive(Debug)]
+pub(crate) enum NotDone {
+    /// Another broker leads the shard.
+    Elsewhere(BrokerId, Owner),
+    Failed(Failure),
+}
+
+impl From<Failure> for NotDone {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<OpenFailed> for NotDone {
+    fn from(failed: OpenFailed) -> Self {
+        if let OpenFailed::NotServed(NotServed::Elsewhere(broker, owner)) = failed {
+            return Self::Elsewhere(broker, owner);
+        }
+        Self::Failed(failed.failure())
+    }
+}
+
+impl From<NotDone> for Failure {
+    fn from(not_done: NotDone) -> Self {
+        match not_done {
+            NotDone::Elsewhere(_, owner) => Self::not_leader(owner),
+            NotDone::Failed(failure) => failure,
+        }
+    }
+}
+
+/// Carries out a broker's call, if this broker leads its shard.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "brokers make only these calls"
+)]
+pub(crate) async fn serve(shared: &Arc<Shared>, call: &Call) -> Result<ParticipantAnswer, NotDone> {
+    match &call.ask {
+        Ask::ParticipantControl(ask) => control(shared, &call.names, ask).await,
+        Ask::TransactionKnown(ask) => known(shared, ask).await,
+        _ => Err(invalid("brokers do not make this call").into()),
+    }
+}
+
+pub(crate) fn done() -> ParticipantAnswer {
+    ParticipantAnswer {
+        error: 0,
+        message: Text::default(),
+    }
+}
+
+/// The answer of a participant that will not apply its writes.
+pub(super) fn rejected(rejection: Rejection) -> ParticipantAnswer {
+    ParticipantAnswer {
+        error: error_of(rejection.kind).number(),
+        message: rejection.message.into(),
+    }
+}
+
+fn not_found() -> ParticipantAnswer {
+    ParticipantAnswer {
+        error: TransactionError::NotFound.number(),
+        ..done()
+    }
+}
+
+/// The stream that a `Begin` or a marker is for, if it still has that incarnation.
+pub(super) async fn stream(
+    shared: &Shared,
+    names: &Names,
+    ask: &ParticipantControl,
+) -> Option<Arc<StreamHandle>> {
+    let id = StreamId::new(names.tenant(), names.namespace(), names.stream()).ok()?;
+    let handle = shared.find(&id).await?;
+    (handle.spec().incarnation == Incarnation(ask.incarnation)).then_some(handle)
+}
+
+async fn control(
+    shared: &Arc<Shared>,
+    names: &Names,
+    ask: &ParticipantControl,
+) -> Result<ParticipantAnswer, NotDone> {
+    let control = Control::parse(&ask.batch).ok_or_else(|| invalid("invalid control record"))?;
+    let kind = ParticipantKind::from_number(ask.kind);
+    // Read before the lookups below, so that they use a catalogue that is at least as new.
+    let is_known = shared.names.catalogue().next_incarnation() > Incarnation(ask.incarnation);
+    let shard = ShardIndex(ask.shard);
+    let answer = match kind.ok_or_else(|| invalid("unknown kind of participant"))? {
+        ParticipantKind::Offsets => {
+            let handle = shared.coordinators.handle(&shared.shards);
+            Some(append(shared, (handle, shard), control).await?)
+        }
+        ParticipantKind::Stream => match stream(shared, names, ask).await {
+            Some(handle) => Some(append(shared, (&handle, shard), control).await?),
+            None => None,
+        },
+        ParticipantKind::Groups => claims::control(shared, names, ask, control).await?,
+        ParticipantKind::Cache => caches::control(shared, names, ask, control).await?,
+    };
+    match answer {
+        Some(answer) => Ok(answer),
+        None if is_known => Ok(not_found()),
+        // This broker's catalogue is older than the stream or cache, so it cannot tell whether that was deleted.
+        None => Err(OpenFailed::from(NotServed::Unassigned).into()),
+    }
+}
+
+/// Appends a `Begin` or a marker to a shard of a stream or of `_groups`.
+pub(crate) async fn append(
+    shared: &Shared,
+    (handle, shard): (&Arc<StreamHandle>, ShardIndex),
+    control: Control,
+) -> Result<ParticipantAnswer, NotDone> {
+    let streams = &shared.shards;
+    let batch = Draft::from_control(&control, now()).map_err(|it| invalid(&it.to_string()))?;
+    let (sender, outcome) = oneshot::channel();
+    let reply = move |outcome: Result<Appended, AppendRefused>| {
+        // The caller may have stopped waiting.
+        let _ = sender.send(outcome);
+    };
+    let admission = streams.admit(handle, shard).await?;
+    let (actor, leadership) = (&admission.actor, admission.actor.leadership());
+    streams.mark(handle, shard, Marker::Producers).await?;
+    if handle.spec().id.is_internal() {
+        let groups = shared.coordinators.of_open_shard(streams, shard, actor);
+        groups.await?.control((control, batch), reply);
+    } else {
+        let reply = Reply::Committed(Box::new(move |outcome, _| reply(outcome)));
+        actor.append(batch, None, None, reply);
+    }
+    drop(admission);
+    match outcome.await.unwrap_or(Err(AppendRefused::OutcomeUnknown)) {
+        Ok(_) => Ok(done()),
+        Err(refused) => Err(leadership.explain(append_failure(refused)).into()),
+    }
+}
+
+/// Answers with an error unless the transaction is open or still sends its markers.
+async fn known(shared: &Arc<Shared>, ask: &TransactionKnown) -> Result<ParticipantAnswer, NotDone> {
+    let handle = shared.transactions.handle(&shared.shards);
+    let shard = handle.index(ask.shard)?;
+    let actor = shared.shards.open(handle, shard).await?;
+    let number = ask.number.clone().into();
+    let coordinator = coordinator(shared, (shard, &actor)).await?;
+    let is_known = coordinator.read(|core| {
+        let mut records = core.unfinished();
+        records.any(|(_, it)| {
+            it.transaction
+                .as_ref()
+                .is_some_and(|it| it.number == number)
+        })
+    });
+    Ok(if is_known.await? { done() } else { not_found() })
+}
+
+fn invalid(message: &str) -> Failure {
+    Failure::new(Code::InvalidRequest, message)
+}

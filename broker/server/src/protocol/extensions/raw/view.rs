@@ -1,0 +1,93 @@
+//! Decides how much of a shard a raw reader sees, and what it learns of aborted transactions.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use felix_model::transaction::{is_transactional, placeholder};
+use felix_model::{BatchHeader, Offset, ProducerId};
+use felix_wire::extension::raw::RawError;
+
+use crate::logs::log::Marks;
+use crate::logs::stream::shard::StreamActor;
+
+/// A reader's way of seeing transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum View {
+    /// Committed records only. The broker hides the aborted ones.
+    Filtered,
+    /// Kafka's `read_committed`: the broker lists the aborted transactions, and the client drops their records.
+    ReadCommitted,
+    /// Kafka's `read_uncommitted`.
+    ReadUncommitted,
+}
+
+impl View {
+    pub(super) fn of_kafka(committed: bool) -> Self {
+        match committed {
+            true => Self::ReadCommitted,
+            false => Self::ReadUncommitted,
+        }
+    }
+
+    /// The high watermark and the last stable offset in a fetch's reply.
+    pub(super) fn ends(self, marks: &Marks) -> (Offset, Offset) {
+        let (all, stable) = match self {
+            Self::Filtered => (marks.stable, marks.stable),
+            Self::ReadCommitted | Self::ReadUncommitted => {
+                (marks.kafka.fetched, marks.stable_kafka.fetched)
+            }
+        };
+        (all.max(marks.start), stable.max(marks.start))
+    }
+
+    /// The offset at which the reader stops.
+    pub(super) fn until(self, marks: &Marks) -> Offset {
+        let (all, stable) = self.ends(marks);
+        if self == Self::ReadUncommitted {
+            all
+        } else {
+            stable
+        }
+    }
+
+    /// The offset that a lookup of the latest one returns.
+    pub(super) fn latest(self, marks: &Marks) -> Offset {
+        let end = match self {
+            Self::Filtered => marks.visible,
+            Self::ReadCommitted => marks.stable_kafka.listed,
+            Self::ReadUncommitted => marks.kafka.listed,
+        };
+        end.max(marks.start)
+    }
+
+    /// Hides or lists the aborted transactions among a reply's batches. Each is listed at its first batch there, and
+    /// no other is: a client drops a listed producer's records until its next abort marker.
+    pub(super) fn aborted(
+        self,
+        actor: &StreamActor,
+        batches: &mut [Bytes],
+    ) -> Result<Vec<(ProducerId, Offset)>, RawError> {
+        let (mut listed, mut open) = (Vec::new(), BTreeSet::new());
+        let is_checked =
+            |batch: &&mut Bytes| self != Self::ReadUncommitted && is_transactional(batch);
+        for batch in batches.iter_mut().filter(is_checked) {
+            let header = BatchHeader::parse(batch).map_err(|_| RawError::CorruptMessage)?;
+            let Some(producer) = header.producer() else {
+                continue;
+            };
+            if !actor
+                .is_aborted(&header)
+                .ok_or(RawError::OffsetOutOfRange)?
+            {
+                open.remove(&producer);
+            } else if self == Self::Filtered {
+                *batch = placeholder(&header)
+                    .map_err(|_| RawError::CorruptMessage)?
+                    .freeze();
+            } else if open.insert(producer) {
+                listed.push((producer, header.base()));
+            }
+        }
+        Ok(listed)
+    }
+}

@@ -1,0 +1,318 @@
+//! Authorises the calls that change a transaction, and passes them to its coordinator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use felix_auth::Action;
+use felix_engine::AppendRefused;
+use felix_engine::transactions::{
+    Answer, Call, Participant, ParticipantKind, Refused, TransactionalId,
+};
+use felix_model::routing::transaction_shard;
+use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, WRITES_BYTES_MAX};
+use felix_model::{Incarnation, ProducerId, ShardIndex};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::{RawError, ShardsOf};
+use felix_wire::extension::requests::{List, Reply, Text};
+use felix_wire::extension::transactions::{
+    TransactionAbort, TransactionAdd, TransactionAnswer, TransactionEnd, TransactionError,
+    TransactionInit,
+};
+
+use crate::errors::append_failure;
+use crate::logs::coordinator::shard_of;
+use crate::logs::spec::Spec;
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::{StreamSpec, Streams};
+use crate::logs::transactions::{Writes, not_coordinator};
+use crate::operations::client::{Client, StreamName};
+use crate::operations::records::producer_id;
+use crate::operations::shared::Shared;
+use crate::operations::submit::{Request, Target, submit};
+use crate::operations::transactions::{allow, caches, claims, coordinator, error_of, failure};
+use crate::protocol::extensions::calls::Caller;
+use crate::protocol::extensions::kafka_groups;
+
+/// A call that passed its checks.
+struct Admitted {
+    id: TransactionalId,
+    call: Call,
+    writes: BTreeMap<Participant, Writes>,
+}
+
+impl Admitted {
+    fn new(id: TransactionalId, call: Call) -> Self {
+        let writes = BTreeMap::new();
+        Self { id, call, writes }
+    }
+}
+
+/// An admitted call on its way to the coordinator.
+struct Submitted {
+    admitted: Admitted,
+    caller: Caller,
+    reply: fn(TransactionAnswer) -> Reply,
+}
+
+pub(super) async fn init(client: &Arc<Client>, ask: &TransactionInit, caller: Caller) {
+    let admitted = allow(client, ask.id.as_str()).and_then(|id| {
+        let call = Call::Init {
+            timeout_ms: ask.timeout_ms,
+            current: ask.producer.map(|id| producer(id, ask.epoch)),
+            fresh: ProducerId(producer_id()?),
+        };
+        Ok(Admitted::new(id, call))
+    });
+    send(client, admitted, caller, Reply::TransactionInit).await;
+}
+
+pub(super) async fn abort(client: &Arc<Client>, ask: &TransactionAbort, caller: Caller) {
+    let admitted = allow(client, ask.id.as_str()).map(|id| Admitted::new(id, Call::Abort));
+    send(client, admitted, caller, Reply::TransactionAbort).await;
+}
+
+pub(super) async fn add(client: &Arc<Client>, ask: &TransactionAdd, caller: Caller) {
+    let (id, mut participants) = match admit_add(client, ask) {
+        Ok(admitted) => admitted,
+        Err(failure) => return caller.fail(failure),
+    };
+    let mut errors = Vec::new();
+    for of in ask.streams.iter() {
+        let found = stream(client, &of).await;
+        for shard in of.shards.iter().map(ShardIndex) {
+            errors.push(match &found {
+                Ok((stream, width)) if shard.0 < *width => {
+                    participants.insert(Participant {
+                        shard,
+                        ..stream.clone()
+                    });
+                    TransactionError::NotAttempted.number()
+                }
+                Ok(_) => RawError::UnknownTopicOrPartition.number(),
+                Err(error) => error.number(),
+            });
+        }
+    }
+    if errors
+        .iter()
+        .any(|it| *it != TransactionError::NotAttempted.number())
+    {
+        let errors = List::build(errors).unwrap_or_default();
+        return caller.answer(Ok(Reply::TransactionAdd(TransactionAnswer {
+            errors,
+            ..empty()
+        })));
+    }
+    let call = Call::Add {
+        producer: producer(ask.producer, ask.epoch),
+        stamp: ask.checks_stamp.then(|| stamp(ask.stamp.clone())),
+        participants,
+    };
+    send(
+        client,
+        Ok(Admitted::new(id, call)),
+        caller,
+        Reply::TransactionAdd,
+    )
+    .await;
+}
+
+/// Checks the id, the call's size and its group. Returns the group's shard as the first participant.
+fn admit_add(
+    client: &Client,
+    ask: &TransactionAdd,
+) -> Result<(TransactionalId, BTreeSet<Participant>), Failure> {
+    let id = allow(client, ask.id.as_str())?;
+    let shards = ask.streams.iter().map(|of| of.shards.len().max(1));
+    if shards.sum::<usize>() > PARTICIPANTS_MAX {
+        return Err(over_limit(Refused::TooManyParticipants.to_string()));
+    }
+    let group = ask.group.as_ref();
+    let group = group.map(|it| kafka_groups::allow(client, it, Action::GroupConsume));
+    let offsets = group.transpose()?.map(|group| Participant {
+        kind: ParticipantKind::Offsets,
+        namespace: "".into(),
+        name: "".into(),
+        incarnation: Incarnation(1),
+        shard: shard_of(&group),
+    });
+    Ok((id, offsets.into_iter().collect()))
+}
+
+/// The first shard of a stream that the client may publish to, and the stream's width.
+async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), RawError> {
+    let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
+    let named = StreamName::Text(client.principal.tenant.as_str(), namespace, name);
+    let found = client.stream_to_publish(named).await;
+    let spec = found.map_err(|it| RawError::of(&it.into()))?.spec();
+    // An in-memory shard would forget its transactions.
+    spec.sync().ok_or(RawError::PolicyViolation)?;
+    let participant = Participant {
+        kind: ParticipantKind::Stream,
+        namespace: namespace.into(),
+        name: name.into(),
+        incarnation: spec.incarnation,
+        shard: ShardIndex::ZERO,
+    };
+    Ok((participant, spec.shards))
+}
+
+pub(super) async fn end(client: &Arc<Client>, ask: &TransactionEnd, caller: Caller) {
+    send(
+        client,
+        admit_end(client, ask).await,
+        caller,
+        Reply::TransactionEnd,
+    )
+    .await;
+}
+
+async fn admit_end(client: &Client, ask: &TransactionEnd) -> Result<Admitted, Failure> {
+    let id = allow(client, ask.id.as_str())?;
+    let (mut writes, mut outcome) = (BTreeMap::new(), Outcome::Abort);
+    if ask.commit {
+        let bytes = ask.caches.bytes_len().max(ask.claims.bytes_len());
+        if bytes > WRITES_BYTES_MAX {
+            return Err(over_limit(format!(
+                "the transaction has {bytes} bytes of cache writes or acknowledgements, but the limit is {WRITES_BYTES_MAX}; split it"
+            )));
+        }
+        caches::admit(client, &ask.caches, &mut writes).await?;
+        claims::admit(client, &ask.claims, &mut writes).await?;
+        outcome = Outcome::Commit;
+    }
+    let call = Call::End {
+        producer: producer(ask.producer, ask.epoch),
+        stamp: stamp(ask.stamp.clone()),
+        outcome,
+        prepared: writes.keys().cloned().collect(),
+    };
+    Ok(Admitted { id, call, writes })
+}
+
+async fn send(
+    client: &Arc<Client>,
+    admitted: Result<Admitted, Failure>,
+    caller: Caller,
+    reply: fn(TransactionAnswer) -> Reply,
+) {
+    let admitted = match admitted {
+        Ok(admitted) => admitted,
+        Err(failure) => return caller.fail(failure),
+    };
+    let to = Target {
+        client,
+        handle: client.shared.transactions.handle(&client.shared.shards),
+        shard: transaction_shard(&admitted.id.tenant, &admitted.id.id),
+    };
+    submit(
+        to,
+        Submitted {
+            admitted,
+            caller,
+            reply,
+        },
+    )
+    .await;
+}
+
+impl Request for Submitted {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    /// An estimate: the writes keep their frame in memory, and the frame's size is not known here.
+    fn bytes(&self) -> usize {
+        match self.admitted.writes.is_empty() {
+            true => 64 * 1024,
+            false => WRITES_BYTES_MAX,
+        }
+    }
+
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let (Admitted { id, call, writes }, caller) = (self.admitted, self.caller);
+        // Keep a full disk's reserve for the decisions of the transactions that are open.
+        let is_refused = actor.log().is_some_and(|log| match call {
+            Call::Add { .. } => !log.space.has_room(0),
+            Call::Init { .. } => log.space.is_nearly_exhausted(),
+            Call::End { .. } | Call::Abort => false,
+        });
+        if is_refused {
+            return caller.fail(append_failure(AppendRefused::StorageFull));
+        }
+        let reply = self.reply;
+        match coordinator(&to.client.shared, (to.shard, actor)).await {
+            Ok(coordinator) => coordinator.call((id, call), writes, move |answer| {
+                caller.answer(encode(answer).map(reply).map_err(Into::into));
+            }),
+            Err(failure) => caller.fail(failure),
+        }
+    }
+
+    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+        self.caller.fail(failure);
+    }
+}
+
+fn encode(answer: Answer) -> Result<TransactionAnswer, Failure> {
+    let stamp = answer.stamp.map(Into::into);
+    let refused = match answer.result {
+        Ok(ProducerEpoch { id, epoch }) => {
+            return Ok(TransactionAnswer {
+                producer: id.0,
+                epoch,
+                stamp,
+                ..empty()
+            });
+        }
+        Err(refused) => refused,
+    };
+    let error = match &refused {
+        Refused::NotCoordinator => return Err(not_coordinator()),
+        Refused::Busy => TransactionError::Busy,
+        Refused::UnknownProducer => TransactionError::UnknownProducer,
+        Refused::Fenced => TransactionError::Fenced,
+        Refused::StaleStamp => TransactionError::StaleStamp,
+        Refused::InvalidState(_) => TransactionError::InvalidState,
+        Refused::InvalidTimeout => TransactionError::InvalidTimeout,
+        Refused::TooManyParticipants | Refused::TooManyIds => TransactionError::LimitExceeded,
+        Refused::Rejected(rejection) => error_of(rejection.kind),
+    };
+    Ok(TransactionAnswer {
+        error: error.number(),
+        message: refused.to_string().into(),
+        stamp,
+        ..empty()
+    })
+}
+
+fn empty() -> TransactionAnswer {
+    TransactionAnswer {
+        error: 0,
+        message: Text::default(),
+        producer: 0,
+        epoch: 0,
+        stamp: None,
+        errors: List::default(),
+    }
+}
+
+fn producer(id: u64, epoch: i16) -> ProducerEpoch {
+    let id = ProducerId(id);
+    ProducerEpoch { id, epoch }
+}
+
+/// A missing stamp becomes one that no id has.
+fn stamp(sent: Option<impl Into<Stamp>>) -> Stamp {
+    sent.map(Into::into).unwrap_or_default()
+}
+
+fn over_limit(message: String) -> Failure {
+    failure(
+        Code::LimitExceeded,
+        TransactionError::LimitExceeded,
+        message,
+    )
+}

@@ -1,0 +1,96 @@
+//! Lists and describes transactional ids.
+
+use felix_engine::transactions::{Coordinator, Record, TransactionalId};
+use felix_model::ShardIndex;
+use felix_model::routing::transaction_shard;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{List, Reply, Text};
+use felix_wire::extension::transactions::{
+    ParticipantListing, TransactionDescribe, TransactionList, TransactionListed, TransactionListing,
+};
+
+use crate::operations::client::Client;
+use crate::operations::transactions::{allow, check_enabled, coordinator, may_use};
+
+/// A page ends once its ids and their participants reach this number. It keeps a page far below a frame's size.
+const PAGE_ITEMS_MAX: usize = 2_000;
+
+pub(super) async fn list(client: &Client, ask: &TransactionList) -> Result<Reply, Failure> {
+    check_enabled(&client.shared)?;
+    let after = TransactionalId {
+        tenant: client.principal.tenant.as_str().into(),
+        id: ask.after.as_ref().map_or("", Text::as_str).into(),
+    };
+    let page = |core: &Coordinator| {
+        let (mut page, mut items) = (Vec::new(), 0);
+        for (id, record) in core.records_after(&after) {
+            if (ask.unfinished && !record.state().is_unfinished())
+                || !may_use(&client.principal, &id.id)
+            {
+                continue;
+            }
+            if items >= PAGE_ITEMS_MAX {
+                return (page, true);
+            }
+            let listing = listing(id, record);
+            items += 1 + listing.participants.len();
+            page.push(listing);
+        }
+        (page, false)
+    };
+    read(client, ShardIndex(ask.shard), page)
+        .await
+        .map(Reply::TransactionList)
+}
+
+pub(super) async fn describe(client: &Client, ask: &TransactionDescribe) -> Result<Reply, Failure> {
+    let id = allow(client, ask.id.as_str())?;
+    let page = |core: &Coordinator| {
+        let found = core.record(&id).map(|record| listing(&id, record));
+        (Vec::from_iter(found), false)
+    };
+    let shard = transaction_shard(&id.tenant, &id.id);
+    read(client, shard, page)
+        .await
+        .map(Reply::TransactionDescribe)
+}
+
+async fn read(
+    client: &Client,
+    shard: ShardIndex,
+    page: impl FnOnce(&Coordinator) -> (Vec<TransactionListing>, bool),
+) -> Result<TransactionListed, Failure> {
+    let shared = &client.shared;
+    let handle = shared.transactions.handle(&shared.shards);
+    let actor = shared.shards.open(handle, handle.index(shard.0)?).await?;
+    let (page, more) = coordinator(shared, (shard, &actor))
+        .await?
+        .read(page)
+        .await?;
+    let transactions = List::build(page);
+    Ok(TransactionListed {
+        transactions: transactions
+            .map_err(|it| Failure::new(Code::LimitExceeded, it.to_string()))?,
+        more,
+    })
+}
+
+fn listing(id: &TransactionalId, record: &Record) -> TransactionListing {
+    let transaction = record.transaction.as_ref();
+    let participants = transaction.into_iter().flat_map(|it| &it.participants);
+    let participants = participants.map(|it| ParticipantListing {
+        kind: it.kind.name().into(),
+        namespace: Text::from(&*it.namespace),
+        name: Text::from(&*it.name),
+        shard: it.shard.0,
+    });
+    TransactionListing {
+        id: Text::from(&*id.id),
+        producer: record.producer.id.0,
+        epoch: record.producer.epoch,
+        state: record.state().name().into(),
+        timeout_ms: record.timeout_ms,
+        started_ms: transaction.map_or(-1, |it| it.started.0.cast_signed()),
+        participants: List::build(participants).unwrap_or_default(),
+    }
+}

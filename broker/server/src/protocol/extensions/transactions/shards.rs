@@ -1,0 +1,104 @@
+//! Lists the producers of one shard, and aborts a transaction that hangs there.
+
+use std::sync::Arc;
+
+use felix_auth::Action;
+use felix_model::ShardIndex;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{List, Reply};
+use felix_wire::extension::transactions::{
+    ProducerListing, ShardAbort, ShardProducers, ShardProducersListed, TransactionError,
+};
+use felix_wire::publish::Names;
+
+use crate::logs::stream::StreamHandle;
+use crate::logs::stream::shard::StreamActor;
+use crate::operations::client::Client;
+use crate::operations::permissions::{check_stream, may};
+use crate::operations::transactions::hanging::{abort_marker, hangs, is_overdue};
+use crate::operations::transactions::{failure, participant};
+use crate::protocol::extensions::raw::shards::Shard;
+
+pub(super) async fn producers(
+    client: &Client,
+    names: &Names,
+    ask: &ShardProducers,
+) -> Result<Reply, Failure> {
+    let (_, actor) = open(client, names, ask.shard, Action::StreamSubscribe).await?;
+    let (marks, mut producers) = (actor.marks(), Vec::new());
+    for (id, view) in actor.producers() {
+        let epoch = view.open.map(|open| open.control.producer.epoch);
+        let epoch = epoch
+            .or_else(|| view.last.map(|last| last.epoch))
+            .unwrap_or(0);
+        let mut hanging = false;
+        if let Some(begun) = view.open.filter(is_overdue) {
+            // An unreachable coordinator may still end it.
+            hanging = hangs(&client.shared, &actor, &begun).await.unwrap_or(false);
+        }
+        let last = view.last.filter(|last| last.epoch == epoch);
+        producers.push(ProducerListing {
+            producer: id.0,
+            epoch,
+            last_sequence: last.map_or(-1, |last| last.last.into()),
+            open_offset: view.open.map(|open| open.offset.0),
+            first_offset: view.first_record.map(|offset| offset.0),
+            started_ms: view.open.map_or(-1, |open| open.at.0.cast_signed()),
+            hanging: hanging.into(),
+        });
+    }
+    let producers = List::build(producers);
+    Ok(Reply::ShardProducers(ShardProducersListed {
+        stable: marks.stable.0,
+        committed: marks.committed.0,
+        producers: producers.map_err(|it| Failure::new(Code::LimitExceeded, it.to_string()))?,
+    }))
+}
+
+pub(super) async fn abort(
+    client: &Client,
+    names: &Names,
+    ask: &ShardAbort,
+) -> Result<Reply, Failure> {
+    let (handle, actor) = open(client, names, ask.shard, Action::StreamManage).await?;
+    let mut open = actor.open_transactions().into_iter();
+    let Some(begun) = open.find(|it| it.control.producer.id.0 == ask.producer) else {
+        let message = format!(
+            "producer {} has no open transaction on this shard; see `felixctl transaction ls`",
+            ask.producer
+        );
+        return Err(failure(Code::NotFound, TransactionError::NotFound, message));
+    };
+    if !hangs(&client.shared, &actor, &begun).await? {
+        let message = "the transaction does not hang, and aborting it on one shard would tear it; abort it by its id";
+        return Err(failure(
+            Code::InvalidRequest,
+            TransactionError::InvalidState,
+            message,
+        ));
+    }
+    let shard = (&handle, ShardIndex(ask.shard));
+    let answer = participant::append(&client.shared, shard, abort_marker(&begun)).await?;
+    let principal = &client.principal.subject;
+    tracing::warn!(stream = %handle.spec().id, shard = ask.shard, producer = ask.producer, %principal, "an operator aborted a hanging transaction");
+    Ok(Reply::ShardAbort(answer))
+}
+
+/// Opens a shard for a client that may do `action` to its stream, or manage it.
+async fn open(
+    client: &Client,
+    names: &Names,
+    shard: u32,
+    action: Action,
+) -> Result<(Arc<StreamHandle>, Arc<StreamActor>), Failure> {
+    let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
+    if !may(&client.principal, Action::StreamManage, &id) {
+        check_stream(&client.principal, action, &id)?;
+    }
+    let shard = Shard {
+        handle: client.shared.stream(&id, &client.principal).await?,
+        index: ShardIndex(shard),
+    };
+    let actor = shard.actor(&client.shared).await?;
+    Ok((shard.handle, actor))
+}

@@ -1,0 +1,72 @@
+//! Serves a tunnel that carries another broker's own calls. Mutual TLS has authenticated that broker, so the tunnel
+//! starts without a token.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use felix_replication::Tunnel as Socket;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Ask, Reply};
+use felix_wire::extension::{Extension, ExtensionFrame, Refused, Request};
+use felix_wire::frame::Incoming;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::tunnel::{IDLE, read, write};
+use crate::operations::shared::Shared;
+use crate::operations::transactions::participant;
+
+/// Runs each call on its own task, and answers in any order. A coordinator has one call in flight for each participant
+/// of a transaction, which bounds their number.
+pub(super) async fn serve(
+    shared: &Arc<Shared>,
+    socket: Socket,
+    first: ExtensionFrame,
+    mut buffer: BytesMut,
+) -> Option<()> {
+    let (mut reader, mut writer) = tokio::io::split(socket);
+    let (sender, mut answers) = mpsc::unbounded_channel();
+    let reading = async move {
+        let mut next = Some(Incoming::Extension(first));
+        while let Some(Incoming::Extension(frame)) = next {
+            let (shared, sender) = (Arc::clone(shared), sender.clone());
+            tokio::spawn(async move { sender.send(answer(&shared, frame).await) });
+            next = timeout(2 * IDLE, read(&mut reader, &mut buffer))
+                .await
+                .ok()
+                .flatten();
+        }
+    };
+    let writing = async {
+        let mut frames = Vec::new();
+        while answers.recv_many(&mut frames, 256).await > 0 {
+            write(&mut writer, &std::mem::take(&mut frames).concat()).await?;
+        }
+        writer.shutdown().await.ok()
+    };
+    tokio::join!(reading, writing).1
+}
+
+async fn answer(shared: &Arc<Shared>, frame: ExtensionFrame) -> Bytes {
+    let correlation = frame.correlation;
+    let encoded = async {
+        let Request::Call(call) = frame.request([Extension::Raw].into_iter().collect())? else {
+            return Err(Failure::new(Code::InvalidRequest, "the frame is not a call").into());
+        };
+        let answer = participant::serve(shared, &call)
+            .await
+            .map_err(Failure::from)?;
+        let reply = match matches!(call.ask, Ask::TransactionKnown(_)) {
+            true => Reply::TransactionKnown(answer),
+            false => Reply::ParticipantControl(answer),
+        };
+        let mut frame = BytesMut::new();
+        let encoded = reply.encode_into(correlation, &mut frame);
+        encoded.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+        Ok(frame.freeze())
+    };
+    encoded
+        .await
+        .unwrap_or_else(|it: Refused| it.encode(correlation))
+}
