@@ -49,6 +49,7 @@ mod slow_reader;
 mod strangers;
 mod tcp;
 mod tokens;
+mod transactions;
 mod trim;
 mod words;
 mod workers;

@@ -206,7 +206,10 @@ impl Oracle {
             // These publishers are native, so a refusal meant for Kafka producers is always wrong.
             AppendRefused::SequenceReused { .. }
             | AppendRefused::KafkaSequence { .. }
-            | AppendRefused::ProducerFenced { .. } => true,
+            | AppendRefused::ProducerFenced { .. }
+            | AppendRefused::NoTransaction
+            | AppendRefused::TransactionOpen
+            | AppendRefused::LateBegin => true,
             AppendRefused::OffsetMismatch { .. }
             | AppendRefused::Empty
             | AppendRefused::TooLarge { .. }

@@ -29,4 +29,5 @@ mod session;
 #[cfg(test)]
 mod support;
 #[cfg(test)]
+mod transaction_samples;
 mod vectors;

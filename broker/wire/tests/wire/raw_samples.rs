@@ -47,7 +47,7 @@ repeats!(
 );
 
 /// An error code, which is 0 in the minimal sample.
-fn error(p: &Parts) -> i16 {
+pub(crate) fn error(p: &Parts) -> i16 {
     i16::try_from(p.narrow % 100).unwrap()
 }
 
@@ -65,7 +65,7 @@ fn topic(p: &Parts) -> ConsumerTopic {
     }
 }
 
-fn shards_of(p: &Parts) -> ShardsOf {
+pub(crate) fn shards_of(p: &Parts) -> ShardsOf {
     ShardsOf {
         namespace: p.text(),
         stream: p.text(),
@@ -80,6 +80,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
     asks.extend(offset_asks(p));
     asks.extend(directory_asks(p));
     asks.extend(consumer_asks(p));
+    asks.extend(crate::transaction_samples::asks(p));
     asks
 }
 
@@ -280,6 +281,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     replies.extend(offset_replies(p));
     replies.extend(directory_replies(p));
     replies.extend(consumer_replies(p));
+    replies.extend(crate::transaction_samples::replies(p));
     replies
 }
 

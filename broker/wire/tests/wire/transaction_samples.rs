@@ -1,0 +1,270 @@
+//! One of every call of transactions and of every reply.
+
+use felix_wire::extension::raw::{
+    FetchShard, FetchStream, FetchedShard, KafkaCommits, OffsetAsk, OffsetFound, OffsetOf,
+    OffsetsOf, RawAppended, RawOffsetsFound,
+};
+use felix_wire::extension::requests::{Ask, Claim, List, Reply};
+use felix_wire::extension::transactions::{
+    Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
+    ParticipantControl, ParticipantListing, ProducerListing, ShardAbort, ShardProducers,
+    ShardProducersListed, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionInit, TransactionKnown,
+    TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
+};
+
+use crate::raw_samples::{error, shards_of};
+use crate::samples::{Parts, Repeats as _, repeats};
+
+repeats!(
+    Aborted,
+    CacheWrite,
+    ClaimsOf,
+    ParticipantListing,
+    ProducerListing,
+    TransactionListing
+);
+
+fn stamp(p: &Parts) -> Stamp {
+    Stamp {
+        generation: p.narrow,
+        end: p.wide,
+    }
+}
+
+/// One of every call, in the order of their numbers.
+pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
+    let (producer, epoch, shard) = (p.wide, error(p), p.narrow);
+    let caches = p.list(CacheWrite {
+        namespace: p.text(),
+        cache: p.text(),
+        key: p.text(),
+        kind: CacheWrite::ADD,
+        value: p.value(),
+        ttl_ms: p.number(),
+        delta: p.signed,
+        condition: CacheWrite::IF_ABSENT,
+        version: p.wide,
+    });
+    let claims = p.list(ClaimsOf {
+        namespace: p.text(),
+        stream: p.text(),
+        shard,
+        group: p.text(),
+        claims: p.list(Claim {
+            offset: p.wide,
+            attempts: p.narrow,
+        }),
+    });
+    let offsets = p.list(OffsetsOf {
+        namespace: p.text(),
+        stream: p.text(),
+        shards: p.list(OffsetOf {
+            shard,
+            offset: p.wide,
+            generation: p.signed,
+            metadata: p.maybe(p.text()),
+        }),
+    });
+    let fetched = p.list(FetchStream {
+        namespace: p.text(),
+        stream: p.text(),
+        incarnation: p.wide,
+        shards: p.list(FetchShard {
+            shard,
+            offset: p.wide,
+            max_bytes: p.narrow,
+            generation: p.number(),
+            last_generation: p.number(),
+        }),
+    });
+    let lookups = p.list(OffsetAsk {
+        shard,
+        at: p.signed,
+        generation: p.number(),
+    });
+    vec![
+        TransactionInit {
+            id: p.text(),
+            timeout_ms: p.narrow,
+            producer: p.number(),
+            epoch,
+        }
+        .into(),
+        TransactionAdd {
+            id: p.text(),
+            producer,
+            epoch,
+            checks_stamp: p.set,
+            stamp: p.maybe(stamp(p)),
+            streams: p.list(shards_of(p)),
+            group: p.maybe(p.text()),
+        }
+        .into(),
+        TransactionEnd {
+            id: p.text(),
+            producer,
+            epoch,
+            commit: p.set,
+            stamp: p.maybe(stamp(p)),
+            caches: caches.clone(),
+            claims: claims.clone(),
+        }
+        .into(),
+        TransactionAbort { id: p.text() }.into(),
+        TransactionAppend {
+            id: p.text(),
+            number: p.maybe(stamp(p)),
+            shard,
+            generation: p.number(),
+            batch: p.value(),
+        }
+        .into(),
+        TransactionOffsets {
+            id: p.text(),
+            producer,
+            epoch,
+            number: p.maybe(stamp(p)),
+            tag: p.wide,
+            group: p.text(),
+            generation: p.signed,
+            member: p.text(),
+            instance: p.maybe(p.text()),
+            streams: offsets,
+        }
+        .into(),
+        TransactionList {
+            shard,
+            after: p.maybe(p.text()),
+            unfinished: p.set,
+        }
+        .into(),
+        TransactionDescribe { id: p.text() }.into(),
+        ShardProducers { shard }.into(),
+        ShardAbort { shard, producer }.into(),
+        KafkaFetch {
+            max_bytes: p.narrow,
+            min_bytes: p.narrow,
+            max_wait_ms: p.narrow,
+            committed: p.set,
+            streams: fetched,
+        }
+        .into(),
+        KafkaListOffsets {
+            asks: lookups,
+            committed: p.set,
+        }
+        .into(),
+        ParticipantControl {
+            kind: 3,
+            incarnation: p.wide,
+            shard,
+            batch: p.value(),
+            caches,
+            claims,
+        }
+        .into(),
+        TransactionKnown {
+            shard,
+            number: stamp(p),
+        }
+        .into(),
+    ]
+}
+
+/// One of every reply, in the same order.
+pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
+    let (producer, epoch, error) = (p.wide, error(p), error(p));
+    let answer = TransactionAnswer {
+        error,
+        message: p.text(),
+        producer,
+        epoch,
+        stamp: p.maybe(stamp(p)),
+        errors: p.list(error),
+    };
+    let participants = p.list(ParticipantListing {
+        kind: p.text(),
+        namespace: p.text(),
+        name: p.text(),
+        shard: p.narrow,
+    });
+    let listed = TransactionListed {
+        transactions: p.list(TransactionListing {
+            id: p.text(),
+            producer,
+            epoch,
+            state: p.text(),
+            timeout_ms: p.narrow,
+            started_ms: p.signed,
+            participants,
+        }),
+        more: p.set,
+    };
+    let producers = p.list(ProducerListing {
+        producer,
+        epoch,
+        last_sequence: p.signed,
+        open_offset: p.number(),
+        first_offset: p.number(),
+        started_ms: p.signed,
+        hanging: p.set.into(),
+    });
+    let shards = p.list(FetchedShard {
+        error,
+        high_watermark: p.wide,
+        stable: p.wide,
+        start: p.wide,
+        diverging: p.number(),
+        diverging_end: p.wide,
+        bytes: p.narrow,
+    });
+    let aborted = p.list(Aborted {
+        index: p.narrow,
+        producer,
+        first: p.wide,
+    });
+    let found = p.list(OffsetFound {
+        error,
+        offset: p.signed,
+        timestamp_ms: p.signed,
+        generation: p.signed,
+    });
+    let of_participant = ParticipantAnswer {
+        error,
+        message: p.text(),
+    };
+    vec![
+        Reply::TransactionInit(answer.clone()),
+        Reply::TransactionAdd(answer.clone()),
+        Reply::TransactionEnd(answer.clone()),
+        Reply::TransactionAbort(answer),
+        Reply::TransactionAppend(RawAppended {
+            base_offset: p.number(),
+            append_time_ms: p.signed,
+            start: p.wide,
+            throttle_ms: p.wide,
+            repeated: p.set,
+        }),
+        Reply::TransactionOffsets(KafkaCommits {
+            error,
+            errors: p.list(error),
+        }),
+        Reply::TransactionList(listed.clone()),
+        Reply::TransactionDescribe(listed),
+        Reply::ShardProducers(ShardProducersListed {
+            stable: p.wide,
+            committed: p.wide,
+            producers,
+        }),
+        Reply::ShardAbort(of_participant.clone()),
+        Reply::KafkaFetch(KafkaFetched {
+            shards,
+            aborted,
+            batches: p.value().into(),
+        }),
+        Reply::KafkaListOffsets(RawOffsetsFound { found }),
+        Reply::ParticipantControl(of_participant.clone()),
+        Reply::TransactionKnown(of_participant),
+    ]
+}

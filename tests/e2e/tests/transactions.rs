@@ -1,0 +1,500 @@
+//! Tests coordinators, streams and Kafka offsets in transactions, with raw calls on three brokers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_client::Client;
+use felix_client::raw::transactions::{
+    KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAbort,
+    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd, TransactionError,
+    TransactionInit, TransactionOffsets,
+};
+use felix_client::raw::{
+    FetchShard, FetchStream, KafkaOffsets, List, OffsetAsk, OffsetOf, OffsetsOf, Raw,
+    RawDeleteRecords, RawError, RawFetch, ShardsOf,
+};
+use felix_e2e::Home;
+use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
+use felix_model::batch::{BatchBuilder, BatchOptions, ProducerStamp};
+use felix_model::transaction::set_transactional;
+use felix_model::{BatchHeader, ProducerId, Records};
+use tokio::time::timeout;
+
+/// Longer than any test, so that only the tests that ask for a timeout get one.
+const HOUR_MS: u32 = 3_600_000;
+
+/// A producer that makes each call of the protocol by hand. It writes to shard 0 of `s`.
+#[derive(Clone)]
+struct Producer {
+    raw: Raw,
+    id: &'static str,
+    producer: u64,
+    epoch: i16,
+    stamp: Option<Stamp>,
+    sequence: i32,
+}
+
+impl Producer {
+    async fn init(client: &Client, id: &'static str, timeout_ms: u32) -> Outcome<Self> {
+        let raw = client.raw();
+        let init = TransactionInit {
+            id: id.into(),
+            timeout_ms,
+            producer: None,
+            epoch: 0,
+        };
+        let answer = until(async || {
+            let answer = raw.transaction(init.clone()).await?;
+            (answer.error == 0)
+                .then_some(answer)
+                .ok_or_else(|| "the id is busy".into())
+        });
+        let TransactionAnswer {
+            producer,
+            epoch,
+            stamp,
+            ..
+        } = answer.await?;
+        Ok(Self {
+            raw,
+            id,
+            producer,
+            epoch,
+            stamp,
+            sequence: 0,
+        })
+    }
+
+    fn note(&mut self, answer: &TransactionAnswer) -> Option<TransactionError> {
+        assert!(answer.errors.is_empty(), "{answer:?}");
+        self.stamp.clone_from(&answer.stamp);
+        TransactionError::from_number(answer.error)
+    }
+
+    async fn add(
+        &mut self,
+        streams: &[&str],
+        group: Option<&str>,
+    ) -> Outcome<Option<TransactionError>> {
+        let streams = streams.iter().map(|stream| shard_0(stream));
+        let add = TransactionAdd {
+            id: self.id.into(),
+            producer: self.producer,
+            epoch: self.epoch,
+            checks_stamp: false,
+            stamp: None,
+            streams: List::build(streams)?,
+            group: group.map(Into::into),
+        };
+        Ok(self.note(&self.raw.transaction(add).await?))
+    }
+
+    async fn append(&mut self, stream: &str, value: &str) -> Outcome<Result<u64, RawError>> {
+        let mut batch = BatchBuilder::new(BatchOptions {
+            producer: Some(ProducerStamp {
+                id: ProducerId(self.producer),
+                epoch: self.epoch,
+                base_sequence: self.sequence,
+            }),
+            ..BatchOptions::default()
+        });
+        batch.push(1_760_000_000_000, None, Some(value.as_bytes()), &[])?;
+        let mut batch = batch.finish()?;
+        set_transactional(&mut batch, true);
+        let append = TransactionAppend {
+            id: self.id.into(),
+            number: None,
+            shard: 0,
+            generation: None,
+            batch: batch.freeze(),
+        };
+        Ok(
+            match self
+                .raw
+                .stream("default", stream)?
+                .transaction_append(append)
+                .await
+            {
+                Ok(appended) => Ok(appended.base_offset.ok_or("no offset")?),
+                Err(failed) => Err(failed.raw_error()),
+            },
+        )
+    }
+
+    /// Adds `s` and appends one record. Returns its offset.
+    async fn write(&mut self, value: &str) -> Outcome<u64> {
+        assert_eq!(self.add(&["s"], None).await?, None);
+        let offset = self.append("s", value).await?.map_err(RawError::word)?;
+        self.sequence += 1;
+        Ok(offset)
+    }
+
+    async fn end(&mut self, commit: bool) -> Outcome<Option<TransactionError>> {
+        let end = TransactionEnd {
+            id: self.id.into(),
+            producer: self.producer,
+            epoch: self.epoch,
+            commit,
+            stamp: self.stamp.clone(),
+            caches: List::default(),
+            claims: List::default(),
+        };
+        Ok(self.note(&self.raw.transaction(end).await?))
+    }
+
+    async fn commit_offset(&self, tag: u64, offset: u64) -> Outcome<Option<RawError>> {
+        let position = OffsetOf {
+            shard: 0,
+            offset,
+            generation: -1,
+            metadata: None,
+        };
+        let of = OffsetsOf {
+            namespace: "default".into(),
+            stream: "s".into(),
+            shards: List::build([position])?,
+        };
+        let commit = TransactionOffsets {
+            id: self.id.into(),
+            producer: self.producer,
+            epoch: self.epoch,
+            number: None,
+            tag,
+            group: "g".into(),
+            generation: -1,
+            member: "".into(),
+            instance: None,
+            streams: List::build([of])?,
+        };
+        let answer = self.raw.group(commit, Duration::ZERO).await?;
+        Ok(answer.errors.iter().find_map(RawError::from_number))
+    }
+}
+
+fn shard_0(stream: &str) -> ShardsOf {
+    ShardsOf {
+        namespace: "default".into(),
+        stream: stream.into(),
+        shards: List::build([0]).unwrap_or_default(),
+    }
+}
+
+fn fetch_from(offset: u64) -> Outcome<List<FetchStream>> {
+    let shard = FetchShard {
+        shard: 0,
+        offset,
+        max_bytes: 1 << 20,
+        generation: None,
+        last_generation: None,
+    };
+    Ok(List::build([FetchStream {
+        namespace: "default".into(),
+        stream: "s".into(),
+        incarnation: 0,
+        shards: List::build([shard])?,
+    }])?)
+}
+
+/// The values in the data batches of a fetch.
+fn values(mut batches: Bytes) -> Outcome<Vec<String>> {
+    let mut values = Vec::new();
+    while !batches.is_empty() {
+        let header = BatchHeader::parse(&batches)?;
+        for record in Records::new(&batches.split_to(header.total_bytes()))? {
+            let value = record?.value.filter(|_| !header.is_control());
+            values.extend(value.map(|it| String::from_utf8_lossy(&it).into_owned()));
+        }
+    }
+    Ok(values)
+}
+
+/// The error code and the offset of group `g` in `s`, for a reader that requires stable offsets.
+async fn position(client: &Client) -> Outcome<(i16, i64)> {
+    let ask = KafkaOffsets {
+        group: "g".into(),
+        streams: Some(List::build([shard_0("s")])?),
+        member: None,
+        epoch: -1,
+        stable: true,
+    };
+    let answer = client.raw().group(ask, Duration::ZERO).await?;
+    let mut shards = answer
+        .streams
+        .iter()
+        .flat_map(|stream| stream.shards.iter());
+    Ok(shards
+        .next()
+        .map(|it| (it.error, it.offset))
+        .ok_or("no position")?)
+}
+
+/// Waits until no transaction is open on `s`.
+async fn settled(client: &Client) -> Outcome {
+    until(async || {
+        let stream = client.raw().stream("default", "s")?;
+        let shard = stream.producers(ShardProducers { shard: 0 }).await?;
+        (shard.stable == shard.committed)
+            .then_some(())
+            .ok_or_else(|| "a transaction is open".into())
+    })
+    .await
+}
+
+/// Starts a cluster with the stream `s`. Returns its leader, and a client of another broker.
+async fn start() -> Outcome<(Cluster, usize, Client)> {
+    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    cluster.run("stream create s").await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    Ok((cluster, leader, client))
+}
+
+#[tokio::test]
+async fn no_reader_sees_an_undecided_or_aborted_record() -> Outcome {
+    let (cluster, leader, client) = start().await?;
+    let mut subscriber = client.subscribe("s").from_earliest().await?;
+    let mut kept = Producer::init(&client, "kept", HOUR_MS).await?;
+    let mut dropped = Producer::init(&client, "dropped", HOUR_MS).await?;
+    client.publish("s", "before").await?;
+    dropped.write("aborted").await?;
+    kept.write("committed").await?;
+    client.publish("s", "after").await?;
+    assert_eq!(kept.end(true).await?, None);
+    assert_eq!(cluster.home.payloads("s").await?, ["before"]);
+
+    dropped.write("aborted last").await?;
+    assert_eq!(dropped.end(false).await?, None);
+    settled(&client).await?;
+    let expected = ["before", "committed", "after"];
+    assert_eq!(cluster.home.payloads("s").await?, expected);
+    for expected in expected {
+        let event = timeout(PATIENCE, subscriber.next())
+            .await??
+            .ok_or("ended")?;
+        assert_eq!(event.payload, expected);
+    }
+    let fetch = RawFetch {
+        max_bytes: 1 << 20,
+        min_bytes: 0,
+        max_wait_ms: 0,
+        committed: false,
+        streams: fetch_from(0)?,
+    };
+    let fetched = cluster.client(leader).await?.raw().fetch(fetch).await?;
+    assert_eq!(values(fetched.batches.joined())?, expected);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_kafka_fetch_from_inside_two_aborted_transactions_lists_both() -> Outcome {
+    let (cluster, leader, client) = start().await?;
+    let mut one = Producer::init(&client, "one", HOUR_MS).await?;
+    let mut two = Producer::init(&client, "two", HOUR_MS).await?;
+    one.write("a").await?;
+    two.write("b").await?;
+    let (second, first) = (two.write("c").await?, one.write("d").await?);
+    assert_eq!((one.end(false).await?, two.end(false).await?), (None, None));
+    let last = one.write("e").await?;
+    assert_eq!(one.end(true).await?, None);
+    settled(&client).await?;
+    // This `Begin` trails, so no end counts it.
+    assert_eq!(two.add(&["s"], None).await?, None);
+
+    let raw = cluster.client(leader).await?.raw();
+    let fetch = KafkaFetch {
+        max_bytes: 1 << 20,
+        min_bytes: 0,
+        max_wait_ms: 0,
+        committed: true,
+        streams: fetch_from(second)?,
+    };
+    let fetched = raw.kafka_fetch(fetch).await?;
+    let aborted: Vec<_> = fetched
+        .aborted
+        .iter()
+        .map(|it| (it.producer, it.first))
+        .collect();
+    assert_eq!(aborted, [(two.producer, second), (one.producer, first)]);
+    assert_eq!(values(fetched.batches.joined())?, ["c", "d", "e"]);
+    let shard = fetched.shards.iter().next().ok_or("no shard")?;
+    assert_eq!(shard.stable, shard.high_watermark);
+    assert!(shard.stable >= last + 2, "the commit marker counts");
+    let asks = List::build([OffsetAsk {
+        shard: 0,
+        at: -1,
+        generation: None,
+    }])?;
+    let ends = raw
+        .stream("default", "s")?
+        .kafka_offsets(KafkaListOffsets {
+            asks,
+            committed: false,
+        })
+        .await?;
+    let ends: Vec<_> = ends
+        .found
+        .iter()
+        .map(|it| it.offset.cast_unsigned())
+        .collect();
+    assert_eq!(ends, [shard.high_watermark]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_stays_open_while_every_broker_is_killed_in_turn() -> Outcome {
+    let (mut cluster, _, client) = start().await?;
+    let mut producer = Producer::init(&client, "p", HOUR_MS).await?;
+    producer.write("aborted").await?;
+    assert_eq!(producer.end(false).await?, None);
+    producer.write("committed").await?;
+    assert_eq!(producer.add(&[], Some("g")).await?, None);
+    assert_eq!(producer.commit_offset(1, 7).await?, None);
+    for broker in 0..3 {
+        let broker = cluster.brokers.get_mut(broker).ok_or("no such broker")?;
+        broker.kill().await?;
+        broker.restart()?;
+        cluster.in_sync("s").await?;
+    }
+    assert_eq!(cluster.home.payloads("s").await?, [""; 0]);
+    let unstable = TransactionError::UnstableOffset.number();
+    assert_eq!(
+        until(async || position(&client).await).await?,
+        (unstable, -1)
+    );
+
+    until(async || {
+        producer
+            .end(true)
+            .await?
+            .map_or(Ok(()), |it| Err(it.word().into()))
+    })
+    .await?;
+    settled(&client).await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["committed"]);
+    until(async || {
+        (position(&client).await? == (0, 7))
+            .then_some(())
+            .ok_or_else(|| "unstable".into())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_timeout_a_new_producer_and_an_operator_each_abort_and_fence() -> Outcome {
+    let (cluster, _, client) = start().await?;
+    let mut stalled = Producer::init(&client, "stalled", 3_000).await?;
+    stalled.write("stalled").await?;
+    let mut zombie = Producer::init(&client, "zombie", HOUR_MS).await?;
+    zombie.write("zombie").await?;
+    let mut stopped = Producer::init(&client, "stopped", HOUR_MS).await?;
+    stopped.write("stopped").await?;
+    client.publish("s", "plain").await?;
+
+    let successor = Producer::init(&client, "zombie", HOUR_MS).await?;
+    assert_eq!(successor.epoch, zombie.epoch + 1);
+    let abort = TransactionAbort {
+        id: "stopped".into(),
+    };
+    assert_eq!(client.raw().transaction(abort).await?.error, 0);
+    settled(&client).await?;
+    for mut fenced in [stalled, zombie, stopped] {
+        assert_eq!(
+            fenced.append("s", "late").await?,
+            Err(RawError::InvalidProducerEpoch)
+        );
+        assert_eq!(fenced.end(true).await?, Some(TransactionError::Fenced));
+    }
+    assert_eq!(cluster.home.payloads("s").await?, ["plain"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn late_calls_and_other_ids_cannot_touch_a_transaction() -> Outcome {
+    let (cluster, _, client) = start().await?;
+    let mut producer = Producer::init(&client, "p", HOUR_MS).await?;
+    producer.write("first").await?;
+    let mut stranded = producer.clone();
+    assert_eq!(producer.end(true).await?, None);
+    assert_eq!(producer.end(true).await?, None);
+    assert_eq!(
+        producer.end(false).await?,
+        Some(TransactionError::InvalidState)
+    );
+    producer.write("second").await?;
+    assert_eq!(
+        stranded.end(true).await?,
+        Some(TransactionError::StaleStamp)
+    );
+
+    let mut stranger = Producer {
+        id: "other",
+        ..producer.clone()
+    };
+    assert_eq!(
+        stranger.append("s", "forged").await?,
+        Err(RawError::InvalidProducerEpoch)
+    );
+    let abort = ShardAbort {
+        shard: 0,
+        producer: producer.producer,
+    };
+    let torn = client
+        .raw()
+        .stream("default", "s")?
+        .abort_hanging(abort)
+        .await;
+    assert!(torn.is_err_and(|it| it.to_string().contains("does not hang")));
+
+    assert_eq!(
+        producer.commit_offset(1, 5).await?,
+        Some(RawError::InvalidProducerEpoch)
+    );
+    assert_eq!(producer.add(&[], Some("g")).await?, None);
+    assert_eq!(producer.commit_offset(1, 5).await?, None);
+    assert_eq!(producer.commit_offset(2, 5).await?, None);
+    assert_eq!(
+        producer.commit_offset(2, 4).await?,
+        Some(RawError::IllegalGeneration)
+    );
+    assert_eq!(producer.end(false).await?, None);
+    settled(&client).await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["first"]);
+    until(async || {
+        (position(&client).await? == (0, -1))
+            .then_some(())
+            .ok_or_else(|| "unstable".into())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_commit_survives_a_trim_past_its_begin_a_move_and_a_deleted_participant() -> Outcome {
+    let (cluster, leader, client) = start().await?;
+    cluster.run("stream create doomed").await?;
+    let mut producer = Producer::init(&client, "p", HOUR_MS).await?;
+    assert_eq!(producer.add(&["doomed"], None).await?, None);
+    producer.write("trimmed").await?;
+    let before = Some(producer.write("kept").await?);
+    let stream = cluster.client(leader).await?.raw().stream("default", "s")?;
+    stream
+        .delete_records(RawDeleteRecords { shard: 0, before })
+        .await?;
+    cluster.run("stream rm doomed --yes").await?;
+    let to = &cluster
+        .brokers
+        .get((leader + 2) % 3)
+        .ok_or("no such broker")?
+        .name;
+    cluster
+        .run(&format!("shard move s --shard 0 --to {to} --wait"))
+        .await?;
+    assert_eq!(cluster.home.payloads("s").await?, [""; 0]);
+
+    assert_eq!(producer.end(true).await?, None);
+    // The next transaction opens only once every participant has its marker, or is gone.
+    producer.write("next").await?;
+    assert_eq!(producer.end(true).await?, None);
+    settled(&client).await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["kept", "next"]);
+    Ok(())
+}
