@@ -44,7 +44,7 @@ def test_a_drain_a_rebalance_a_removal_and_a_rolling_restart_refuse_no_publish_a
 
     cluster.run("broker", "restore", first)
     cluster.run("shard", "rebalance", "--wait")
-    assert min(broker(cluster, name)["leaders"] for name in cluster.nodes) >= 4
+    assert min(broker(cluster, name)["leaders"] for name in cluster.nodes) >= 8
     every_client_goes_on(load)
 
     last = shard(cluster, STREAM)["leader"]

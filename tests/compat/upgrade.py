@@ -86,6 +86,10 @@ def finalize(host: Host) -> dict[str, list]:
     return json.loads(host.run("felixctl cluster finalize --json"))
 
 
+def transaction_shards(host: Host) -> list[dict]:
+    return [row for row in host.items("felixctl shard ls") if row["stream"] == "_felix/_system/_transactions"]
+
+
 def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_nothing(network: Network) -> None:
     for name in ("one", "two", "three"):
         network.add(name, OLD)
@@ -127,8 +131,10 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         check("three upgraded hosts")
         restart_with(one, OLD, load)
         check("one host taken back")
+        assert not transaction_shards(two), "a shard was placed that an old host cannot read"
         restart_with(one, network.programs, load)
         until("every broker to have every feature", lambda: not finalize(one)["lacking"])
+        until("the shards of transactions", lambda: [len(it["replicas"]) for it in transaction_shards(one)] == [3] * 16)
         check(f"the features {finalize(one)['enabled']}")
         for host in hosts:
             host.stop()

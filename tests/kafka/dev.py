@@ -125,11 +125,11 @@ class Dev(contextlib.ExitStack):
         return subprocess.check_output([f"{sys.argv[1]}/felixctl", *arguments], env=home, text=True, **options)
 
     def move_a_leader(self) -> None:
-        """Moves a shard of the groups, or of one of the streams and caches that have appeared last."""
+        """Moves a shard of an internal stream, or of one of the streams and caches that have appeared last."""
         shards = json.loads(self.felixctl("shard", "ls", "--json", stderr=subprocess.DEVNULL))["items"]
         replicated = [one for one in shards if len(one["replicas"]) > 1]
         self.seen |= dict.fromkeys(one["stream"] for one in replicated)
-        names = [*list(self.seen)[-3:], next(iter(self.seen))]
+        names = [*list(self.seen)[-3:], random.choice(list(self.seen)[:2])]
         name = random.choice(names)
         for shard in random.sample(replicated, len(replicated)):
             if shard["stream"] == name:

@@ -14,6 +14,7 @@ STREAMS = {"synced": "on_commit", "periodic": "periodic"}
 CACHE = "config"
 GROUPS = "_felix/_system/_groups"
 GROUPS_SHARDS = 16
+TRANSACTIONS = "_felix/_system/_transactions"
 MASK = (1 << 64) - 1
 
 
@@ -34,7 +35,7 @@ class Probe:
         cluster.run("cache", "rm", "stats", "--yes")
         for stream, sync in STREAMS.items():
             cluster.run("stream", "create", stream, "--sync", sync)
-        self.wanted = dict.fromkeys([*STREAMS, CACHE, GROUPS], 3)
+        self.wanted = dict.fromkeys([*STREAMS, CACHE, GROUPS, TRANSACTIONS], 3)
         self.acknowledged = {name: set() for name in [*STREAMS, CACHE]}
         self.consumed = set()
         # A broker that is cut off from the cluster still accepts clients, and would hide the state of the shards.
@@ -126,10 +127,12 @@ class Probe:
     def short_of_copies(self, token):
         short = []
         for shard in self.cluster.json("shard", "ls")["items"]:
-            name = shard["stream"] if shard["stream"] == GROUPS else shard["stream"].rpartition("/")[2]
+            name = shard["stream"] if shard["stream"] in (GROUPS, TRANSACTIONS) else shard["stream"].rpartition("/")[2]
             pattern = f"*/*/*/{name.rpartition('/')[2]}@*/{shard['shard']}/data/[0-9]*.log"
             replicas = set(shard["replicas"]) & set(self.cluster.nodes)
-            if sum(self.holds(broker, pattern, token) for broker in replicas) < self.wanted[name]:
+            # The probe starts no transactions, so any segment counts as a copy of their shards.
+            text = "" if name == TRANSACTIONS else token
+            if sum(self.holds(broker, pattern, text) for broker in replicas) < self.wanted[name]:
                 short.append(f"{name}/{shard['shard']} lacks copies")
         return short
 

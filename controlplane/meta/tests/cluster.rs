@@ -11,6 +11,7 @@ mod health;
 mod moves;
 mod recent;
 mod restore;
+mod transactions;
 
 use felix_meta::{
     Assignment, BrokerId, BrokerSpec, Catalogue, ClusterCommand, Command, Conflict, Decision,
@@ -43,7 +44,8 @@ fn replicas_are_spread_over_zones_and_brokers() {
         let zones: Vec<u32> = shard.replicas.iter().map(|id| (id.0 - 1) / 2).collect();
         assert_eq!(zones, [0, 1, 2]);
     }
-    for id in 1..=6 {
+    // Brokers 1 to 3 also hold the 32 internal shards, which each zone evens out.
+    for (id, expected) in (1..).zip([332, 332, 316, 316, 300, 300]) {
         let load = world.0.cluster().load(BrokerId(id));
         assert!(
             world
@@ -52,7 +54,7 @@ fn replicas_are_spread_over_zones_and_brokers() {
                 .filter(|shard| shard.leader.0 == id)
                 .count()
                 == 100
-                && (295..=320).contains(&load.replicas),
+                && load.replicas.abs_diff(expected) <= 4,
             "{load:?}"
         );
     }
@@ -230,7 +232,7 @@ proptest! {
                 prop_assert_ne!(followed.remove(resource), placement);
                 followed.extend(placement.map(|placement| (resource, placement)));
             }
-            prop_assert_eq!(followed.len(), world.0.streams().count() + 1);
+            prop_assert_eq!(followed.len(), world.0.streams().count() + 2);
             prop_assert!(followed.into_iter().eq(cluster.placements()));
             let shards = cluster.placements().flat_map(|(_, placement)| &placement.shards);
             let held = shards.flat_map(Assignment::members).filter(|id| id.0 == n);

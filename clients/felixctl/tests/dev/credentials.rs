@@ -83,6 +83,22 @@ fn a_viewer_lists_what_it_may_read_and_cannot_publish() {
 }
 
 #[test]
+fn a_worker_may_use_transactions_but_a_publisher_or_viewer_may_not() {
+    let node = Node::ephemeral();
+    for (role, allowed) in [("worker", true), ("publisher", false), ("viewer", false)] {
+        node.sh(&format!(
+            "service-account create {role} --role role:{role} --credentials {role}.felix"
+        ))
+        .ok();
+        let rights = node
+            .sh(&format!("whoami --json --credentials-file {role}.felix"))
+            .ok();
+        let has_ids = rights.contains("transaction.use:transaction:dev/*");
+        assert_eq!(has_ids, allowed, "{rights}");
+    }
+}
+
+#[test]
 fn an_unknown_role_is_refused_before_anything_is_created() {
     let node = Node::ephemeral();
     let state = || node.sh("service-account ls").ok() + &node.sh("rbac policy ls").ok();

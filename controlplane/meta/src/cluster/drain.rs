@@ -50,9 +50,12 @@ impl Catalogue {
         broker: BrokerId,
         matches: impl Fn(&Assignment) -> bool,
     ) -> Option<String> {
-        let mut found = self.cluster.shards().filter(|(resource, _, shard)| {
-            shard.replicas.contains(&broker) && matches(shard) && self.is_durable(resource)
-        });
+        let mut found = self
+            .cluster
+            .shards_internal_last()
+            .filter(|(resource, _, shard)| {
+                shard.replicas.contains(&broker) && matches(shard) && self.is_durable(resource)
+            });
         let named = found
             .by_ref()
             .take(SHARDS_NAMED_MAX)

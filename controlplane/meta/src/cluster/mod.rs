@@ -167,6 +167,14 @@ impl Cluster {
         })
     }
 
+    /// Every assigned shard, with the internal streams last. They would fill a message that names only a few shards.
+    pub(crate) fn shards_internal_last(
+        &self,
+    ) -> impl Iterator<Item = (&ResourceId, ShardIndex, &Assignment)> {
+        let of_users = self.shards().filter(|(it, ..)| !it.is_internal());
+        of_users.chain(self.shards().filter(|(it, ..)| it.is_internal()))
+    }
+
     /// How many other members of `set` share the zone of `broker`.
     fn zone_mates(&self, broker: BrokerId, set: &[BrokerId]) -> usize {
         let zone = |id| self.broker(id).map(|broker| &broker.spec.zone);

@@ -63,7 +63,7 @@ impl ClusterHealth {
         rule: impl Fn(Subject<'_>, ShardHealth) -> Option<Problem>,
     ) -> Vec<Obstacle> {
         let mut obstacles: Vec<Obstacle> = Vec::new();
-        for (resource, index, shard) in self.catalogue.cluster().shards() {
+        for (resource, index, shard) in self.catalogue.cluster().shards_internal_last() {
             if shard.members().all(|id| id != broker) {
                 continue;
             }

@@ -170,7 +170,7 @@ fn replicas_are_rebuilt_once_their_broker_is_lost_but_a_single_copy_waits() {
     let mut world = with_spare(1);
     world.down(2);
     world.settle();
-    assert_eq!(world.0.cluster().load(BrokerId(2)).replicas, 17);
+    assert_eq!(world.0.cluster().load(BrokerId(2)).replicas, 33);
     world
         .cluster(ClusterCommand::MarkLost(BrokerId(2)))
         .unwrap();
@@ -197,7 +197,7 @@ fn a_rebalance_spreads_copies_over_zones_and_leaders_over_brokers() {
             shards.iter().filter(|shard| shard.leader == id).count(),
         );
         assert!(
-            (35..=41).contains(&load.replicas) && (9..=11).contains(&led),
+            (43..=49).contains(&load.replicas) && (9..=11).contains(&led),
             "{load:?} {led}"
         );
     }
@@ -336,7 +336,7 @@ impl World {
         ))
     }
 
-    fn set_mode(&mut self, n: u32, mode: BrokerMode) -> Result<(), Refused> {
+    pub(super) fn set_mode(&mut self, n: u32, mode: BrokerMode) -> Result<(), Refused> {
         self.cluster(ClusterCommand::SetMode(broker(n).node_id, mode))
     }
 

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
-use felix_meta::{Cluster, ClusterCommand, Command};
+use felix_meta::{Cluster, ClusterCommand, ClusterConflict, Command, Refused};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -78,6 +78,14 @@ pub(crate) async fn finalize_one(
         "would_enable": cluster.supported_features().contains(&feature),
         "lacking": lacking(cluster, &wanted), "serving_nodes": serving(cluster),
     })))
+}
+
+/// Refuses while the cluster has yet to enable a feature.
+pub(super) fn check_enabled(app: &App, feature: &'static str) -> Result<(), Refusal> {
+    if app.authority.catalogue().cluster().awaits_finalize(feature) {
+        return Err(Refused::from(ClusterConflict::NotFinalized(feature)).into());
+    }
+    Ok(())
 }
 
 /// Checks the caller, catches up with other instances, and returns whether this is a dry run.

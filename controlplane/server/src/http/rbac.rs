@@ -13,13 +13,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use felix_auth::{Action, Object, Permission, TENANT_ADMIN_ROLE, granted};
 use felix_meta::http::Page;
-use felix_meta::{Catalogue, Command, Grouping, Policy, TenantEntry, installation};
+use felix_meta::{Catalogue, Command, Grouping, Policy, TRANSACTIONS, TenantEntry, installation};
 use felix_model::TenantId;
 use serde::Serialize;
 
 use super::body::{Raw, name};
 use super::caller::{Caller, Credentials};
 use super::error::Refusal;
+use super::fleet::check_enabled;
 use super::page::{Paging, Window};
 use crate::app::App;
 use crate::clock::now;
@@ -69,6 +70,7 @@ pub(crate) async fn add_policy(
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
     let (tenant, policy) = permitted_policy(&app, &credentials, &tenant, &body)?;
+    check_readable(&app, &permission(&policy)?)?;
     app.authority
         .submit(Command::AddPolicy(tenant, policy))
         .await?;
@@ -172,6 +174,14 @@ pub(super) fn permission(policy: &Policy) -> Result<Permission, Refusal> {
         .parse()
         .map_err(|error| Refusal::invalid(format!("invalid object: {error}")))?;
     Permission::new(action, object).map_err(|error| Refusal::invalid(error.to_string()))
+}
+
+/// Refuses a new rule that older members of the cluster could not read.
+pub(super) fn check_readable(app: &App, rule: &Permission) -> Result<(), Refusal> {
+    if rule.names_transactions() {
+        check_enabled(app, TRANSACTIONS)?;
+    }
+    Ok(())
 }
 
 /// Refuses a group without an issuer, because a bare name would match that group at every provider.

@@ -232,9 +232,9 @@ async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() 
 
     let drained = call("POST", "nodes/b1/drain", json!({})).await.body;
     assert_eq!(drained["node"]["status"]["lifecycle"], "draining");
-    assert_eq!(drained["placement"]["moves_left"], 17);
+    assert_eq!(drained["placement"]["moves_left"], 33);
     assert_eq!(
-        call("GET", "placement/plan", json!({})).await.body["items"][16]["reason"],
+        call("GET", "placement/plan", json!({})).await.body["items"][32]["reason"],
         "drain"
     );
     let refused = call("DELETE", "nodes/b1", json!({})).await;
@@ -266,7 +266,7 @@ async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() 
     let finalized = call("POST", "fleet/finalize", json!({})).await.body;
     assert_eq!(
         finalized,
-        json!({"dry_run": false, "enabled": ["disk_recovery", "installation_tenant", "shard_moves"], "newly_enabled": [], "lacking": []})
+        json!({"dry_run": false, "enabled": ["disk_recovery", "installation_tenant", "shard_moves", "transactions"], "newly_enabled": [], "lacking": []})
     );
 }
 

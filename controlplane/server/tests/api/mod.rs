@@ -29,3 +29,4 @@ mod refresh;
 mod rights;
 mod strangers;
 mod templates;
+mod transactions;

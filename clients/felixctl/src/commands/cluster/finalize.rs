@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use felix_controlplane_client::routes;
-use felix_meta::INSTALLATION_TENANT;
+use felix_meta::{INSTALLATION_TENANT, TRANSACTIONS};
 use serde_json::Value;
 
 use super::member_api;
@@ -29,6 +29,13 @@ pub(super) async fn run(app: &App, dry_run: bool) -> Result<(), Failure> {
     let answer = api.call(routes::finalize(&dry_run)).await?;
     let report = Report::one("felixctl.cluster.finalize/1", FIELDS, &answer);
     app.output.report(&report)?;
+    let new = answer.get("newly_enabled").and_then(Value::as_array);
+    if !dry_run && new.is_some_and(|new| new.contains(&TRANSACTIONS.into())) {
+        app.output.note(
+            "Transactions are enabled. Administrators may use them with their next token. Allow other \
+             existing roles with `felixctl rbac policy add ROLE 'transaction:TENANT/*' transaction.use`.",
+        );
+    }
     let enabled = answer.get("enabled").and_then(Value::as_array);
     if migrates && enabled.is_some_and(|all| all.contains(&INSTALLATION_TENANT.into())) {
         await_migration(app).await?;

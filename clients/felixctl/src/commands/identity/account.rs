@@ -130,7 +130,7 @@ async fn make(
             return Err(Failure::new(Exit::Conflict, message).with_hint(hint));
         }
         for role in &create.roles {
-            roles.define_if_ready(api, settings.tenant()?, role).await?;
+            roles.define_if_ready(app.output, api, settings.tenant()?, role).await?;
             api.call(routes.add_grouping(&grouping(role))).await?;
             check_role(app.output, api, routes, role).await;
         }

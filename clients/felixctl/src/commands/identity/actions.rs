@@ -53,7 +53,9 @@ fn roles() -> Vec<(&'static str, Vec<Action>)> {
             .collect()
     };
     let mut roles = READY
-        .map(|(role, on_streams, on_caches)| (role, [on_streams, on_caches].concat()))
+        .map(|(role, on_streams, on_caches, on_ids)| {
+            (role, [on_streams, on_caches, on_ids].concat())
+        })
         .to_vec();
     roles.push((TENANT_ADMIN_ROLE, actions(&tenant_admin_policies("t"))));
     for (role, names) in felix_meta::installation::ROLES {

@@ -83,7 +83,7 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
             let (api, routes) = tenant(app).await?;
             let roles = Roles::read(&api, &routes).await?;
             roles
-                .define_if_ready(&api, app.settings()?.tenant()?, &rule.role)
+                .define_if_ready(app.output, &api, app.settings()?.tenant()?, &rule.role)
                 .await?;
             api.call(routes.add_grouping(&grouping_body(&rule))).await?;
             check_role(app.output, &api, &routes, &rule.role).await;

@@ -9,19 +9,30 @@ use serde_json::Value;
 use super::text;
 use crate::api::Api;
 use crate::exit::{Exit, Failure};
+use crate::output::Output;
 
-/// Each role, and what it allows on every stream and on every cache of a tenant.
-pub(super) const READY: [(&str, &[Action], &[Action]); 3] = [
-    ("role:publisher", &[Action::StreamPublish], &[]),
+/// A role's name, and what it allows on every stream, every cache and every transactional id of a tenant.
+type Ready = (
+    &'static str,
+    &'static [Action],
+    &'static [Action],
+    &'static [Action],
+);
+
+/// A publisher gets no transactional ids, because taking one fences another application.
+pub(super) const READY: [Ready; 3] = [
+    ("role:publisher", &[Action::StreamPublish], &[], &[]),
     (
         "role:worker",
         &[Action::StreamPublish, Action::StreamSubscribe],
         &[Action::CacheRead, Action::CacheWrite],
+        &[Action::TransactionUse],
     ),
     (
         "role:viewer",
         &[Action::StreamSubscribe],
         &[Action::CacheRead],
+        &[],
     ),
 ];
 
@@ -77,13 +88,14 @@ impl Roles {
     /// Writes the rules of a ready role, unless the tenant has its own role of that name.
     pub(super) async fn define_if_ready(
         &self,
+        output: Output,
         api: &Api,
         tenant: &str,
         role: &str,
     ) -> Result<(), Failure> {
         let is_undefined = |defined: &Vec<String>| defined.iter().all(|name| name != role);
         let ready = READY.into_iter().find(|(name, ..)| *name == role);
-        let (Some((_, on_streams, on_caches)), true) =
+        let (Some((_, on_streams, on_caches, on_ids)), true) =
             (ready, self.defined.as_ref().is_some_and(is_undefined))
         else {
             return Ok(());
@@ -95,14 +107,27 @@ impl Roles {
                 .with_hint(format!("leave out --tenant, or give one of {roles}")));
         }
         let routes = felix_controlplane_client::routes::tenant(tenant);
+        let add = |object: String, action: &Action| {
+            api.call(routes.add_policy(&Policy {
+                subject: role.to_owned(),
+                object,
+                action: action.to_string(),
+            }))
+        };
         for (kind, actions) in [("stream", on_streams), ("cache", on_caches)] {
             for action in actions {
-                let rule = Policy {
-                    subject: role.to_owned(),
-                    object: format!("{kind}:{tenant}/*/*"),
-                    action: action.to_string(),
-                };
-                api.call(routes.add_policy(&rule)).await?;
+                add(format!("{kind}:{tenant}/*/*"), action).await?;
+            }
+        }
+        for action in on_ids {
+            // An older control plane refuses this rule, and so does a cluster before `cluster finalize`.
+            let object = format!("transaction:{tenant}/*");
+            if let Err(failure) = add(object.clone(), action).await {
+                output.warn(&format!(
+                    "{role} cannot use transactions yet: {}. Allow them later with \
+                     `felixctl rbac policy add {role} '{object}' {action}`",
+                    failure.message
+                ));
             }
         }
         Ok(())

@@ -3,12 +3,14 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use felix_auth::{Action, Ask, Audience, Held, NarrowRefused, Permission, expand, narrow};
-use felix_meta::SessionAsk;
+use felix_auth::{Action, Ask, Audience, Held, NarrowRefused, Object, Permission, expand, narrow};
 use felix_meta::http::ExchangeSpec;
 use felix_meta::limits::SESSION_ITEMS_MAX;
+use felix_meta::{SessionAsk, TRANSACTIONS};
 
+use crate::app::App;
 use crate::http::error::Refusal;
+use crate::http::fleet::check_enabled;
 
 /// The requested audience and permissions of a token. They stay fixed for the whole session.
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ impl TokenScope {
     }
 
     /// Returns the principal's permissions, reduced to those that the client requested.
-    pub(super) fn narrow(&self, held: &Held) -> Result<Vec<Permission>, Refusal> {
+    pub(super) fn narrow(&self, app: &App, held: &Held) -> Result<Vec<Permission>, Refusal> {
         if self.connection_only {
             let acts_for_others = held
                 .permissions
@@ -54,11 +56,29 @@ impl TokenScope {
                 .any(|grant| grant.action == Action::TokenDelegate);
             return acts_for_others.then(Vec::new).ok_or_else(nothing_left);
         }
-        let expanded = expand(&held.permissions, self.audience);
+        let mut expanded = expand(&held.permissions, self.audience);
+        // Older releases cannot parse these grants in a token, or a request for them in a stored session.
+        if let Err(refusal) = check_enabled(app, TRANSACTIONS) {
+            if self.names_transactions() {
+                return Err(refusal);
+            }
+            expanded.retain(|grant| !grant.names_transactions());
+        }
         narrow(&expanded, &self.ask).map_err(|refused| match refused {
             NarrowRefused::NothingLeft => nothing_left(),
             NarrowRefused::PairsNotAlone => Refusal::invalid(refused.to_string()),
         })
+    }
+
+    fn names_transactions(&self) -> bool {
+        let is_id = |object: &Object| matches!(object, Object::Transaction { .. });
+        self.ask.requested.contains(&Action::TransactionUse)
+            || self.ask.resources.iter().any(is_id)
+            || self
+                .ask
+                .permissions
+                .iter()
+                .any(Permission::names_transactions)
     }
 }
 

@@ -12,7 +12,7 @@ use super::mint::{Holder, Terms, mint_for};
 use crate::app::App;
 use crate::http::error::Refusal;
 use crate::http::issuers;
-use crate::http::rbac::permission;
+use crate::http::rbac::{check_readable, permission};
 use crate::limits::{DEV_TOKEN_SECONDS_ANYWHERE, DEV_TOKEN_SECONDS_MAX};
 
 /// Gives a tenant its first key and administrators.
@@ -25,8 +25,10 @@ pub(crate) async fn initialize(
         issuers::check(app, issuer).await?;
     }
     for policy in &spec.policies {
-        let object = permission(policy)?.object;
-        if object
+        let rule = permission(policy)?;
+        check_readable(app, &rule)?;
+        if rule
+            .object
             .tenant()
             .is_some_and(|owner| owner != tenant.as_ref())
         {

@@ -66,7 +66,7 @@ pub(super) fn mint_for(
     terms: &Terms<'_>,
 ) -> Result<String, Refusal> {
     let held = held(entry, holder);
-    let permissions = wanted.narrow(&held).map_err(|refusal| Refusal {
+    let permissions = wanted.narrow(app, &held).map_err(|refusal| Refusal {
         principal: Some(holder.principal_id.clone()),
         ..refusal
     })?;

@@ -43,7 +43,7 @@ pub(super) fn token(
     };
     let subject = prefixed(&operator.principal_id);
     request::identify_as(&subject, tenant, None);
-    let permissions = wanted.narrow(&held)?;
+    let permissions = wanted.narrow(app, &held)?;
     let mut claims = Claims::new(
         tenant.clone(),
         subject,
