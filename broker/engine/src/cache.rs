@@ -16,25 +16,32 @@ mod apply;
 mod decide;
 mod fold;
 mod overlay;
+mod transactions;
 mod upkeep;
+mod waiting;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use felix_model::forms::TransactionRecord;
 use felix_model::{Offset, TimeMs};
 
 use crate::effect::Effect;
 use crate::input::{Input, Ticket};
-use crate::keyed::{Entry, Index, Key, Once, OnceBounds, Sums, Values};
+use crate::keyed::{Entry, Index, Intents, Key, Once, OnceBounds, Sums, Values};
 use crate::options::Storage;
 use crate::refused::AppendRefused;
 use crate::shard::Shard;
+use crate::transactions::{Gate, Rejection};
 
 use decide::Building;
 use overlay::Overlay;
+use waiting::Waiting;
 
 pub use fold::Fold;
+pub use transactions::{CacheControl, TransactionWrite};
 pub use upkeep::Compaction;
+pub use waiting::LOCK_WAIT_MS;
 
 /// The longest key, in bytes. A key has at least one byte, and stays in memory as long as its entry exists.
 pub const KEY_BYTES_MAX: usize = 4096;
@@ -196,6 +203,8 @@ pub enum CacheAnswer {
         /// Whether the add repeats an earlier one with the same idempotency key. If so, `sum` is the original result.
         repeated: bool,
     },
+    /// Answers a transaction's `Begin` or marker once it is committed, or gives the reason to abort.
+    Transaction(Option<Rejection>),
 }
 
 /// Why an operation was refused. Nothing was written, except possibly after [`AppendRefused::OutcomeUnknown`].
@@ -245,6 +254,11 @@ pub enum CacheRefused {
         /// The number of remembered keys.
         keys: usize,
     },
+    /// An undecided transaction did not release a key in time.
+    #[error(
+        "an undecided transaction has locked the key; try again, or see `felixctl transaction ls`"
+    )]
+    Locked,
     /// The log refused the batch.
     #[error(transparent)]
     Append(#[from] AppendRefused),
@@ -260,6 +274,8 @@ pub enum CacheInput {
     Log(Input),
     /// Delete up to [`EXPIRED_PER_PASS_MAX`] expired entries.
     Expire,
+    /// A transaction's `Begin` or marker.
+    Control(Box<CacheControl>),
 }
 
 /// An action for the driver. The driver must run the effects in order.
@@ -338,6 +354,10 @@ pub struct CacheShard {
     values: Values,
     once: Once<i64>,
     overlay: Overlay,
+    intents: Intents,
+    /// The open transactions and fences, including the batches in flight.
+    admitted: Gate,
+    waiting: Waiting,
     /// Batches that `shard` has not answered yet, oldest first.
     flights: VecDeque<Flight>,
     building: Option<Building>,
@@ -380,6 +400,10 @@ enum Staged {
     DeleteCounter {
         key: Key,
     },
+    Transaction {
+        record: Box<TransactionRecord>,
+        at: TimeMs,
+    },
 }
 
 impl CacheShard {
@@ -387,7 +411,11 @@ impl CacheShard {
     #[must_use]
     pub fn new(shard: Shard, options: CacheOptions, fold: Fold) -> Self {
         let Fold {
-            index, sums, once, ..
+            index,
+            sums,
+            once,
+            intents,
+            ..
         } = fold;
         let entries = index.walk(b"", None);
         let live_bytes: u64 = entries
@@ -404,6 +432,9 @@ impl CacheShard {
             values: Values::new(options.value_bytes),
             once,
             overlay: Overlay::default(),
+            admitted: intents.committed().clone(),
+            intents,
+            waiting: Waiting::default(),
             flights: VecDeque::new(),
             building: None,
             next_ticket: 0,
@@ -415,6 +446,10 @@ impl CacheShard {
     /// Handles one input and appends the resulting effects. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: CacheInput, effects: &mut Vec<CacheEffect>) {
         match input {
+            CacheInput::Ops(ops) if !self.intents.is_empty() => {
+                self.hold_locked(now, ops, effects);
+                self.submit(now, effects);
+            }
             CacheInput::Ops(ops) => {
                 if ops.len() > 1 {
                     self.prefetch(&ops);
@@ -426,6 +461,10 @@ impl CacheShard {
             }
             CacheInput::Log(input) => self.advance(now, input, effects),
             CacheInput::Expire => self.expire(now, effects),
+            CacheInput::Control(call) => self.control(now, &call, effects),
+        }
+        if !self.waiting.is_empty() {
+            self.resume_waiting(now, effects);
         }
         self.evict(now, effects);
     }

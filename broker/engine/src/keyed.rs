@@ -1,10 +1,11 @@
 //! In-memory structures that track the newest record of each key in a log.
 //!
 //! [`Index`] holds the offset and expiry of each key's newest value, and [`Sums`] holds each counter's sum. [`Values`]
-//! caches some of the values. [`Once`] detects repeated requests. [`snapshot`] saves the index, the sums and the
-//! idempotency keys, so that a restart need not read the whole log.
+//! caches some of the values. [`Once`] detects repeated requests, and [`Intents`] holds undecided transactions.
+//! [`snapshot`] saves all but the values, so that a restart need not read the whole log.
 
 mod index;
+mod intents;
 mod map;
 mod once;
 pub mod snapshot;
@@ -14,6 +15,8 @@ mod values;
 use std::sync::Arc;
 
 pub use index::{Entry, Index};
+pub use intents::{Change, Intents};
+pub(crate) use intents::{Intent, Lock};
 pub use once::{Once, OnceBounds, OnceVerdict, Remembered};
 pub use sums::{Sum, Sums};
 pub use values::Values;

@@ -202,6 +202,14 @@ impl Shard {
         self.in_flight_bytes
     }
 
+    /// Why the shard is closing or closed, if it is.
+    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
+        match self.status {
+            Status::Open | Status::Poisoned => None,
+            Status::Closing(reason) | Status::Closed(reason) => Some(reason),
+        }
+    }
+
     /// Whether the journal failed, so that the shard must be reopened.
     pub fn is_poisoned(&self) -> bool {
         self.status == Status::Poisoned

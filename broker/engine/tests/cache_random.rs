@@ -506,6 +506,7 @@ mod tests {
             Ok(CacheAnswer::Unmet { current }) => Expected::Unmet(current.map(|at| at.0)),
             Ok(CacheAnswer::Sum { sum, .. }) => Expected::Sum(sum),
             Ok(CacheAnswer::Page { .. } | CacheAnswer::Counters { .. }) => Expected::Any,
+            Ok(CacheAnswer::Transaction(_)) => panic!("no transaction was sent"),
             Err(CacheRefused::Overflow { .. }) => Expected::Overflow,
             Err(CacheRefused::IdReused { .. }) => Expected::Reused,
             // An op that depended on a failed write fails with it.

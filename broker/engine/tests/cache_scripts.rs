@@ -113,6 +113,7 @@ mod tests {
                 let again = if *repeated { " (repeated)" } else { "" };
                 sum.map_or("never added to".into(), |sum| format!("sum={sum}{again}"))
             }
+            CacheAnswer::Transaction(rejection) => format!("{rejection:?}"),
             CacheAnswer::Counters { rows, more } => {
                 let rows = rows.iter().map(|(key, sum)| format!("{}={sum}", text(key)));
                 let more = if *more { " and more" } else { "" };

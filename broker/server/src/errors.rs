@@ -154,6 +154,7 @@ pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
         CacheRefused::IdsFull { .. } => Failure::new(Code::Overloaded, message)
             .with_reason("idempotency_keys")
             .with_retry_after_ms(1_000),
+        CacheRefused::Locked => Failure::new(Code::ShardUnavailable, message).with_reason("locked"),
         CacheRefused::Append(AppendRefused::Closed { reason }) => cache_closed(*reason),
         CacheRefused::Append(why) => append_failure(*why),
     }

@@ -82,6 +82,10 @@ impl CacheShard {
                     self.live_bytes -= live_bytes(&key, 0);
                 }
             }
+            Staged::Transaction { record, at } => {
+                self.intents.commit(record.control, offset, at);
+                self.waiting.wake();
+            }
         }
     }
 
@@ -106,6 +110,7 @@ impl CacheShard {
             return;
         }
         self.once.roll_back(end);
+        self.roll_back_transactions(end);
         let Self {
             overlay, flights, ..
         } = self;

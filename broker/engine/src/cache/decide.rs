@@ -187,7 +187,20 @@ impl CacheShard {
                 return self.answer(ticket, unmet, tail.seen, effects);
             }
         }
-        let key = self.entry_key(&key);
+        let version = self.stage_put(now, &key, value, ttl_ms);
+        self.answer_with_batch(ticket, CacheAnswer::Put { version });
+    }
+
+    /// Adds a put to this turn's batch and returns its version.
+    #[inline(always)]
+    pub(super) fn stage_put(
+        &mut self,
+        now: TimeMs,
+        key: &[u8],
+        value: Bytes,
+        ttl_ms: Option<u64>,
+    ) -> Offset {
+        let key = self.entry_key(key);
         // Delete an expired entry before overwriting it, so that watchers see it expire even if the expiry pass has not
         // reached it yet.
         if self.holds_expired(now, &key) {
@@ -203,8 +216,7 @@ impl CacheShard {
             value,
             expires,
         };
-        let version = self.stage(now, record, None);
-        self.answer_with_batch(ticket, CacheAnswer::Put { version });
+        self.stage(now, record, None)
     }
 
     fn delete(
@@ -289,6 +301,13 @@ impl CacheShard {
         self.answer_with_batch(ticket, answer);
     }
 
+    /// Adds a transaction's add to this turn's batch. Its intent has made sure that it cannot overflow.
+    pub(super) fn stage_reserved_add(&mut self, now: TimeMs, key: Key, delta: i64) {
+        let sum = self.sum_at_tail(&key).0.unwrap_or(0).wrapping_add(delta);
+        let adding = Adding { delta, once: None };
+        self.stage(now, Staged::Add { key, sum }, Some(adding));
+    }
+
     fn list_counters(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> CacheAnswer {
         let mut counters = self.sums.with_prefix(prefix, after);
         let page = counters.by_ref().take(limit.min(LIST_MAX) as usize);
@@ -355,6 +374,11 @@ impl CacheShard {
         }
     }
 
+    /// The version of a key's live entry, with the writes in flight.
+    pub(super) fn version_at_tail(&mut self, now: TimeMs, key: &[u8]) -> Option<Offset> {
+        self.at_tail(now, key).found.map(|found| found.version)
+    }
+
     fn at_tail(&mut self, now: TimeMs, key: &[u8]) -> AtTail {
         if let Some(pending) = self.overlay.entry(key) {
             return AtTail {
@@ -419,6 +443,7 @@ impl CacheShard {
             }
             Staged::Checkpoint { key, sum } => builder.checkpoint(key, *sum),
             Staged::DeleteCounter { key } => builder.delete_counter(key),
+            Staged::Transaction { record, .. } => builder.transaction(record),
         };
         debug_assert!(
             pushed.is_ok(),
@@ -436,6 +461,11 @@ impl CacheShard {
         self.overlay.stage(offset, &record);
         flight.records.push(record);
         offset
+    }
+
+    /// Adds a record other than an add to this turn's batch, however large that is, and returns its offset.
+    pub(super) fn stage_record(&mut self, now: TimeMs, record: Staged) -> Offset {
+        self.stage(now, record, None)
     }
 
     /// Adds a record that no client requested to this turn's batch.
@@ -458,7 +488,7 @@ impl CacheShard {
 
     /// Answers an operation once the uncommitted record that it read, at `seen`, commits, or at once if `seen` is
     /// `None`. If the write of that record fails, the operation fails too.
-    fn answer(
+    pub(super) fn answer(
         &mut self,
         ticket: CacheTicket,
         outcome: Decided,
@@ -510,7 +540,7 @@ pub(super) fn add_digest(key: &[u8], delta: i64) -> u64 {
     payload_digest([key, delta.to_be_bytes().as_slice()])
 }
 
-fn check_key(key: &[u8]) -> Result<(), CacheRefused> {
+pub(super) fn check_key(key: &[u8]) -> Result<(), CacheRefused> {
     if (1..=KEY_BYTES_MAX).contains(&key.len()) {
         return Ok(());
     }

@@ -1,12 +1,12 @@
 //! Rebuilds a cache's state from its log, or from a snapshot and the records after it.
 
 use felix_model::batch::BatchRefused;
-use felix_model::forms::Keyed;
+use felix_model::forms::{Keyed, TransactionRecord};
 use felix_model::{Offset, Record, TimeMs};
 
 use super::decide::add_digest;
 use crate::keyed::snapshot::Loaded;
-use crate::keyed::{Entry, Index, Key, Once, OnceBounds, Remembered, Sums};
+use crate::keyed::{Entry, Index, Intents, Key, Once, OnceBounds, Remembered, Sums};
 
 /// The state that results from replaying a cache's log.
 #[derive(Debug)]
@@ -14,6 +14,7 @@ pub struct Fold {
     pub(super) index: Index,
     pub(super) sums: Sums,
     pub(super) once: Once<i64>,
+    pub(super) intents: Intents,
     /// All records below this offset have been applied.
     covered: Offset,
 }
@@ -26,6 +27,7 @@ impl Fold {
             index: Index::new(),
             sums: Sums::new(),
             once: Once::new(bounds),
+            intents: Intents::default(),
             covered: Offset::ZERO,
         }
     }
@@ -41,6 +43,7 @@ impl Fold {
             index: Index::from_sorted(loaded.entries),
             sums: Sums::from_sorted(loaded.sums),
             once,
+            intents: loaded.intents,
             covered: loaded.covered,
         }
     }
@@ -58,6 +61,9 @@ impl Fold {
     pub fn observe(&mut self, record: &Record) -> Result<(), BatchRefused> {
         let offset = record.offset;
         let at = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
+        if record.key.is_none() {
+            return self.observe_transaction(record, at);
+        }
         match Keyed::read(record)? {
             Keyed::Put {
                 key,
@@ -110,6 +116,16 @@ impl Fold {
             }
         }
         self.covered = self.covered.max(offset.plus(1));
+        Ok(())
+    }
+
+    fn observe_transaction(&mut self, record: &Record, at: TimeMs) -> Result<(), BatchRefused> {
+        let TransactionRecord { control, writes } = TransactionRecord::read(record)?;
+        if record.offset >= self.covered {
+            let replayed = self.intents.replay((control, &writes), record.offset, at);
+            replayed.ok_or(BatchRefused::InternalHeader { name: "t" })?;
+            self.covered = record.offset.plus(1);
+        }
         Ok(())
     }
 

@@ -79,6 +79,7 @@ impl Overlay {
             Staged::DeleteCounter { key } => {
                 self.sums.insert(Key::clone(key), (None, offset));
             }
+            Staged::Transaction { .. } => {}
         }
     }
 
@@ -101,6 +102,7 @@ impl Overlay {
                     self.sums.remove(key);
                 }
             }
+            Staged::Transaction { .. } => {}
         }
     }
 

@@ -6,7 +6,7 @@ use felix_model::forms::Keyed;
 use felix_model::{Offset, TimeMs};
 
 use super::{CacheEffect, CacheShard, EXPIRED_PER_PASS_MAX, Staged};
-use crate::keyed::{Key, Remembered, Sum};
+use crate::keyed::{Key, Lock, Remembered, Sum};
 
 /// Checkpoints written in one turn.
 const CHECKPOINTS_PER_TURN: usize = 1024;
@@ -59,6 +59,7 @@ impl CacheShard {
             .index
             .due(now)
             .filter(|key| self.overlay.entry(key).is_none())
+            .filter(|key| self.intents.holder(key, Lock::Exclusive).is_none())
             .take(EXPIRED_PER_PASS_MAX)
             .map(Key::clone)
             .collect();

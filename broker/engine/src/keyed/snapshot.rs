@@ -3,10 +3,11 @@
 //! ```text
 //! snapshot   "felixidx" | version u32 | covered u64 | crc32c u32 of all before | chunk … chunk
 //! chunk      kind u8 | length u32 | crc32c u32 of the payload | payload
-//! payload    1 entries    rows of key, offset u64, expiry u64 (all ones: never), length u32
+//! payload    0 intents    a piece of the encoded [`Intents`]; only if the shard has seen a transaction
+//!            1 entries    rows of key, offset u64, expiry u64 (all ones: never), length u32
 //!            2 counters   rows of key, sum i64, offset u64, checkpoint u64 (all ones: none)
 //!            3 once       rows of key, digest u64, offset u64, time u64, result i64
-//!            4 end        how many rows of each kind there were, u64 each
+//!            4 end        how many rows of each kind there were, u64 each; then the bytes of intents, if any
 //! key        length u16 | bytes
 //! ```
 //!
@@ -15,20 +16,21 @@
 //!
 //! The snapshot is fuzzy: it is written in pieces while the index keeps changing. It includes all records below
 //! `covered`, and every row carries the offset of its record. Recovery replays the log from `covered`, and skips any
-//! record that is not newer than its key's row.
+//! record that is not newer than its key's row. Only the intents are exactly as of `covered`.
 
 use std::io::{self, Read};
 
 use bytes::{Buf, BufMut};
 use felix_model::{Offset, TimeMs};
 
-use super::{Entry, Key, Remembered, Sum};
+use super::{Entry, Intents, Key, Remembered, Sum};
 
 const MAGIC: &[u8; 8] = b"felixidx";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 24;
 const NONE: u64 = u64::MAX;
 
+const KIND_INTENTS: u8 = 0;
 const KIND_ENTRIES: u8 = 1;
 const KIND_SUMS: u8 = 2;
 const KIND_ONCE: u8 = 3;
@@ -69,12 +71,20 @@ pub fn head(covered: Offset) -> Vec<u8> {
 /// Encodes a snapshot's chunks, and counts their rows for the last chunk.
 #[derive(Debug, Default)]
 pub struct Writer {
+    intent_bytes: u64,
     entries: u64,
     sums: u64,
     once: u64,
 }
 
 impl Writer {
+    /// Encodes the result of [`Intents::encode`]. It comes before all other chunks.
+    pub fn intents(&mut self, encoded: &[u8]) -> Vec<u8> {
+        self.intent_bytes += encoded.len() as u64;
+        let put = |piece| chunk(KIND_INTENTS, [piece], &mut 0, Vec::extend_from_slice);
+        encoded.chunks(CHUNK_BYTES_MAX).flat_map(put).collect()
+    }
+
     /// Encodes a chunk of entries.
     pub fn entries<'a>(&mut self, rows: impl IntoIterator<Item = (&'a Key, Entry)>) -> Vec<u8> {
         chunk(
@@ -117,7 +127,10 @@ impl Writer {
     /// Encodes the last chunk, which holds the row counts.
     #[must_use]
     pub fn end(self) -> Vec<u8> {
-        let counts = [self.entries, self.sums, self.once];
+        let intents = Some(self.intent_bytes).filter(|bytes| *bytes > 0);
+        let counts = [self.entries, self.sums, self.once]
+            .into_iter()
+            .chain(intents);
         chunk(KIND_END, counts, &mut 0, |out, count| out.put_u64(count))
     }
 }
@@ -158,6 +171,8 @@ pub struct Loaded {
     pub sums: Vec<(Key, Sum)>,
     /// Idempotency keys in order of their offsets.
     pub once: Vec<(Key, Remembered<i64>)>,
+    /// The open transactions and fences as of `covered`.
+    pub intents: Intents,
 }
 
 impl Loaded {
@@ -177,7 +192,7 @@ pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
         covered: read_head(source)?,
         ..Loaded::default()
     };
-    let mut last_kind = KIND_ENTRIES;
+    let (mut last_kind, mut intents) = (KIND_INTENTS, Vec::new());
     for number in 0.. {
         let damaged = SnapshotRefused::Damaged { chunk: number };
         let (kind, payload) = read_chunk(source, number)?;
@@ -187,10 +202,14 @@ pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
         last_kind = kind;
         let mut rows = payload.as_slice();
         let whole = match kind {
+            KIND_INTENTS => {
+                intents.extend_from_slice(rows);
+                Some(())
+            }
             KIND_ENTRIES => take_rows(&mut rows, &mut loaded.entries, entry),
             KIND_SUMS => take_rows(&mut rows, &mut loaded.sums, sum),
             KIND_ONCE => take_rows(&mut rows, &mut loaded.once, remembered),
-            KIND_END => return end(rows, loaded).ok_or(damaged),
+            KIND_END => return end(rows, &intents, loaded).ok_or(damaged),
             _ => None,
         };
         whole.ok_or(damaged)?;
@@ -271,9 +290,11 @@ fn remembered(row: &mut &[u8]) -> Option<Remembered<i64>> {
 }
 
 /// Checks the row counts, and checks that the rows are sorted, as bulk loading requires.
-fn end(mut counts: &[u8], loaded: Loaded) -> Option<Loaded> {
+fn end(mut counts: &[u8], intents: &[u8], mut loaded: Loaded) -> Option<Loaded> {
     let mut is = |rows: usize| counts.try_get_u64().ok() == Some(rows as u64);
     let whole = is(loaded.entries.len()) && is(loaded.sums.len()) && is(loaded.once.len());
+    let whole = whole && counts.try_get_u64().unwrap_or(0) == intents.len() as u64;
+    loaded.intents = Intents::decode(intents)?;
     let in_order = loaded.entries.is_sorted_by(|(one, _), (two, _)| one < two)
         && loaded.sums.is_sorted_by(|(one, _), (two, _)| one < two)
         && loaded

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use felix_model::forms::Keyed;
+use felix_model::forms::{Keyed, TransactionRecord};
 use felix_model::{BatchHeader, Record, Records};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -187,6 +187,11 @@ impl Room {
     fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
         let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
         if header.as_ref().is_ok_and(BatchHeader::is_control) {
+            return true;
+        }
+        // A cache's marker holds only writes for which its transaction has reserved room.
+        let is_in_cache = |it: &BatchHeader| it.is_transactional() && it.producer().is_none();
+        if header.as_ref().is_ok_and(is_in_cache) && TransactionRecord::is_marker_batch(batch) {
             return true;
         }
         let is_group_log = dir == data_dir::group_log_beside(dir);

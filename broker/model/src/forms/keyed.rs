@@ -3,11 +3,13 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    HEADER_DELETED, HEADER_DELTA, HEADER_EXPIRY, HEADER_IDEMPOTENCY, HEADER_SUM, HEADER_SUM_AFTER,
-    idempotency_key, malformed, number,
+    HEADER_CONTROL, HEADER_DELETED, HEADER_DELTA, HEADER_EXPIRY, HEADER_IDEMPOTENCY, HEADER_SUM,
+    HEADER_SUM_AFTER, TransactionRecord, idempotency_key, malformed, number,
 };
 use crate::TimeMs;
-use crate::batch::{BatchBuilder, BatchOptions, BatchRefused, BuildRefused, Record};
+use crate::batch::{
+    ATTR_TRANSACTIONAL, BatchBuilder, BatchOptions, BatchRefused, BuildRefused, Record,
+};
 
 /// One decoded record of a cache's log. Key and value share the memory of the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,6 +157,7 @@ impl KeyedHeaders {
 pub struct KeyedBuilder {
     batch: BatchBuilder,
     timestamp_ms: i64,
+    attributes: i16,
 }
 
 impl KeyedBuilder {
@@ -167,6 +170,7 @@ impl KeyedBuilder {
                 ..BatchOptions::default()
             }),
             timestamp_ms: milliseconds(time),
+            attributes: 0,
         }
     }
 
@@ -250,12 +254,24 @@ impl KeyedBuilder {
         self.push(key, None, &headers)
     }
 
+    /// Adds a transaction's intent or marker. The batch gets the transactional bit, so that every replica flushes it.
+    ///
+    /// # Errors
+    /// When the batch would exceed a limit, or the producer id is out of range.
+    pub fn transaction(&mut self, record: &TransactionRecord) -> Result<(), BuildRefused> {
+        let control = record.control.batch(self.timestamp_ms)?;
+        let headers = [(HEADER_CONTROL, Some(&*control))];
+        (self.batch).push(self.timestamp_ms, None, Some(&record.writes), &headers)?;
+        self.attributes = ATTR_TRANSACTIONAL;
+        Ok(())
+    }
+
     /// The batch: base offset 0, leader epoch 0, checksum in place.
     ///
     /// # Errors
     /// When there is no record in it.
     pub fn finish(self) -> Result<BytesMut, BuildRefused> {
-        self.batch.finish()
+        self.batch.finish_with(self.attributes)
     }
 
     fn push(

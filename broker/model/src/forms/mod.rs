@@ -11,6 +11,7 @@
 //!                                            "s" sum after it, i64
 //! counter checkpoint  counter key   null     "=" sum, i64
 //! counter delete      counter key   null     "=" 0, i64; "-" null
+//! cache transaction   null          writes   "t" the coordinator's `Begin` or marker
 //! commit              entity key    event    for each change in order "p" + state key -> value or
 //!                                            "d" + state key -> null; "c" -> null without changes;
 //!                                            "i" idempotency key, if any
@@ -28,10 +29,12 @@
 mod commit;
 mod keyed;
 mod shown;
+mod transaction;
 
 pub use commit::{Change, Commit, commit_record, schedule_id, schedule_record, users_headers};
 pub use keyed::{AddOnce, Keyed, KeyedBuilder};
 pub use shown::shown;
+pub use transaction::TransactionRecord;
 
 use bytes::Bytes;
 
@@ -46,6 +49,7 @@ const HEADER_SUM: &[u8] = b"=";
 const HEADER_DELETED: &[u8] = b"-";
 const HEADER_IDEMPOTENCY: &[u8] = b"i";
 const HEADER_SUM_AFTER: &[u8] = b"s";
+const HEADER_CONTROL: &[u8] = b"t";
 const HEADER_SCHEDULE: &[u8] = b"s";
 const HEADER_NO_CHANGE: &[u8] = b"c";
 const PREFIX_PUT: u8 = b'p';

@@ -7,7 +7,7 @@ use felix_engine::Input;
 use felix_engine::cache::Compaction;
 use felix_engine::keyed::Key;
 use felix_journal::{CompactOptions, Keep};
-use felix_model::forms::Keyed;
+use felix_model::forms::{Keyed, TransactionRecord};
 use felix_model::{BatchHeader, Offset, Record, ShardIndex, TimeMs};
 
 use super::shard::{CacheActor, Fate};
@@ -117,21 +117,25 @@ struct Keeper<'a> {
 
 impl Keep for Keeper<'_> {
     fn keep(&mut self, _batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
-        let read = |record: &Record| {
-            let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
-            Some((Keyed::read(record).ok()?, record.offset, time))
-        };
+        let time = |record: &Record| TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
+        let read = |record: &Record| Some((Keyed::read(record).ok()?, record.offset, time(record)));
+        let first = records.first().filter(|first| first.key.is_none());
+        let control = first.and_then(|first| {
+            let control = TransactionRecord::read(first).ok()?.control;
+            Some(self.actor.sift_control(&control, first.offset, time(first)))
+        });
+        let keyed = records.iter().skip(usize::from(control.is_some()));
         // A batch with any other kind of record was not written by a cache, so it is kept unchanged.
-        let Some(forms) = records.iter().map(read).collect::<Option<Vec<_>>>() else {
+        let Some(forms) = keyed.map(read).collect::<Option<Vec<_>>>() else {
             return;
         };
         let fates = self.actor.sift(&mut self.pass, &forms);
-        for (fate, (_, offset, _)) in fates.iter().zip(&forms) {
-            if *fate == Fate::LastDeletion {
-                self.deletions_below = self.deletions_below.max(offset.plus(1));
+        for (fate, record) in control.into_iter().chain(fates).zip(records) {
+            if fate == Fate::LastDeletion {
+                self.deletions_below = self.deletions_below.max(record.offset.plus(1));
             }
+            stay.push(fate == Fate::Stays);
         }
-        stay.extend(fates.iter().map(|fate| *fate == Fate::Stays));
     }
 
     fn deletions_below(&self) -> Offset {

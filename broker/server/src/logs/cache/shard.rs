@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{
-    CacheAnswer, CacheEffect, CacheInput, CacheOp, CacheRefused, CacheShard, CacheStats,
-    CacheTicket, Compaction,
+    CacheAnswer, CacheControl, CacheEffect, CacheInput, CacheOp, CacheRefused, CacheShard,
+    CacheStats, CacheTicket, Compaction, TransactionWrite,
 };
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
+use felix_engine::transactions::Begun;
 use felix_engine::{Input, Shard};
 use felix_model::forms::Keyed;
+use felix_model::transaction::{Control, Step};
 use felix_model::{Offset, TimeMs};
 use felix_wire::error::{Failure, Retry};
 use parking_lot::Mutex;
@@ -69,7 +71,12 @@ impl Answered {
     /// leadership, but any other answer could come from a leader that was replaced.
     fn needs_confirmation(&self) -> bool {
         match &self.outcome {
-            Ok(CacheAnswer::Put { .. } | CacheAnswer::Deleted(Some(_))) | Err(_) => false,
+            Ok(
+                CacheAnswer::Put { .. }
+                | CacheAnswer::Deleted(Some(_))
+                | CacheAnswer::Transaction(None),
+            )
+            | Err(_) => false,
             Ok(_) => self.effect != Effect::Adds,
         }
     }
@@ -130,8 +137,12 @@ impl StateMachine for Cache {
 
     fn next_timeout(&self) -> Due {
         let earliest = self.expired_at.plus(EXPIRY_INTERVAL_MS);
+        let expiry = self.core.next_due().map(|due| due.max(earliest));
         Due {
-            expiry: self.core.next_due().map(|due| due.max(earliest)),
+            expiry: match self.core.next_lock_timeout() {
+                Some(timeout) => Some(expiry.map_or(timeout, |it| it.min(timeout))),
+                None => expiry,
+            },
             ..Due::default()
         }
     }
@@ -192,10 +203,15 @@ impl Cache {
         let ops = std::mem::take(&mut self.ops);
         let sizes = ops.iter().filter_map(|(_, op)| added_bytes(op));
         if let (Some(log), Some(bytes)) = (&io.log, sizes.reduce(u64::saturating_add)) {
-            let in_flight = self.core.shard().in_flight_bytes();
-            self.core.set_full(log.space.refuses(in_flight + bytes));
+            self.check_space(log, bytes);
         }
         self.decide(CacheInput::Ops(ops), io);
+    }
+
+    /// Tells the core whether `bytes` more fit beside the writes in flight and those that transactions have reserved.
+    fn check_space(&mut self, log: &Log, bytes: u64) {
+        let promised = self.core.shard().in_flight_bytes() + self.core.intents().reserved_bytes();
+        self.core.set_full(log.space.refuses(promised + bytes));
     }
 
     fn decide(&mut self, input: CacheInput, io: &mut Io<Self>) {
@@ -237,6 +253,54 @@ impl CacheActor {
     /// Runs operations. Each is answered once the data that it saw is committed.
     pub(crate) fn ask(self: &Arc<Self>, requests: Vec<Request>) {
         self.request(requests);
+    }
+
+    /// Runs a transaction's `Begin`, with its writes, or its marker.
+    pub(crate) fn control(
+        self: &Arc<Self>,
+        control: Control,
+        writes: Vec<TransactionWrite>,
+        done: Done,
+    ) {
+        self.with(|cache, io| {
+            cache.decide_ops(io);
+            if let (Some(log), Step::Begin { .. }) = (&io.log, control.step) {
+                // Each write is logged twice: in the intent, and with the marker.
+                let bytes: u64 = writes.iter().map(TransactionWrite::bytes).sum();
+                cache.check_space(log, 2 * bytes);
+            }
+            // A rejection writes nothing, so it is confirmed like a read.
+            let ticket = CacheTicket(cache.waiting.insert((done, None, Effect::Reads)) as u64);
+            let call = CacheControl {
+                ticket,
+                control,
+                writes,
+            };
+            cache.decide(CacheInput::Control(Box::new(call)), io);
+        });
+    }
+
+    /// The transactions whose `Begin` is committed and whose marker is not.
+    pub(crate) fn open_transactions(&self) -> Vec<Begun> {
+        let cache = self.lock();
+        cache.core.intents().committed().iter().copied().collect()
+    }
+
+    /// The committed mark, and the encoded transactions as of that mark.
+    pub(super) fn intents(&self) -> (Offset, Vec<u8>) {
+        let core = &self.lock().core;
+        (core.shard().committed(), core.intents().encode())
+    }
+
+    /// Decides whether compaction keeps a transaction's intent or marker.
+    pub(super) fn sift_control(&self, control: &Control, offset: Offset, time: TimeMs) -> Fate {
+        let core = &self.lock().core;
+        match control.step {
+            _ if core.keeps_control(control, offset, time, expiry_now()) => Fate::Stays,
+            Step::Begin { .. } => Fate::Superseded,
+            // A replica that missed this marker must not keep the intent.
+            Step::Marker(_) => Fate::LastDeletion,
+        }
     }
 
     /// Writes some of the counters' checkpoints. Returns the key to continue after.

@@ -41,7 +41,7 @@ pub(super) fn write(
     // The lock keeps an older index from replacing a newer one. Compaction relies on the index that it wrote.
     let index_lock = Arc::clone(&actor.lock().index_lock);
     let _writing = index_lock.lock();
-    let covered = actor.marks().committed;
+    let (covered, intents) = actor.intents();
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(durable::TEMPORARY);
     let temporary = PathBuf::from(temporary);
@@ -53,6 +53,7 @@ pub(super) fn write(
         buffer: snapshot::head(covered),
     };
     let mut writer = Writer::default();
+    out.put(&writer.intents(&intents))?;
     entries(actor, &mut writer, &mut out)?;
     counters(actor, &mut writer, &mut out)?;
     remembered(actor, &mut writer, &mut out)?;

@@ -55,6 +55,7 @@ fn wants_values(answer: &CacheAnswer) -> bool {
         CacheAnswer::Put { .. }
         | CacheAnswer::Unmet { .. }
         | CacheAnswer::Sum { .. }
+        | CacheAnswer::Transaction(_)
         | CacheAnswer::Counters { .. } => false,
     }
 }
@@ -101,6 +102,7 @@ fn fill_values(
         | CacheAnswer::Deleted(None)
         | CacheAnswer::Put { .. }
         | CacheAnswer::Unmet { .. }
+        | CacheAnswer::Transaction(_)
         | CacheAnswer::Counters { .. }
         | CacheAnswer::Sum { .. }) => Ok(other),
     }

@@ -3,42 +3,171 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_engine::transactions::{Participant, Rejection, RejectionKind};
+use bytes::Bytes;
+use felix_auth::Principal;
+use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Tell, TransactionWrite};
+use felix_engine::keyed::Change;
+use felix_engine::transactions::{Participant, ParticipantKind};
 use felix_model::transaction::Control;
+use felix_model::{CacheId, Incarnation, Offset};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::List;
-use felix_wire::extension::transactions::{CacheWrite, ParticipantAnswer, ParticipantControl};
+use felix_wire::extension::transactions::{
+    CacheWrite, ParticipantAnswer, ParticipantControl, TransactionError,
+};
 use felix_wire::publish::Names;
+use tokio::sync::oneshot;
 
-use super::participant::{NotDone, rejected};
+use super::failure;
+use super::participant::{NotDone, done, rejected};
+use crate::errors::cache_refused;
+use crate::logs::cache::shard::CacheActor;
+use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::transactions::Writes;
+use crate::operations::cache::{charge, shard_of_key};
 use crate::operations::client::Client;
+use crate::operations::permissions::check_cache;
 use crate::operations::shared::Shared;
 
-/// Checks the client's permissions, and sorts the cache writes by participant.
+/// Checks the client's permissions, sizes and quotas, and sorts the cache writes by participant.
 pub(crate) async fn admit(
-    _client: &Client,
+    client: &Client,
     caches: &List<CacheWrite>,
-    _into: &mut BTreeMap<Participant, Writes>,
+    into: &mut BTreeMap<Participant, Writes>,
 ) -> Result<(), Failure> {
-    match caches.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Code::FeatureNotEnabled,
-            "transactions take no cache writes yet",
-        )),
+    let tenant = client.principal.tenant.as_str();
+    let mut charges = Vec::new();
+    for sent in caches.iter() {
+        let (namespace, name) = (sent.namespace.as_str(), sent.cache.as_str());
+        let (id, write) = (client.cache_id(tenant, namespace, name)?, decode(&sent)?);
+        let op = plain_op(&write);
+        allow(&client.principal, &id, &op)?;
+        let spec = client.cache(&id).await?.spec();
+        if let Kind::Memory { .. } = spec.kind {
+            let message = format!("cache {id} is in memory; a transaction needs a durable cache");
+            let error = TransactionError::WriteRefused;
+            return Err(failure(Code::InvalidRequest, error, message));
+        }
+        (write.check(spec.max_record_bytes)).map_err(|why| cache_refused(&why))?;
+        let participant = Participant {
+            kind: ParticipantKind::Cache,
+            namespace: namespace.into(),
+            name: name.into(),
+            incarnation: spec.incarnation,
+            shard: shard_of_key(&write.key, spec.shards),
+        };
+        into.entry(participant).or_default().caches.push(sent);
+        charges.push((id, op));
     }
+    (charges.iter()).try_for_each(|(id, op)| charge(client, id, op))
+}
+
+fn decode(sent: &CacheWrite) -> Result<TransactionWrite, Failure> {
+    let invalid = |message: String| Failure::new(Code::InvalidRequest, message);
+    let change = match sent.kind {
+        CacheWrite::PUT => Change::Put {
+            value: sent.value.clone(),
+            ttl_ms: sent.ttl_ms,
+        },
+        CacheWrite::DELETE => Change::Delete,
+        CacheWrite::ADD => Change::Add(sent.delta),
+        CacheWrite::CHECK => Change::Check,
+        kind => return Err(invalid(format!("unknown kind {kind} of cache write"))),
+    };
+    let condition = match sent.condition {
+        CacheWrite::ALWAYS => None,
+        _ if sent.kind == CacheWrite::ADD => {
+            return Err(invalid("an add to a counter takes no condition".into()));
+        }
+        CacheWrite::IF_ABSENT => Some(Condition::Absent),
+        CacheWrite::IF_VERSION => Some(Condition::Version(Offset(sent.version))),
+        other => return Err(invalid(format!("unknown condition {other} of cache write"))),
+    };
+    Ok(TransactionWrite {
+        key: sent.key.bytes().clone(),
+        change,
+        condition,
+    })
+}
+
+/// The plain operation whose permission and quota a write needs.
+fn plain_op(write: &TransactionWrite) -> CacheOp {
+    let key = write.key.clone();
+    match write.change.clone() {
+        Change::Put { value, ttl_ms } => CacheOp::Put {
+            key,
+            value,
+            ttl_ms,
+            condition: None,
+        },
+        Change::Delete => delete(key),
+        Change::Add(delta) => CacheOp::Add {
+            key,
+            delta,
+            id: None,
+        },
+        Change::Check => CacheOp::Get { key },
+    }
+}
+
+fn delete(key: Bytes) -> CacheOp {
+    CacheOp::Delete {
+        key,
+        version: None,
+        tell: Tell::Done,
+    }
+}
+
+/// A check reveals a version, as both a get and a conditional write do, so either permission allows it.
+fn allow(principal: &Principal, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
+    if let CacheOp::Get { key } = op
+        && check_cache(principal, id, &delete(key.clone())).is_ok()
+    {
+        return Ok(());
+    }
+    check_cache(principal, id, op)
 }
 
 /// Carries out a `Begin` or a marker. `None` if the catalogue lacks that incarnation.
 pub(super) async fn control(
-    _shared: &Arc<Shared>,
-    _names: &Names,
-    _ask: &ParticipantControl,
-    _control: Control,
+    shared: &Arc<Shared>,
+    names: &Names,
+    ask: &ParticipantControl,
+    control: Control,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
-    Ok(Some(rejected(Rejection {
-        kind: RejectionKind::WriteRefused,
-        message: "transactions take no cache writes yet".into(),
-    })))
+    let name = names.stream();
+    let record = shared.names.cache(names.tenant(), names.namespace(), name);
+    let is_meant = |incarnation| incarnation == Incarnation(ask.incarnation);
+    let Some(record) = record.await.filter(|it| is_meant(it.incarnation)) else {
+        return Ok(None);
+    };
+    let handle = shared.caches.handle(CacheSpec::of(&record, &shared.config));
+    if !is_meant(handle.spec().incarnation) {
+        return Ok(None);
+    }
+    let writes = ask.caches.iter().map(|sent| decode(&sent));
+    let writes = writes.collect::<Result<Vec<_>, _>>()?;
+    let shard = handle.index(ask.shard)?;
+    let admission = shared.caches.admit(&handle, shard).await?;
+    let outcome = submit(&admission.actor, control, writes);
+    drop(admission);
+    let CacheAnswer::Transaction(Some(mut rejection)) = outcome.await? else {
+        return Ok(Some(done()));
+    };
+    rejection.message = format!("cache `{name}`: {}", rejection.message);
+    Ok(Some(rejected(rejection)))
+}
+
+/// Passes a `Begin` or a marker to an open shard at once. The future only waits for the answer.
+pub(super) fn submit(
+    actor: &Arc<CacheActor>,
+    control: Control,
+    writes: Vec<TransactionWrite>,
+) -> impl Future<Output = Result<CacheAnswer, Failure>> + use<> {
+    let (sender, outcome) = oneshot::channel();
+    actor.control(control, writes, Box::new(|it| drop(sender.send(it))));
+    async {
+        let lost = |_| Failure::new(Code::Internal, "the shard did not answer");
+        outcome.await.map_err(lost)?
+    }
 }

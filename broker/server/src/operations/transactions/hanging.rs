@@ -13,7 +13,7 @@ use felix_wire::extension::requests::{Ask, Call};
 use felix_wire::extension::transactions::TransactionKnown;
 use felix_wire::publish::Names;
 
-use super::{courier, participant};
+use super::{caches, courier, participant};
 use crate::clock::now;
 use crate::logs::stream::shard::StreamActor;
 use crate::metrics::as_gauge;
@@ -79,6 +79,16 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
             }
         }
     }
+    for (handle, shard, actor) in shared.caches.open_shards() {
+        for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
+            let is_lost = is_forgotten(shared, begun).await.unwrap_or(false);
+            if is_lost && actor.open_transactions().contains(begun) {
+                tracing::error!(cache = %handle.spec().id, shard = shard.0, producer = begun.control.producer.id.0, "a coordinator has lost a transaction; aborting its cache writes and unlocking their keys");
+                let aborted = caches::submit(&actor, abort_marker(begun), Vec::new());
+                hanging += u64::from(aborted.await.is_err());
+            }
+        }
+    }
     shared.metrics.transactions_hanging.set(as_gauge(hanging));
 }
 
@@ -94,6 +104,8 @@ pub(crate) fn measure(shared: &Shared) {
         .set(as_gauge(open.sum::<usize>() as u64));
     let shards = shared.shards.open_shards();
     let begun = shards.iter().flat_map(|it| it.2.open_transactions());
+    let caches = shared.caches.open_shards();
+    let begun = begun.chain(caches.iter().flat_map(|it| it.2.open_transactions()));
     let age = begun.map(|it| now().since(it.at)).max().unwrap_or(0);
     metrics.transaction_age.set(as_gauge(age) / 1000.0);
 }

@@ -259,6 +259,7 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
             | Kind::DeleteCounter
             | Kind::ListCounters,
             CacheAnswer::Value(_)
+            | CacheAnswer::Transaction(_)
             | CacheAnswer::Counters { .. }
             | CacheAnswer::Page { .. }
             | CacheAnswer::Put { .. }
@@ -316,6 +317,7 @@ async fn get_some(
         match outcome.await.map_err(lost)?? {
             CacheAnswer::Value(value) => found.push(value),
             CacheAnswer::Page { .. }
+            | CacheAnswer::Transaction(_)
             | CacheAnswer::Counters { .. }
             | CacheAnswer::Put { .. }
             | CacheAnswer::Deleted(_)

@@ -137,6 +137,7 @@ fn conditional(answer: &CacheAnswer, request_id: u64) -> Answered {
         CacheAnswer::Unmet { current } => (false, *current),
         CacheAnswer::Value(_)
         | CacheAnswer::Page { .. }
+        | CacheAnswer::Transaction(_)
         | CacheAnswer::Counters { .. }
         | CacheAnswer::Sum { .. } => {
             return Err(mismatched_answer());

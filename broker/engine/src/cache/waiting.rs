@@ -1,0 +1,150 @@
+//! Holds plain operations on locked keys until the transaction's marker is committed.
+//!
+//! The transaction may be committed on other shards already, and a client that saw its event must read the new value.
+//! An operation waits only for the transactions that had begun when it arrived, so a busy counter or prefix cannot
+//! starve it.
+
+use std::collections::VecDeque;
+
+use felix_model::{Offset, TimeMs};
+
+use super::{CacheEffect, CacheOp, CacheRefused, CacheShard, CacheTicket};
+use crate::keyed::Lock;
+use crate::refused::AppendRefused;
+
+/// How long an operation waits for a locked key, in milliseconds.
+pub const LOCK_WAIT_MS: u64 = 5_000;
+
+/// The most operations that wait on one shard.
+const WAITING_MAX: usize = 16_384;
+
+/// The operations that wait for a lock, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    ops: VecDeque<WaitingOp>,
+    /// Whether a lock may have been released since the operations were last examined.
+    is_woken: bool,
+}
+
+#[derive(Debug)]
+struct WaitingOp {
+    ticket: CacheTicket,
+    op: CacheOp,
+    /// The log's end when it arrived.
+    arrived: Offset,
+    /// The offset of an intent that it waits for.
+    holder: Offset,
+    deadline: TimeMs,
+}
+
+impl Waiting {
+    pub(super) fn is_empty(&self) -> bool {
+        self.ops.is_empty()
+    }
+
+    pub(super) fn wake(&mut self) {
+        self.is_woken = true;
+    }
+
+    /// The keys of the puts and deletes.
+    pub(super) fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.ops.iter().filter_map(|waiting| {
+            let (CacheOp::Put { key, .. } | CacheOp::Delete { key, .. }) = &waiting.op else {
+                return None;
+            };
+            Some(&**key)
+        })
+    }
+}
+
+impl CacheShard {
+    /// When the oldest operation stops waiting for a lock. Pass in any input then, such as `Expire`.
+    #[must_use]
+    pub fn next_lock_timeout(&self) -> Option<TimeMs> {
+        self.waiting.ops.front().map(|waiting| waiting.deadline)
+    }
+
+    /// Runs the operations whose keys are free, and sets the others aside.
+    #[inline(never)]
+    pub(super) fn hold_locked(
+        &mut self,
+        now: TimeMs,
+        ops: Vec<(CacheTicket, CacheOp)>,
+        effects: &mut Vec<CacheEffect>,
+    ) {
+        let arrived = self.shard.end();
+        for (ticket, op) in ops {
+            self.submit_full(now, effects);
+            match self.holder(&op, arrived) {
+                None => self.op(now, ticket, op, effects),
+                Some(_) if self.waiting.ops.len() >= WAITING_MAX => {
+                    let outcome = Err(CacheRefused::Locked);
+                    effects.push(CacheEffect::Answer { ticket, outcome });
+                }
+                Some(holder) => self.waiting.ops.push_back(WaitingOp {
+                    ticket,
+                    op,
+                    arrived,
+                    holder,
+                    deadline: now.plus(LOCK_WAIT_MS),
+                }),
+            }
+        }
+    }
+
+    /// Runs the operations whose locks were released, and refuses those that cannot wait any longer.
+    #[inline(never)]
+    pub(super) fn resume_waiting(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
+        if std::mem::take(&mut self.waiting.is_woken) {
+            for waiting in std::mem::take(&mut self.waiting.ops) {
+                self.submit_full(now, effects);
+                let holder = match self.intents.get(waiting.holder) {
+                    Some(_) => Some(waiting.holder),
+                    None => self.holder(&waiting.op, waiting.arrived),
+                };
+                match holder {
+                    Some(holder) => self.waiting.ops.push_back(WaitingOp { holder, ..waiting }),
+                    None => self.op(now, waiting.ticket, waiting.op, effects),
+                }
+            }
+            self.submit(now, effects);
+        }
+        let closed = self.shard.close_reason();
+        let refused = closed.map(|reason| AppendRefused::Closed { reason }.into());
+        let is_over = |waiting: &mut WaitingOp| closed.is_some() || waiting.deadline <= now;
+        while let Some(WaitingOp { ticket, .. }) = self.waiting.ops.pop_front_if(is_over) {
+            let outcome = Err(refused.unwrap_or(CacheRefused::Locked));
+            effects.push(CacheEffect::Answer { ticket, outcome });
+        }
+    }
+
+    /// The offset of an intent that the operation must wait for.
+    fn holder(&self, op: &CacheOp, arrived: Offset) -> Option<Offset> {
+        let intents = &self.intents;
+        let is_earlier = |holder: &Offset| *holder < arrived;
+        // A write to a counter also waits for later transactions if their adds might no longer fit.
+        let counter = |key: &[u8], new_sum: Option<i64>| {
+            let is_tight = || new_sum.is_some_and(|sum| !intents.swing(key).fits(sum));
+            let holder = intents.find(|intent| intent.counters.contains_key(key));
+            holder.filter(|holder| is_earlier(holder) || is_tight())
+        };
+        match op {
+            CacheOp::Get { key } => intents.holder(key, Lock::Shared),
+            CacheOp::Put { key, .. } | CacheOp::Delete { key, .. } => {
+                intents.holder(key, Lock::Exclusive)
+            }
+            CacheOp::Sum { key } => counter(key, None),
+            CacheOp::DeleteCounter { key } => counter(key, Some(0)),
+            CacheOp::Add { key, delta, .. } => {
+                let sum = self.sum_at_tail(key).0.unwrap_or(0);
+                counter(key, sum.checked_add(*delta))
+            }
+            CacheOp::List { prefix, after, .. } => intents
+                .find(|intent| intent.changes_entries(prefix, after.as_deref()))
+                .filter(is_earlier),
+            CacheOp::ListCounters { prefix, after, .. } => intents
+                .find(|intent| intent.changes_counters(prefix, after.as_deref()))
+                .filter(is_earlier),
+        }
+    }
+}

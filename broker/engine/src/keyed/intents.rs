@@ -1,0 +1,290 @@
+//! The writes that undecided transactions have reserved on a cache's shard, and the keys that they lock.
+//!
+//! ```text
+//! writes   each: kind u8 | key length u16 | key | 0 put: TTL u64 (all ones: none) | length u32 | value
+//!                                               | 1 delete | 2 add: delta i64 | 3 check
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::{Buf, BufMut, Bytes};
+use felix_model::transaction::{Control, Step};
+use felix_model::{Offset, TimeMs};
+
+use super::Key;
+use crate::transactions::Gate;
+
+const PUT: u8 = 0;
+const DELETE: u8 = 1;
+const ADD: u8 = 2;
+const CHECK: u8 = 3;
+const NO_TTL: u64 = u64::MAX;
+
+/// A transaction's change to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Sets the entry.
+    Put {
+        /// The new value.
+        value: Bytes,
+        /// The time to live in milliseconds, counted from the commit's marker. `None` never expires.
+        ttl_ms: Option<u64>,
+    },
+    /// Removes the entry.
+    Delete,
+    /// Adds this amount to the counter.
+    Add(i64),
+    /// Keeps others from changing the entry.
+    Check,
+}
+
+/// A transaction's hold on an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lock {
+    /// It only checked the entry, which others may read and check too.
+    Shared,
+    Exclusive,
+}
+
+/// The furthest that some adds move a counter down and up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Swing {
+    down: i128,
+    up: i128,
+}
+
+impl Swing {
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self {
+            down: self.down + other.down,
+            up: self.up + other.up,
+        }
+    }
+
+    /// Whether a counter that starts at `sum` cannot overflow.
+    pub(crate) fn fits(self, sum: i64) -> bool {
+        let fits = |by| i64::try_from(i128::from(sum) + by).is_ok();
+        fits(self.down) && fits(self.up)
+    }
+}
+
+/// One transaction's writes to one shard, in order.
+#[derive(Debug, Default)]
+pub(crate) struct Intent {
+    pub(crate) writes: Vec<(Key, Change)>,
+    pub(crate) entries: BTreeMap<Key, Lock>,
+    pub(crate) counters: BTreeMap<Key, Swing>,
+    /// The size of its keys and values.
+    bytes: u64,
+}
+
+impl Intent {
+    pub(crate) fn new(writes: Vec<(Key, Change)>) -> Self {
+        let mut intent = Self::default();
+        let mut totals = BTreeMap::<&Key, i128>::new();
+        for (key, change) in &writes {
+            intent.bytes += key.len() as u64;
+            let lock = match change {
+                Change::Put { value, .. } => {
+                    intent.bytes += value.len() as u64;
+                    Lock::Exclusive
+                }
+                Change::Delete => Lock::Exclusive,
+                Change::Check => Lock::Shared,
+                Change::Add(delta) => {
+                    let total = totals.entry(key).or_default();
+                    *total += i128::from(*delta);
+                    let swing = intent.counters.entry(Key::clone(key)).or_default();
+                    (swing.down, swing.up) = (swing.down.min(*total), swing.up.max(*total));
+                    continue;
+                }
+            };
+            let held = intent.entries.entry(Key::clone(key)).or_insert(lock);
+            *held = lock.max(*held);
+        }
+        Self { writes, ..intent }
+    }
+
+    /// Whether it changes an entry whose key starts with `prefix` and is greater than `after`.
+    pub(crate) fn changes_entries(&self, prefix: &[u8], after: Option<&[u8]>) -> bool {
+        listed(&self.entries, prefix, after).any(|lock| *lock == Lock::Exclusive)
+    }
+
+    /// Like [`Self::changes_entries`], for counters.
+    pub(crate) fn changes_counters(&self, prefix: &[u8], after: Option<&[u8]>) -> bool {
+        listed(&self.counters, prefix, after).next().is_some()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (key, change) in &self.writes {
+            out.put_u8(match change {
+                Change::Put { .. } => PUT,
+                Change::Delete => DELETE,
+                Change::Add(_) => ADD,
+                Change::Check => CHECK,
+            });
+            // The shard has checked the lengths of keys and values.
+            out.put_u16(key.len() as u16);
+            out.put_slice(key);
+            match change {
+                Change::Put { value, ttl_ms } => {
+                    out.put_u64(ttl_ms.unwrap_or(NO_TTL));
+                    out.put_u32(value.len() as u32);
+                    out.put_slice(value);
+                }
+                Change::Add(delta) => out.put_i64(*delta),
+                Change::Delete | Change::Check => {}
+            }
+        }
+        out
+    }
+
+    /// `None` if the bytes are malformed.
+    pub(crate) fn decode(mut from: &[u8]) -> Option<Self> {
+        let mut writes = Vec::new();
+        while let Ok(kind) = from.try_get_u8() {
+            let length = usize::from(from.try_get_u16().ok()?);
+            let key = Key::from(from.split_off(..length)?);
+            let change = match kind {
+                PUT => {
+                    let ttl_ms = Some(from.try_get_u64().ok()?).filter(|ttl| *ttl != NO_TTL);
+                    let length = from.try_get_u32().ok()? as usize;
+                    let value = Bytes::copy_from_slice(from.split_off(..length)?);
+                    Change::Put { value, ttl_ms }
+                }
+                DELETE => Change::Delete,
+                ADD => Change::Add(from.try_get_i64().ok()?),
+                CHECK => Change::Check,
+                _ => return None,
+            };
+            writes.push((key, change));
+        }
+        Some(Self::new(writes))
+    }
+}
+
+fn listed<'a, T>(
+    map: &'a BTreeMap<Key, T>,
+    prefix: &'a [u8],
+    after: Option<&[u8]>,
+) -> impl Iterator<Item = &'a T> {
+    let after = after.filter(|after| *after >= prefix);
+    let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
+    let rows = map.range::<[u8], _>((from, Bound::Unbounded));
+    rows.map_while(move |(key, it)| key.starts_with(prefix).then_some(it))
+}
+
+/// The transactions of one cache shard.
+///
+/// An intent holds its locks from the moment it is admitted until its marker is committed.
+#[derive(Debug, Default)]
+pub struct Intents {
+    committed: Gate,
+    by_offset: BTreeMap<Offset, Intent>,
+}
+
+impl Intents {
+    /// The open transactions and fences as of the committed mark.
+    pub fn committed(&self) -> &Gate {
+        &self.committed
+    }
+
+    /// The bytes that the undecided transactions will write if they commit.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.by_offset.values().map(|intent| intent.bytes).sum()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_offset.is_empty()
+    }
+
+    pub(crate) fn get(&self, offset: Offset) -> Option<&Intent> {
+        self.by_offset.get(&offset)
+    }
+
+    /// The offset of the oldest intent that matches.
+    pub(crate) fn find(&self, matches: impl Fn(&Intent) -> bool) -> Option<Offset> {
+        let found = self.by_offset.iter().find(|(_, intent)| matches(intent));
+        found.map(|(offset, _)| *offset)
+    }
+
+    /// The oldest intent whose lock on an entry rules out the lock `wanted`.
+    pub(crate) fn holder(&self, key: &[u8], wanted: Lock) -> Option<Offset> {
+        let conflicts = |held: &Lock| wanted.max(*held) == Lock::Exclusive;
+        self.find(|intent| intent.entries.get(key).is_some_and(conflicts))
+    }
+
+    /// The furthest that the intents can move a counter, whichever of them commit and in any order.
+    pub(crate) fn swing(&self, key: &[u8]) -> Swing {
+        let swings = self
+            .by_offset
+            .values()
+            .filter_map(|it| it.counters.get(key));
+        swings.fold(Swing::default(), |all, one| all.plus(*one))
+    }
+
+    pub(crate) fn admit(&mut self, offset: Offset, intent: Intent) {
+        self.by_offset.insert(offset, intent);
+    }
+
+    /// Applies a committed `Begin` or marker. A marker releases its transaction's locks.
+    pub(crate) fn commit(&mut self, control: Control, offset: Offset, at: TimeMs) {
+        let open = self.committed.open(control.producer.id).copied();
+        if self.committed.apply(control, offset, at)
+            && let Some(ended) = open
+        {
+            self.by_offset.remove(&ended.offset);
+        }
+    }
+
+    /// Applies a record of the log. `None` if its writes are malformed.
+    pub(crate) fn replay(
+        &mut self,
+        (control, writes): (Control, &[u8]),
+        offset: Offset,
+        at: TimeMs,
+    ) -> Option<()> {
+        if let Step::Begin { .. } = control.step {
+            self.admit(offset, Intent::decode(writes)?);
+        }
+        self.commit(control, offset, at);
+        Some(())
+    }
+
+    /// Forgets the intents at or above `end`, whose write failed.
+    pub(crate) fn roll_back(&mut self, end: Offset) {
+        self.by_offset.split_off(&end);
+    }
+
+    /// Encodes the committed state: the gate, then the length and the writes of each open transaction. It is empty if
+    /// the shard never took part in a transaction.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        if !self.committed.is_unused() {
+            self.committed.put(&mut out);
+        }
+        for begun in self.committed.iter() {
+            let writes = self.get(begun.offset).map(Intent::encode);
+            let writes = writes.unwrap_or_default();
+            out.put_u32(writes.len() as u32);
+            out.put_slice(&writes);
+        }
+        out
+    }
+
+    /// `None` if the bytes are malformed.
+    pub(super) fn decode(mut from: &[u8]) -> Option<Self> {
+        let mut intents = Self::default();
+        if !from.is_empty() {
+            intents.committed = Gate::read(&mut from)?;
+        }
+        for begun in intents.committed.iter() {
+            let length = from.try_get_u32().ok()? as usize;
+            let intent = Intent::decode(from.split_off(..length)?)?;
+            intents.by_offset.insert(begun.offset, intent);
+        }
+        Some(intents)
+    }
+}
