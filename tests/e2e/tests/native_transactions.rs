@@ -169,6 +169,29 @@ async fn a_lost_claim_a_fenced_id_and_a_missing_stream_write_nothing() -> Outcom
 }
 
 #[tokio::test]
+async fn more_records_than_fit_in_a_frame_commit_in_order() -> Outcome {
+    let (cluster, client, _) = start().await?;
+    cluster.run("stream create large").await?;
+    let txn = client.transactions().timeout(PATIENCE).begin();
+    for number in 0..=60 {
+        txn.publish("large", vec![number; 300_000])?;
+    }
+    txn.commit().await?;
+    let mut events = client
+        .subscribe("large")
+        .from(felix_client::Start::Earliest)
+        .await?;
+    for number in 0..=60 {
+        let event = events.next().await?.ok_or("the subscription ended")?;
+        assert_eq!(
+            (event.payload.first(), event.payload.len()),
+            (Some(&number), 300_000)
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn concurrent_transactions_on_one_key_lose_no_update() -> Outcome {
     let (cluster, client, _) = start().await?;
     let transactions = client.transactions();

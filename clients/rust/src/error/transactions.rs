@@ -23,7 +23,7 @@ pub enum TransactionFailed {
     /// The worker no longer holds a record that it acknowledged. Another delivery does the work.
     #[error("the transaction lost the claim on a record: {0}")]
     ClaimLost(String),
-    /// This client lost its fixed transactional id, to another client or through a timeout.
+    /// Another client took this client's fixed transactional id.
     #[error("this client lost its transactional id; connect again to take it back: {0}")]
     Fenced(String),
     /// The commit was sent, but its outcome could not be learned. All writes took effect, or none.

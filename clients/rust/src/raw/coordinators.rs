@@ -60,13 +60,21 @@ impl Raw {
     /// # Errors
     /// [`CallFailed`]; the coordinator's own errors are in the reply.
     pub async fn transaction<A: Coordinated>(&self, ask: A) -> Result<A::Reply, CallFailed> {
-        let inner = &self.client.inner;
-        let shard = ask.coordinator(inner.brokers.config.tenant.as_str());
         let repeat = if A::IS_READ {
             Repeat::Always
         } else {
             Repeat::Unapplied
         };
+        self.ask_coordinator(ask, repeat).await
+    }
+
+    pub(crate) async fn ask_coordinator<A: Coordinated>(
+        &self,
+        ask: A,
+        repeat: Repeat,
+    ) -> Result<A::Reply, CallFailed> {
+        let inner = &self.client.inner;
+        let shard = ask.coordinator(inner.brokers.config.tenant.as_str());
         let (names, how) = (self.names("", "")?, self.how(repeat, BUSY_WAIT));
         let at = self.broker.clone();
         inner.ask_leader(at, &names, shard, ask, how).await

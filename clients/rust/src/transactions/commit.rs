@@ -16,7 +16,7 @@ use super::Transactions;
 use super::ids::Session;
 use super::outcome::{Next, Pending, stamp_of};
 use super::writes::{Publish, Writes};
-use crate::calls::{Width, ask_width, millis_u32};
+use crate::calls::{Repeat, Width, ask_width, millis_u32};
 use crate::client::Inner;
 use crate::error::{CallFailed, Retry, TransactionFailed};
 use crate::keyed::unsendable;
@@ -136,12 +136,14 @@ impl Commit<'_> {
             )),
         };
         // Abort now, so that readers need not wait for the timeout.
+        let mut has_lost_id = false;
         if self.session.timeout_ms.is_none() && self.session.producer.is_some() {
-            let _ = timeout(ABORT_TIMEOUT, self.init()).await;
+            let aborted = timeout(ABORT_TIMEOUT, self.init()).await;
+            has_lost_id = matches!(aborted, Ok(Err(TransactionFailed::Fenced(_))));
         }
         match outcome {
-            // A random id has no rival, so its transaction timed out or an operator aborted it.
-            Err(TransactionFailed::Fenced(why)) if self.session.is_random => {
+            // The transaction timed out, or an operator aborted it.
+            Err(TransactionFailed::Fenced(why)) if !has_lost_id => {
                 Err(TransactionFailed::Aborted(why))
             }
             outcome => outcome,
@@ -283,7 +285,9 @@ impl Commit<'_> {
                 caches: plan.caches.clone(),
                 claims: plan.claims.clone(),
             };
-            let Ok(answer) = timeout_at(deadline, self.raw.transaction(end)).await else {
+            // `pending` must see every attempt, because each may have committed.
+            let answer = self.raw.ask_coordinator(end, Repeat::Never);
+            let Ok(answer) = timeout_at(deadline, answer).await else {
                 break;
             };
             match pending.next(answer) {

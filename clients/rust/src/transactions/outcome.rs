@@ -3,7 +3,7 @@
 use felix_model::transaction::Stamp;
 use felix_wire::extension::transactions::{TransactionAnswer, TransactionError};
 
-use crate::error::{CallFailed, Retry, TransactionFailed};
+use crate::error::{CallFailed, TransactionFailed};
 
 /// The state of one commit whose outcome is not known yet.
 #[derive(Debug)]
@@ -42,10 +42,7 @@ impl Pending {
         match answer {
             Ok(answer) if answer.error == 0 => Next::Decided(Ok(()), stamp_of(&answer)),
             Ok(answer) => self.on_error(&answer),
-            Err(failed) if failed.retry() == Retry::OutcomeUnknown => {
-                self.doubt(failed.to_string())
-            }
-            Err(failed) => self.on_refusal(TransactionFailed::before_commit(failed)),
+            Err(failed) => self.on_refusal(failed),
         }
     }
 
@@ -81,9 +78,11 @@ impl Pending {
         Next::Repeat(why)
     }
 
-    fn on_refusal(&self, failed: TransactionFailed) -> Next {
+    /// Any passing fault leaves doubt, because a coordinator may lose its shard after it has written the decision.
+    fn on_refusal(&mut self, failed: CallFailed) -> Next {
+        let failed = TransactionFailed::before_commit(failed);
         if let TransactionFailed::Aborted(why) = failed {
-            Next::Repeat(why)
+            self.doubt(why)
         } else if self.is_in_doubt {
             Next::Unknown(failed.to_string())
         } else {

@@ -187,7 +187,8 @@ impl Transaction {
     /// # Errors
     /// `failed` itself, if another attempt is unsafe or useless, or none is left.
     pub async fn retry(&self, failed: TransactionFailed) -> Result<Self, TransactionFailed> {
-        if failed.retry() != Retry::Retry || self.attempt >= self.options.attempts {
+        let is_refused = matches!(failed, TransactionFailed::Call(_));
+        if is_refused || failed.retry() != Retry::Retry || self.attempt >= self.options.attempts {
             return Err(failed);
         }
         let (mut backoff, elapsed) = (self.backoff.clone(), self.first_began.elapsed());

@@ -293,6 +293,33 @@ async fn fencing_after_a_lost_commit_reruns_the_body_only_if_the_coordinator_sho
 }
 
 #[tokio::test]
+async fn a_takeover_after_a_failover_during_the_commit_leaves_the_outcome_unknown() {
+    let work = async |client: Client| count(client.transactions().id("fixed")).await;
+    let outcome = against(work, async |broker| {
+        broker.init(None, 0).await;
+        broker.add(None, 10).await;
+        broker.refuse(Code::ShardUnavailable).await;
+        broker.end(Some(TransactionError::Fenced), 12).await;
+        broker.init(Some(TransactionError::Fenced), 0).await;
+    });
+    assert_eq!(outcome.await, failed("outcome_unknown", 1));
+}
+
+#[tokio::test]
+async fn a_fixed_id_survives_a_timeout_and_the_body_runs_again() {
+    let work = async |client: Client| count(client.transactions().id("fixed")).await;
+    let outcome = against(work, async |broker| {
+        broker.init(None, 0).await;
+        broker.add(None, 10).await;
+        broker.end(Some(TransactionError::Fenced), 11).await;
+        assert_eq!(broker.init(None, 1).await.producer, Some(PRODUCER));
+        broker.add(None, 20).await;
+        broker.end(None, 21).await;
+    });
+    assert_eq!(outcome.await, (None, 2));
+}
+
+#[tokio::test]
 async fn a_commit_that_is_never_answered_ends_as_outcome_unknown() {
     let broker = FakeBroker::start();
     let builder = broker.builder().request_timeout(Duration::from_secs(2));
