@@ -125,7 +125,7 @@ pub struct Message {
     pub control: Control,
     /// For the `Begin` of a prepared participant: the call that carries its writes.
     pub writes_of: Option<Ticket>,
-    /// How many earlier attempts failed. The driver pauses accordingly.
+    /// How many earlier attempts failed. The driver pauses accordingly before it reports another failure.
     pub failures: u32,
 }
 

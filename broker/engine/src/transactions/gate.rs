@@ -63,6 +63,10 @@ impl Gate {
             }
             Step::Begin { .. } if open.is_some() => Ruling::Refuse(AppendRefused::TransactionOpen),
             Step::Begin { .. } => Ruling::Append,
+            // A later transaction proves that this marker was stored, even if retention has since lowered the fence.
+            Step::Marker(_) if open.is_some_and(|open| open.follows(control)) => {
+                Ruling::Acknowledge
+            }
             Step::Marker(_) if is_open || control.position > fence => Ruling::Append,
             // Kafka clients would take a repeated marker for the end of the producer's next transaction.
             Step::Marker(_) => Ruling::Acknowledge,
@@ -169,5 +173,9 @@ impl Gate {
 impl Begun {
     fn is_for(&self, control: &Control) -> bool {
         (self.control.coordinator, self.control.number) == (control.coordinator, control.number)
+    }
+
+    fn follows(&self, control: &Control) -> bool {
+        self.control.coordinator == control.coordinator && self.control.number > control.number
     }
 }

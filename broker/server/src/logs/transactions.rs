@@ -224,11 +224,17 @@ impl TransactionShard {
     }
 
     async fn send(self: Arc<Self>, message: Message, sending: Sending) {
-        if let Some(doublings) = message.failures.checked_sub(1) {
-            let pause = 2u64.saturating_pow(doublings).min(RESEND_PAUSE_MS_MAX);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
-        }
         let delivery = sending.await;
+        let is_resent = match delivery {
+            Delivery::Committed | Delivery::Gone => false,
+            Delivery::Failed => true,
+            Delivery::Rejected(_) => message.writes_of.is_none(),
+        };
+        // Pause before the next `Begin` is made. If it waited afterwards, other markers would overtake it every time.
+        if is_resent {
+            let pause = 2u64.saturating_pow(message.failures);
+            tokio::time::sleep(Duration::from_millis(pause.min(RESEND_PAUSE_MS_MAX))).await;
+        }
         self.request(engine::Input::Sent { message, delivery });
     }
 }

@@ -37,22 +37,34 @@ impl CoordinatorShard {
         (writer, tag): (Writer, u64),
         done: impl FnOnce(Result<(), NotHeld>) + Send + 'static,
     ) {
-        let producer = writer.producer.id;
+        let (producer, driver) = (writer.producer.id, Arc::clone(self));
         self.with(|machine, io| {
             let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
                 Ok(planned) => planned,
                 Err(refused) => return io.answer(Box::new(|| done(Err(NotHeld::Group(refused))))),
             };
-            machine.tags_in_flight.push((producer, sender));
+            machine.tags_in_flight.push((producer, tag));
             machine.append_then(batch, io, move |machine, outcome| {
                 let tags = &mut machine.tags_in_flight;
-                if let Some(at) = tags.iter().position(|it| *it == (producer, sender)) {
+                if let Some(at) = tags.iter().position(|it| *it == (producer, tag)) {
                     tags.swap_remove(at);
                 }
                 for change in changes.into_iter().filter(|_| outcome.is_ok()) {
                     machine.core.hold((producer, sender), change);
                 }
-                Box::new(move || done(outcome.map(drop).map_err(NotHeld::Append)))
+                let held = outcome.map(drop).map_err(NotHeld::Append);
+                if outcome != Err(AppendRefused::NoTransaction) {
+                    return Box::new(move || done(held));
+                }
+                // A deposed leader may only have missed the `Begin`, and must not tell the producer that it is fenced.
+                let leadership = machine.stream.leadership();
+                let confirmed = async move {
+                    done(match leadership.confirm().await {
+                        Ok(()) => held,
+                        Err(_) => Err(NotHeld::Group(MembershipRefused::NotCoordinator)),
+                    });
+                };
+                Box::new(move || drop(driver.runtime.spawn(confirmed)))
             });
         });
     }
@@ -85,17 +97,17 @@ impl Coordinating {
         (writer, tag): (Writer, u64),
     ) -> Result<(Draft, Vec<Change>, u64), MembershipRefused> {
         let (producer, core) = (writer.producer.id, &self.core);
-        let (changes, tag) = core.commit_in_transaction(id, commit, (producer, tag))?;
+        let (changes, stored) = core.commit_in_transaction(id, commit, (producer, tag))?;
         // The core knows only committed writes. Let the client try again once the other connection's has settled.
         let mut in_flight = self.tags_in_flight.iter();
         if in_flight.any(|it| it.0 == producer && it.1 != tag) {
             return Err(MembershipRefused::NotCoordinator);
         }
-        let batch = draft(&changes, writer, tag).map_err(|error| {
+        let batch = draft(&changes, writer, stored).map_err(|error| {
             tracing::error!(%error, "failed to encode a transaction's offsets");
             MembershipRefused::NotCoordinator
         })?;
-        Ok((batch, changes, tag))
+        Ok((batch, changes, stored))
     }
 
     /// Appends a batch. `then` runs in log order, and returns the answer to give.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::transactions::Writer;
-use felix_engine::{Appended, Draft};
+use felix_engine::{AppendRefused, Appended, Draft};
 use felix_meta::{Cleanup, Timestamps};
 use felix_model::transaction::ProducerEpoch;
 use felix_model::{
@@ -17,6 +17,7 @@ use felix_wire::extension::raw::{RawAppend, RawAppended, RawError};
 use felix_wire::extension::requests::Reply;
 use felix_wire::extension::transactions::TransactionAppend;
 use felix_wire::publish::Names;
+use tokio::runtime::Handle;
 
 use super::shards::{failure, no_such_shard};
 use crate::clock::now;
@@ -75,6 +76,7 @@ pub(super) async fn append(
         Some(_) => Reply::TransactionAppend,
         None => Reply::RawAppend,
     };
+    let runtime = writer.is_some().then(Handle::current);
     let (started, shard) = (Instant::now(), ShardIndex(ask.shard));
     let ack = if ask.early {
         Ack::Queued
@@ -85,7 +87,16 @@ pub(super) async fn append(
     match handle.and_then(|handle| Ok((admit(client, &handle.spec(), ask, writer)?, handle))) {
         Ok(((batch, times), handle)) => {
             let handle = &handle;
-            let reply = move |outcome| caller.answer(encode(outcome, times).map(wrap));
+            let reply = move |outcome| match (runtime, outcome) {
+                // A deposed leader may only have missed the `Begin`, and must not tell the producer that it is fenced.
+                (Some(runtime), Outcome::Refused(why @ AppendRefused::NoTransaction, leader)) => {
+                    runtime.spawn(async move {
+                        let deposed = leader.confirm().await.err();
+                        caller.answer(Err(deposed.unwrap_or_else(|| append_failure(why)).into()));
+                    });
+                }
+                (_, outcome) => caller.answer(encode(outcome, times).map(wrap)),
+            };
             publish::append(
                 Target {
                     client,
