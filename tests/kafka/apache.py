@@ -44,6 +44,9 @@ def start(listeners: Sequence[str] = (), users: Sequence[str] = (), **more: obje
             "offsets.commit.timeout.ms": 60_000,
             "offsets.topic.replication.factor": 1,
             "offsets.topic.num.partitions": 1,
+            "transaction.state.log.replication.factor": 1,
+            "transaction.state.log.min.isr": 1,
+            "transaction.state.log.num.partitions": 1,
             "group.initial.rebalance.delay.ms": 0,
             **more,
         }

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 import apache
+import differential_transactions as transactions
 import protocol
 import robot
 from clients.rows import until
@@ -64,6 +65,42 @@ INTENDED = [
         {"error"},
         lambda kafka, felix: (kafka["error"], felix["error"]) == (25, 22),
         "A refused commit creates no group, so a stranger's next commit finds no group rather than no member.",
+    ),
+    Difference(
+        "committed fetch",
+        {"aborted"},
+        lambda kafka, felix: Counter(name for name, _ in felix["aborted"]) <= Counter(n for n, _ in kafka["aborted"]),
+        "Fetch lists only aborted transactions with records in the response, each at its first batch there.",
+    ),
+    Difference(
+        "on a new connection",
+        {"first"},
+        lambda kafka, felix: felix["first"] == 14,
+        "EndTxn and AddOffsetsToTxn may be late copies until their connection has heard from the coordinator.",
+    ),
+    Difference(
+        "offsets on a second connection",
+        {"error"},
+        lambda kafka, felix: (kafka["error"], felix["error"]) == (0, 22),
+        "A transaction takes a group's offsets from one connection, because another may carry a late copy.",
+    ),
+    Difference(
+        "after the init of a fenced producer",
+        {"state"},
+        lambda kafka, felix: (kafka["state"], felix["state"]) == ("CompleteAbort", "Ongoing"),
+        "A refused InitProducerId changes nothing. Kafka first aborts the transaction of the live producer.",
+    ),
+    Difference(
+        "before the first batch",
+        {"stable"},
+        lambda kafka, felix: felix["stable"] < kafka["stable"],
+        "A transaction holds readers back from when it adds a partition, rather than from its first batch there.",
+    ),
+    Difference(
+        "batch of an earlier transaction",
+        {"error", "offset"},
+        lambda kafka, felix: (kafka["error"], felix["error"]) == (0, 45),
+        "A duplicate is acknowledged only in its own transaction. kafkajs reuses a sequence after an abort.",
     ),
 ]
 
@@ -201,7 +238,8 @@ def compare(kafka: Iterator[Step], felix: Iterator[Step], seen: Counter[str]) ->
                 differing -= intended.fields
                 seen[intended.why] += 1
         if differing:
-            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {theirs!s:.300}\n  Felix: {ours!s:.300}"
+            kafka_says, felix_says = ({name: one[name] for name in differing} for one in (theirs, ours))
+            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {kafka_says!s:.600}\n  Felix: {felix_says!s:.600}"
     return None
 
 
@@ -213,15 +251,25 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=300)
     options = parser.parse_args()
     failed, seen = 0, Counter[str]()
-    with apache.start() as kafka, start(1) as felix, robot.Wire(kafka) as theirs, robot.Wire(felix) as ours:
+    with (
+        apache.start(**transactions.KAFKA_SETTINGS) as kafka,
+        start(1) as felix,
+        robot.Wire(kafka) as theirs,
+        robot.Wire(felix) as ours,
+    ):
+        brokers = (kafka, theirs), (felix, ours)
+        runs = {"fixed cases": [transactions.fixed_cases(*broker) for broker in brokers]}
         for seed in range(options.first, options.first + options.seeds):
-            expected, actual = (Session(wire, seed).steps(options.steps) for wire in (theirs, ours))
+            runs[f"seed {seed}"] = [Session(wire, seed).steps(options.steps) for _, wire in brokers]
+            sessions = (transactions.Session(*broker, f"transactions-{seed}") for broker in brokers)
+            runs[f"seed {seed} with transactions"] = [one.steps(options.steps // 3) for one in sessions]
+        for name, (expected, actual) in runs.items():
             if difference := compare(expected, actual, seen):
                 failed += 1
-                print(f"FAILED  seed {seed}, {difference}", flush=True)
+                print(f"FAILED  {name}, {difference}", flush=True)
     for why, count in seen.items():
         print(f"intended, {count} times: {why}")
-    print(f"{options.seeds - failed} passed, {failed} failed")
+    print(f"{len(runs) - failed} passed, {failed} failed")
     return 1 if failed else 0
 
 

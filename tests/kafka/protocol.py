@@ -15,14 +15,16 @@ NO_PRODUCER = (-1, -1, -1)
 JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP = 11, 12, 13, 14
 CREATE_TOPICS, DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_CONFIGS = 19, 21, 23, 32
 CREATE_PARTITIONS, INCREMENTAL_ALTER_CONFIGS = 37, 44
-OFFSET_OUT_OF_RANGE, CONTROL = 1, 1 << 5
+OFFSET_OUT_OF_RANGE, TRANSACTIONAL, CONTROL = 1, 1 << 4, 1 << 5
 TIMEOUT = struct.pack(">i", 60_000)
 
 
-def batch(records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER, key: bytes = b"") -> bytes:
+def batch(
+    records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER, key: bytes = b"", flags: int = 0
+) -> bytes:
     """Encodes (timestamp, value) pairs. `producer` is id, epoch and first sequence."""
     times = [time for time, _ in records]
-    covered = struct.pack(">hiqqqhii", 0, len(records) - 1, times[0], max(times), *producer, len(records))
+    covered = struct.pack(">hiqqqhii", flags, len(records) - 1, times[0], max(times), *producer, len(records))
     for offset, (time, value) in enumerate(records):
         body = b"\0" + varint(time - times[0]) + varint(offset) + varint(len(key) or -1) + key
         body += varint(len(value)) + value + b"\0"
@@ -104,8 +106,8 @@ class Partition:
                 return found
         return {}
 
-    def produce(self, records: bytes, acks: int = -1) -> Response:
-        body = text(None) + struct.pack(">h", acks) + TIMEOUT + self.named(blob(records))
+    def produce(self, records: bytes, acks: int = -1, transactional_id: str | None = None) -> Response:
+        body = text(transactional_id) + struct.pack(">h", acks) + TIMEOUT + self.named(blob(records))
         reader = self.ask(robot.PRODUCE, 7, body).skip(8)
         return reader.fields(error="h", offset="q", append_time="q", start="q", throttle="i")
 
@@ -114,8 +116,8 @@ class Partition:
         body = head + self.named(struct.pack(">iqqi", epoch, offset, -1, max_bytes)) + array() + text("")
         reader = self.ask(robot.FETCH, 11, body).skip(8)
         found = reader.fields(error="h", high_watermark="q", stable="q", start="q")
-        reader.skip(16 * reader.number("i")).skip(4)
-        return found | {"batches": whole_batches(reader.take(reader.number("i")))}
+        found["aborted"] = [(reader.number("q"), reader.number("q")) for _ in range(reader.number("i"))]
+        return found | {"batches": whole_batches(reader.take(reader.skip(4).number("i")))}
 
     def batches(self) -> list[bytes]:
         """Every batch that a client wrote. Waits while the partition has no leader."""
@@ -137,8 +139,8 @@ class Partition:
         """The offset of each record. In a replicated partition, every leader takes one more for a control record."""
         return [offset for one in self.batches() for offset in offsets_of(one)]
 
-    def list_offsets(self, time: int, epoch: int = -1) -> Response:
-        body = struct.pack(">ib", -1, 0) + self.named(struct.pack(">iq", epoch, time))
+    def list_offsets(self, time: int, epoch: int = -1, isolation: int = 0) -> Response:
+        body = struct.pack(">ib", -1, isolation) + self.named(struct.pack(">iq", epoch, time))
         return self.ask(robot.LIST_OFFSETS, 5, body).skip(8).fields(error="h", time="q", offset="q", epoch="i")
 
     def epoch_end(self, of: int, epoch: int = -1) -> Response:

@@ -13,6 +13,7 @@ use std::time::Duration;
 use felix_client::CallFailed;
 use felix_client::raw::transactions::TransactionAppend;
 use felix_client::raw::{Appending, RawAppend, RawAppended, RawError, Text};
+use felix_model::BatchHeader;
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::gaps::Gaps;
@@ -26,10 +27,10 @@ use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
-    CORRUPT_MESSAGE, INVALID_RECORD, INVALID_REQUIRED_ACKS, KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE,
-    NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-    UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_COMPRESSION_TYPE,
-    UNSUPPORTED_VERSION, name,
+    CORRUPT_MESSAGE, INVALID_PRODUCER_EPOCH, INVALID_RECORD, INVALID_REQUIRED_ACKS,
+    KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT,
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+    UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
 };
 use crate::wire::write::Writer;
 
@@ -110,6 +111,12 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         let errors = partitions.into_iter().zip(&mut done).filter_map(refused);
         let errors = errors.collect();
         ctx.gaps.end(in_flight, errors).await;
+        if let Some(id) = &request.transactional_id
+            && done.iter().any(|done| done.error == INVALID_PRODUCER_EPOCH)
+        {
+            let holder = transactions::Holder::of(&ctx, super::utf8(id)).await;
+            explain_refusals(&holder, &request, &mut done);
+        }
         count(&ctx, &request, &done);
         answer(&head, &request, &done)
     }))
@@ -352,6 +359,19 @@ fn refusal(failed: &CallFailed) -> Done {
         } else {
             error
         })
+    }
+}
+
+/// Gives each batch that had no open transaction the code that Kafka would.
+fn explain_refusals(holder: &transactions::Holder, request: &Request, done: &mut [Done]) {
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    for (partition, done) in partitions.zip(done) {
+        if done.error == INVALID_PRODUCER_EPOCH
+            && let Some(Ok(batch)) = partition.records.as_deref().map(BatchHeader::parse)
+            && batch.is_transactional()
+        {
+            done.error = holder.refusal(batch.producer_id, batch.producer_epoch);
+        }
     }
 }
 

@@ -14,12 +14,12 @@ use kafka_protocol::messages::txn_offset_commit_response::{
 use kafka_protocol::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
 use super::codes::{for_version, of_reply};
-use super::{Session, call_at, check_id, with_retries};
+use super::{Holder, Session, call_at, check_id, with_retries};
 use crate::api::groups::{check_offsets, fill_errors};
 use crate::api::{Ctx, Head};
 use crate::wire::codes::{
     COORDINATOR_LOAD_IN_PROGRESS, FENCED_MEMBER_EPOCH, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION,
-    INVALID_REQUEST, NONE, STALE_MEMBER_EPOCH,
+    INVALID_PRODUCER_EPOCH, INVALID_REQUEST, NONE, STALE_MEMBER_EPOCH,
 };
 
 pub(in crate::api) async fn answer(
@@ -93,6 +93,10 @@ async fn commit(
     };
     let (tag, committed) = with_retries(attempt).await?;
     session.tag = Some(tag);
+    if committed == Err(INVALID_PRODUCER_EPOCH) {
+        let holder = Holder::of(ctx, ask.id.as_str()).await;
+        return Err(holder.refusal(request.producer_id.0, request.producer_epoch));
+    }
     committed
 }
 

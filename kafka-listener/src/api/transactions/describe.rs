@@ -33,7 +33,7 @@ pub(in crate::api) async fn answer(
     DescribeTransactionsResponse::default().with_transaction_states(gather(work).await)
 }
 
-async fn look_up(ctx: &Ctx, id: &str) -> Result<TransactionListing, i16> {
+pub(super) async fn look_up(ctx: &Ctx, id: &str) -> Result<TransactionListing, i16> {
     let id = check_id(ctx, id)?;
     let listed = call(ctx, shard_of(ctx, &id), TransactionDescribe { id }).await?;
     let listing = listed.transactions.iter().next();
