@@ -196,7 +196,8 @@ pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record 
 /// otherwise commit the rest of its work as a new transaction.
 pub(super) fn fenced(record: &Record, now: TimeMs) -> Record {
     let mut record = decided(record, Outcome::Abort, now);
+    // As in Kafka, the producer may ask for the new epoch. That shows that it has given the transaction up.
+    record.previous = Some(record.producer).filter(|it| it.epoch < EPOCH_MAX);
     record.producer.epoch = record.producer.epoch.saturating_add(1);
-    record.previous = None;
     record
 }
