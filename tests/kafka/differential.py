@@ -73,7 +73,7 @@ INTENDED = [
         "Fetch lists only aborted transactions with records in the response, each at its first batch there.",
     ),
     Difference(
-        "on a new connection",
+        "on another connection",
         {"first"},
         lambda kafka, felix: felix["first"] == 14,
         "EndTxn and AddOffsetsToTxn may be late copies until their connection has heard from the coordinator.",
@@ -95,6 +95,24 @@ INTENDED = [
         {"stable"},
         lambda kafka, felix: felix["stable"] < kafka["stable"],
         "A transaction holds readers back from when it adds a partition, rather than from its first batch there.",
+    ),
+    Difference(
+        "lookup among markers",
+        {"offset", "time", "epoch"},
+        lambda kafka, felix: kafka["time"] > 1000 and not 0 <= felix["offset"] <= kafka["offset"],
+        "A lookup by time finds a record or nothing. Kafka may return a marker.",
+    ),
+    Difference(
+        "transactional offsets",
+        {"error"},
+        lambda kafka, felix: kafka["error"] in (47, 48, 49) and felix["error"] in (22, 25),
+        "Of two faults, a wrong member is reported before a wrong producer.",
+    ),
+    Difference(
+        "transactional offsets",
+        {"error"},
+        lambda kafka, felix: (kafka["error"], felix["error"]) == (25, 22),
+        "Pending offsets create no group, so a stranger finds no group rather than no member.",
     ),
     Difference(
         "batch of an earlier transaction",

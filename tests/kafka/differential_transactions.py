@@ -250,14 +250,15 @@ class Session:
         yield self.init(producer, senders[kind], (kind, state))
 
     def late(self, producer: Producer, log: Log) -> Iterator[Step]:
-        """Sends requests on a new connection, twice. The repeat leaves both brokers in the same state."""
+        """Sends requests on a new connection, twice, and then on the old one. Both brokers end in the same state."""
         outcome = self.random.choice([ABORT, COMMIT, None])
         with robot.Wire(self.broker) as wire:
             other, errors = dataclasses.replace(producer, wire=wire), []
-            for _ in range(2):
-                errors.append(other.add_offsets(self.topic) if outcome is None else other.end(outcome))
+            for sender in (other, other, producer, producer):
+                errors.append(sender.add_offsets(self.topic) if outcome is None else sender.end(outcome))
                 self.settle(producer)
-            yield "on a new connection", outcome, {"first": errors[0], "repeat": errors[1]}
+            for first, repeat in (errors[:2], errors[2:]):
+                yield "on another connection", outcome, {"first": first, "repeat": repeat}
             if outcome is None:
                 for sender, offset in ((producer, 7), (other, 8), (producer, 7)):
                     error = sender.commit_offset(self.member, log.partition, offset)
@@ -271,7 +272,7 @@ class Session:
         found = log.partition.list_offsets(time, isolation=isolation)
         # A marker has the time at which it was written.
         shown = {"offset": log.shown(found["offset"]), "time": min(found["time"], 1001)}
-        yield "list_offsets", (time, isolation), found | shown
+        yield "lookup among markers", (time, isolation), found | shown
 
     def listings(self, producer: Producer, log: Log) -> Iterator[Step]:
         found = producer.describe()
@@ -318,10 +319,10 @@ def fixed_cases(broker: object, wire: robot.Wire) -> Iterator[Step]:
         errors = {"add": fenced.add("fixed", 0, version=version), "offsets": fenced.add_offsets("fixed", version)}
         yield "fenced", version, errors | {"end": fenced.end(COMMIT, version)}
     yield "fenced", "init", {version: fenced.init(version=version) for version in (3, 4, 5)}
+    yield "transactional batch", "after its transaction", session.produce(*session.sent[-2])
     yield session.add(first, 0)
     yield session.init(first, fenced, "of a fenced producer")
     yield "after the init of a fenced producer", None, {"state": first.describe()["state"]}
-    yield "transactional batch", "after its transaction", session.produce(*session.sent[-2])
     yield from timed_out(broker, wire)
 
 

@@ -29,7 +29,8 @@ RETRY, ILLEGAL_GENERATION, UNSTABLE = 14, 22, 88
 @contextlib.contextmanager
 def start() -> Iterator[list[Node]]:
     with scratch() as directory, Dev(directory, 3) as dev:
-        yield dev.nodes
+        # The first of these coordinates nothing in a new cluster.
+        yield dev.nodes[::-1]
 
 
 def coordinator(wire: Wire, transactional_id: str) -> str:
@@ -46,8 +47,7 @@ def open_transaction(node: Node, token: str = "") -> Iterator[tuple[Producer, Pa
         if token:
             log_in(wire, node, token)
         log = Partition(wire, node.create_stream())
-        ids = (fresh("id") for _ in range(100))
-        producer = Producer(wire, next(one for one in ids if coordinator(wire, one) != node.kafka_bootstrap))
+        producer = Producer(wire, until(lambda: coordinator(wire, one := fresh("id")) != node.kafka_bootstrap and one))
         until(lambda: producer.init() == 0)
         write(producer, log, 0, b"first")
         yield producer, log

@@ -71,7 +71,7 @@ pub struct Participant {
 pub struct Record {
     /// The only producer that may use the id.
     pub producer: ProducerEpoch,
-    /// The producer that asked for the current epoch, and may ask again.
+    /// The producer that may ask for the current epoch: it asked before, or its transaction timed out.
     pub previous: Option<ProducerEpoch>,
     /// How long each transaction may stay open, in milliseconds.
     pub timeout_ms: u32,

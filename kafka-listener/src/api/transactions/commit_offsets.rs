@@ -93,11 +93,17 @@ async fn commit(
     };
     let (tag, committed) = with_retries(attempt).await?;
     session.tag = Some(tag);
-    if committed == Err(INVALID_PRODUCER_EPOCH) {
+    let mut errors = committed?;
+    if errors.contains(&INVALID_PRODUCER_EPOCH) {
         let holder = Holder::of(ctx, ask.id.as_str()).await;
-        return Err(holder.refusal(request.producer_id.0, request.producer_epoch));
+        for error in errors
+            .iter_mut()
+            .filter(|it| **it == INVALID_PRODUCER_EPOCH)
+        {
+            *error = holder.refusal(request.producer_id.0, request.producer_epoch);
+        }
     }
-    committed
+    Ok(errors)
 }
 
 async fn send(ctx: &Ctx, ask: TransactionOffsets) -> Result<Vec<i16>, i16> {
