@@ -12,6 +12,7 @@ import dataclasses
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import zip_longest
 
 import apache
 import differential_transactions as transactions
@@ -37,6 +38,8 @@ class Difference:
 def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
     return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
 
+
+ABORTED_BY_INIT = "A transaction that InitProducerId aborted stays listed until the next one opens."
 
 # One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
 INTENDED = [
@@ -113,6 +116,21 @@ INTENDED = [
         {"error"},
         lambda kafka, felix: (kafka["error"], felix["error"]) == (25, 22),
         "Pending offsets create no group, so a stranger finds no group rather than no member.",
+    ),
+    Difference(
+        "describe",
+        {"state", "started"},
+        lambda kafka, felix: (kafka["state"], felix["state"]) == ("Empty", "CompleteAbort"),
+        ABORTED_BY_INIT,
+    ),
+    Difference(
+        "list",
+        {"states"},
+        lambda kafka, felix: all(
+            ours == theirs or (theirs, ours) == ((ours[0], "Empty"), (ours[0], "CompleteAbort"))
+            for theirs, ours in zip_longest(kafka["states"], felix["states"], fillvalue=("", ""))
+        ),
+        ABORTED_BY_INIT,
     ),
     Difference(
         "batch of an earlier transaction",
