@@ -106,7 +106,7 @@ pub(crate) const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(6);
 /// The pause between two attempts to reach a coordinator within that time.
 pub(crate) const TRANSACTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Most transactional ids whose stamp one connection remembers. A producer has one id, and a forgotten stamp costs a retry.
+/// Most transactional ids whose stamp one connection remembers. A producer has one. A forgotten stamp costs a retry.
 pub(crate) const STAMPS_MAX: usize = 32;
 
 /// Most logins that are cached, so that clients with the same token share connections to brokers.

@@ -39,6 +39,8 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
     return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
 
 
+# Each of these seeds fetches from every offset, so it takes several times as long as one without transactions.
+TRANSACTION_SEEDS_MAX = 100
 ABORTED_BY_INIT = "A transaction that InitProducerId aborted stays listed until the next one opens."
 
 # One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
@@ -274,8 +276,8 @@ def compare(kafka: Iterator[Step], felix: Iterator[Step], seen: Counter[str]) ->
                 differing -= intended.fields
                 seen[intended.why] += 1
         if differing:
-            kafka_says, felix_says = ({name: one[name] for name in differing} for one in (theirs, ours))
-            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {kafka_says!s:.600}\n  Felix: {felix_says!s:.600}"
+            expected, actual = ({name: one[name] for name in differing} for one in (theirs, ours))
+            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {expected!s:.600}\n  Felix: {actual!s:.600}"
     return None
 
 
@@ -297,6 +299,7 @@ def main() -> int:
         runs = {"fixed cases": [transactions.fixed_cases(*broker) for broker in brokers]}
         for seed in range(options.first, options.first + options.seeds):
             runs[f"seed {seed}"] = [Session(wire, seed).steps(options.steps) for _, wire in brokers]
+        for seed in range(options.first, options.first + min(options.seeds, TRANSACTION_SEEDS_MAX)):
             sessions = (transactions.Session(*broker, f"transactions-{seed}") for broker in brokers)
             runs[f"seed {seed} with transactions"] = [one.steps(options.steps // 3) for one in sessions]
         for name, (expected, actual) in runs.items():

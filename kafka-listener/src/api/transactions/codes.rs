@@ -1,7 +1,7 @@
 //! Maps the brokers' errors to the codes that transactional producers expect.
 //!
-//! Every passing fault becomes `COORDINATOR_LOAD_IN_PROGRESS`, the one code that all clients retry. After a fencing error
-//! or `INVALID_TXN_STATE`, Flink would drop the transaction's records.
+//! Every passing fault becomes `COORDINATOR_LOAD_IN_PROGRESS`, the one code that all clients retry. After a fencing
+//! error or `INVALID_TXN_STATE`, Flink would drop the transaction's records.
 
 use felix_client::CallFailed;
 use felix_client::raw::transactions::TransactionError;

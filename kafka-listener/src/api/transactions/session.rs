@@ -1,7 +1,7 @@
 //! Keeps a request that was stranded on a closed connection from changing its producer's next transaction.
 //!
 //! Kafka's requests name no transaction (KAFKA-17754). So each connection remembers the stamps that coordinators gave
-//! it, and a request that needs the current stamp is refused once. A live client retries, and a closed connection cannot.
+//! it, and a request that needs the current stamp is refused once. A live client retries; a closed connection cannot.
 
 use std::collections::VecDeque;
 
