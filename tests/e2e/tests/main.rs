@@ -2,6 +2,7 @@
 
 mod backup;
 mod cache_compaction;
+mod cache_transactions;
 mod caches;
 mod certificates;
 mod commits;
