@@ -133,6 +133,8 @@ struct PendingAnswer {
 pub(super) struct Core {
     pub(super) options: super::GroupOptions,
     pub(super) moment: Moment,
+    /// The stream's committed mark, or 0 if the driver has not set it.
+    pub(super) stream_committed: Offset,
     pub(super) group_log: GroupLogWriter,
     committed: u64,
     pub(super) flushed: u64,
@@ -167,6 +169,7 @@ impl Core {
         Self {
             options,
             moment,
+            stream_committed: Offset::ZERO,
             group_log: GroupLogWriter::new(group_log_end, options.generation),
             committed: group_log_end.0,
             flushed: group_log_end.0,
@@ -297,8 +300,12 @@ impl Core {
         id
     }
 
+    pub(super) fn lease_of(&self, id: LeaseId) -> Option<&Lease> {
+        self.leases.get(&id)
+    }
+
     pub(super) fn holder(&self, id: LeaseId) -> Option<&Holder> {
-        self.leases.get(&id).map(|lease| &lease.holder)
+        self.lease_of(id).map(|lease| &lease.holder)
     }
 
     /// Removes one record from a lease, and drops the lease when it is empty.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_model::{RetryPolicy, TimeMs};
+use felix_model::{ProducerId, RetryPolicy, TimeMs};
 
 use super::core::LeaseId;
 use super::io::ReadId;
@@ -56,8 +56,8 @@ pub(super) struct Open {
     pub(super) state: State,
 }
 
-/// The state of an unfinished record. Only `Resting` (delayed) survives a restart. The other states become `Owed`
-/// (waiting for redelivery).
+/// The state of an unfinished record. Only `Resting` (delayed) and `Reserved` survive a restart. The other states
+/// become `Owed` (waiting for redelivery).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Owed,
@@ -67,6 +67,8 @@ pub(super) enum State {
     Claimed(LeaseId),
     /// The record is being read so that it can be copied into a dead letter.
     Burying,
+    /// This producer's open transaction acknowledges the record.
+    Reserved(ProducerId),
 }
 
 /// A record that the group has given up on.
@@ -283,7 +285,12 @@ impl Fold {
             out.number(u64::from(open.attempts));
             out.number(match open.state {
                 State::Resting(due) => due.0,
-                State::Owed | State::Fetching(_) | State::Claimed(_) | State::Burying => 0,
+                // The checkpoint restores reservations in records of their own.
+                State::Owed
+                | State::Fetching(_)
+                | State::Claimed(_)
+                | State::Burying
+                | State::Reserved(_) => 0,
             });
             out.number(open.kept.map_or(0, |group_log| group_log + 1));
         }
@@ -370,7 +377,7 @@ impl Fold {
     /// Drops all claims, as a restart does.
     pub(super) fn forget_holders(&mut self) {
         for open in self.open.values_mut() {
-            if !matches!(open.state, State::Resting(_)) {
+            if !matches!(open.state, State::Resting(_) | State::Reserved(_)) {
                 open.state = State::Owed;
             }
         }

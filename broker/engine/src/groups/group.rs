@@ -12,7 +12,14 @@ use super::io::Effect;
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
-use super::request::{Answer, Description, GroupName, Holder, SettleRefused};
+use super::request::{Answer, Description, GroupName, Holder, Settle, SettleRefused, Ticket};
+use super::reservations::ParkedClaim;
+
+/// Stands for a worker whose name was lost in a restart. Any worker may settle its claims.
+pub(super) const UNKNOWN_HOLDER: Holder = Holder {
+    connection: 0,
+    member: None,
+};
 
 /// One group of a shard.
 #[derive(Debug)]
@@ -24,8 +31,12 @@ pub(super) struct Group {
     pub(super) owed: BTreeSet<u64>,
     /// Unfinished records that wait for an earlier record with the same key.
     pub(super) blocked: BTreeSet<u64>,
-    /// How many records are claimed by workers.
+    /// How many records are claimed by workers or reserved by transactions.
     pub(super) claimed: usize,
+    /// The claim on each reserved record.
+    pub(super) parked: BTreeMap<u64, ParkedClaim>,
+    /// Requests that name a reserved record, and wait for its marker.
+    pub(super) deferred: Vec<(Ticket, Settle)>,
     /// Acks below this offset are accepted even for records not handed out yet, because they may have been handed out
     /// before a restart.
     pub(super) inherited: u64,
@@ -35,6 +46,8 @@ pub(super) struct Group {
     pub(super) skipped: u64,
     /// The stream's start when the group was last trimmed.
     trimmed_below: u64,
+    /// The stream's tail when the group last had no new record to take.
+    caught_up_to: u64,
     pub(super) waiting: VecDeque<Waiting>,
     pub(super) feed: Option<Feed>,
     /// For each member, the newest connection on which it took over its claims from earlier connections.
@@ -52,10 +65,13 @@ impl Group {
             owed: BTreeSet::new(),
             blocked: BTreeSet::new(),
             claimed: 0,
+            parked: BTreeMap::new(),
+            deferred: Vec::new(),
             inherited: core.moment.tail.0,
             trimmed: 0,
             skipped: 0,
             trimmed_below: 0,
+            caught_up_to: 0,
             waiting: VecDeque::new(),
             feed: None,
             reclaimed: BTreeMap::new(),
@@ -78,6 +94,12 @@ impl Group {
                     *due = (*due).min(latest);
                     core.set_timer(*due, Timer::Rest(self.id, offset));
                 }
+                State::Reserved(_) => {
+                    let ms = u64::from(keeps_claims) * limits::RESTORED_CLAIM_MS;
+                    let claim = ParkedClaim::of_unknown_holder(core.now().plus(ms));
+                    self.parked.insert(offset, claim);
+                    self.claimed += 1;
+                }
                 State::Owed if keeps_claims && open.attempts > 0 => running.push(offset),
                 State::Owed | State::Fetching(_) | State::Claimed(_) | State::Burying => {
                     owed.push(offset);
@@ -86,11 +108,7 @@ impl Group {
         }
         self.owe(core, owed);
         if !running.is_empty() {
-            let unknown = Holder {
-                connection: 0,
-                member: None,
-            };
-            self.claim(core, unknown, limits::RESTORED_CLAIM_MS, &running);
+            self.claim(core, UNKNOWN_HOLDER, limits::RESTORED_CLAIM_MS, &running);
         }
     }
 
@@ -123,7 +141,7 @@ impl Group {
         core.open = (core.open + self.fold.open.len()).saturating_sub(before);
     }
 
-    /// Removes an open record from the redelivery queue, its delay timer or its claim.
+    /// Removes an open record from the redelivery queue, its delay timer, its claim or its reservation.
     pub(super) fn leave(&mut self, core: &mut Core, offset: u64) {
         let Some(open) = self.fold.open.get_mut(&offset) else {
             return;
@@ -135,6 +153,10 @@ impl Group {
             }
             State::Resting(due) => core.clear_timer(due, Timer::Rest(self.id, offset)),
             State::Claimed(lease) => self.unclaim(core, lease),
+            State::Reserved(_) => {
+                self.parked.remove(&offset);
+                self.claimed = self.claimed.saturating_sub(1);
+            }
             State::Fetching(_) | State::Burying => {}
         }
     }
@@ -223,6 +245,9 @@ impl Group {
     /// Drops the records that retention removed, and counts them.
     pub(super) fn trim(&mut self, core: &mut Core) {
         let below = core.moment.start.0;
+        if self.fold.next >= core.moment.visible_end.0.max(below) {
+            self.caught_up_to = core.moment.tail.0;
+        }
         if below <= self.trimmed_below {
             return;
         }
@@ -237,8 +262,9 @@ impl Group {
         }
         // A group without a stored position begins at the stream's start, so it has lost nothing.
         if self.fold.persisted {
+            // Markers and aborted batches that followed the group's last record are no loss.
             let never = self.never_handed_out(below);
-            self.trimmed += never;
+            self.trimmed += never - self.never_handed_out(below.min(self.caught_up_to));
             self.skipped += never;
             self.commit(core, &Change::Skipped { below });
         } else {
@@ -259,7 +285,8 @@ impl Group {
         below.saturating_sub(next).saturating_sub(ahead.sum())
     }
 
-    /// Drops every claim and pending redelivery. Polls that were being served return to the front of the queue.
+    /// Drops every claim, reservation and pending redelivery. Polls that were being served return to the front of the
+    /// queue.
     pub(super) fn void(&mut self, core: &mut Core) {
         let open: Vec<u64> = self.fold.open.keys().copied().collect();
         for offset in open {
@@ -268,6 +295,7 @@ impl Group {
         self.owed.clear();
         self.claimed = 0;
         self.inherited = 0;
+        self.caught_up_to = 0;
         self.skipped = 0;
         self.drop_feed(core);
         let reads: Vec<_> = core

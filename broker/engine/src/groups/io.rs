@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use felix_model::transaction::Control;
 use felix_model::{Offset, Record, TimeMs};
 
 use super::request::{Answer, GroupRequest, ScheduleId, Ticket};
+use super::reservations::Acks;
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
 
@@ -26,9 +28,9 @@ pub struct Moment {
     pub wall: TimeMs,
     /// Oldest offset the stream's log holds.
     pub start: Offset,
-    /// Committed mark of the stream's log. Exclusive.
+    /// The stream's stable mark: its committed mark, or the start of its oldest open transaction. Exclusive.
     pub tail: Offset,
-    /// The end of the last record that readers see. Only control batches lie between it and `tail`.
+    /// The end of the last record that readers see. Only control and aborted batches lie between it and `tail`.
     pub visible_end: Offset,
 }
 
@@ -87,6 +89,15 @@ pub enum Input {
         ticket: Ticket,
         /// The request.
         ask: GroupRequest,
+    },
+    /// A transaction's `Begin` or marker. Answered by [`Answer::Control`].
+    Control {
+        /// Comes back with the answer.
+        ticket: Ticket,
+        /// The coordinator's message.
+        control: Control,
+        /// For `Begin`, the claims that the transaction acknowledges.
+        acks: Acks,
     },
     /// The client has stopped waiting. If the request is a waiting poll, it claims nothing.
     Forget {

@@ -76,6 +76,9 @@ pub const PAGE_MAX: u32 = 1_000;
 /// The most offsets that one request may settle, redrive or discard.
 pub const MOVED_MAX: usize = 10_000;
 
+/// The most offsets in the requests of one group that wait for a transaction to end.
+pub const DEFERRED_MAX: usize = MOVED_MAX;
+
 /// An unused group releases its cursor after this many milliseconds.
 pub const IDLE_MS: u64 = 600_000;
 

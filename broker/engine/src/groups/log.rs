@@ -26,10 +26,12 @@
 //! 20 recurring    due ms, record batch v2 of one record, cron expression, time zone, choice for missed runs
 //! 21 advanced     due ms                the next run of a recurring schedule
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
+//! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
 //! 35 retention    as 22, but it replaces what earlier records said
+//! 36 gate         the open transactions and the fences; a record 23 for each open transaction follows
 //!
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
@@ -49,7 +51,9 @@ pub(super) use self::batches::GroupLogWriter;
 use self::fields::VERSION;
 pub(super) use self::fields::{Fields, Writer};
 use super::ranges::Run;
+use super::reservations::ControlRecord;
 use super::{Cron, Retained, ShardSettings};
+use crate::transactions::Gate;
 
 /// A stored change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,6 +132,8 @@ pub(super) enum Entry {
     ScheduleState(Bytes, Fields),
     Retained(Retained),
     RetentionState(Retained),
+    Control(ControlRecord),
+    Gate(Gate),
 }
 
 /// Why a record of the group log cannot be decoded.
@@ -200,7 +206,9 @@ pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         | Entry::GroupState(..)
         | Entry::ScheduleState(..)
         | Entry::Retained(_)
-        | Entry::RetentionState(_) => None,
+        | Entry::RetentionState(_)
+        | Entry::Control(_)
+        | Entry::Gate(_) => None,
     }
 }
 
@@ -227,10 +235,12 @@ pub(super) mod kind {
     pub(in super::super) const RECURRING: u8 = 20;
     pub(in super::super) const ADVANCED: u8 = 21;
     pub(in super::super) const RETAINED: u8 = 22;
+    pub(in super::super) const CONTROL: u8 = 23;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
     pub(in super::super) const SCHEDULE: u8 = 34;
     pub(in super::super) const RETENTION: u8 = 35;
+    pub(in super::super) const GATE: u8 = 36;
 }
 
 impl Change {
@@ -426,6 +436,13 @@ impl Entry {
                 .ok_or_else(malformed),
             kind::RETENTION => Retained::decode(fields)
                 .map(Self::RetentionState)
+                .ok_or_else(malformed),
+            kind::CONTROL => ControlRecord::decode(fields)
+                .map(Self::Control)
+                .ok_or_else(malformed),
+            kind::GATE => (fields.bytes())
+                .and_then(|bytes| Gate::read(&mut &*bytes))
+                .map(Self::Gate)
                 .ok_or_else(malformed),
             _ => Err(newer),
         }

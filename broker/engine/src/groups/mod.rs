@@ -10,7 +10,8 @@
 //! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
 //!
 //! `fold.rs` holds the durable state, `log.rs` its format, `serve.rs` polls, `settle.rs` acks, `retry.rs` retries,
-//! `select.rs` ordering by key, `settings.rs` a group's limits, and `schedule.rs` scheduled records.
+//! `select.rs` ordering by key, `settings.rs` a group's limits, `reservations.rs` transactions, and `schedule.rs`
+//! scheduled records.
 //!
 //! The guarantees:
 //!
@@ -23,6 +24,7 @@
 mod core;
 mod cron;
 mod dead_letters;
+mod dispatch;
 mod feed;
 mod fold;
 mod group;
@@ -34,6 +36,7 @@ mod page;
 mod ranges;
 mod replay;
 mod request;
+mod reservations;
 mod retained;
 mod retry;
 mod schedule;
@@ -57,15 +60,15 @@ pub use request::{
     GroupRequest, Holder, Item, Outcome, Poll, ScheduleId, ScheduleView, SeekTo, Settle,
     SettleRefused, Ticket, Verb, Which,
 };
+pub use reservations::{Acks, ControlRefused};
 pub use retained::{RETAINED_KEYS_MAX, Retained};
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
 
-use self::core::{Core, GroupId, Mode, Reading, Timer, Waiting};
-use self::fold::Fold;
+use self::core::{Core, GroupId, Reading, Timer};
 use self::group::Group;
-use self::log::{Change, kind};
+use self::reservations::Reservations;
 use self::schedule::Schedules;
 use crate::options::CommitWhen;
 use crate::refused::WriteFailure;
@@ -128,6 +131,7 @@ pub struct Groups {
     names: BTreeMap<GroupName, GroupId>,
     schedules: Schedules,
     retained: Retained,
+    reservations: Reservations,
     /// The offset of the newest checkpoint in the group log.
     checkpoint: u64,
     /// When to check for idle cursors next.
@@ -190,6 +194,11 @@ impl Groups {
         self.core.skipped = skipped;
     }
 
+    /// Sets the stream's committed mark, which is beyond [`Moment::tail`] while a transaction is open there.
+    pub fn set_stream_committed(&mut self, committed: Offset) {
+        self.core.stream_committed = committed;
+    }
+
     /// Whether the groups have closed or their log has failed. They must then be reopened from the log.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()
@@ -238,6 +247,11 @@ impl Groups {
         }
         match input {
             Input::Ask { ticket, ask } => self.ask(ticket, ask),
+            Input::Control {
+                ticket,
+                control,
+                acks,
+            } => self.control(ticket, control, &acks),
             Input::Forget { ticket } => self.stop_waiting(ticket),
             Input::Fed { feed, batches } => {
                 if let Some(group) = self.fed(feed)
@@ -291,7 +305,7 @@ impl Groups {
     /// Handles an input after the groups have stopped. Every request is refused.
     fn advance_stopped(&mut self, input: &Input, refused: GroupRefused) {
         match input {
-            Input::Ask { ticket, .. } => {
+            Input::Ask { ticket, .. } | Input::Control { ticket, .. } => {
                 let (ticket, answer) = (*ticket, Answer::Refused(refused.untouched()));
                 self.core.effects.push(Effect::Answer { ticket, answer });
             }
@@ -339,6 +353,10 @@ impl Groups {
         self.stopped = Some(refused);
         for group in self.groups.values_mut() {
             group.drop_feed(&mut self.core);
+            for (ticket, _) in std::mem::take(&mut group.deferred) {
+                let answer = Answer::Refused(refused.untouched());
+                self.core.effects.push(Effect::Answer { ticket, answer });
+            }
         }
         // Queued writes may still reach the group log, but they can no longer be confirmed.
         self.core.refuse_held(refused);
@@ -359,259 +377,6 @@ impl Groups {
                 self.core.effects.push(Effect::Answer { ticket, answer });
             }
         }
-    }
-
-    fn ask(&mut self, ticket: Ticket, ask: GroupRequest) {
-        match ask {
-            GroupRequest::Poll(poll) => self.poll(ticket, poll, Mode::Poll),
-            GroupRequest::Wait(poll) => self.poll(ticket, poll, Mode::Wait),
-            GroupRequest::Claim { poll, sequential } => {
-                let mode = if sequential {
-                    Mode::ClaimSequence
-                } else {
-                    Mode::Claim
-                };
-                self.poll(ticket, poll, mode);
-            }
-            GroupRequest::Settings { group } => {
-                let settings = self
-                    .find(&group)
-                    .and_then(|(group, _)| Some(group.fold.settings?.group));
-                self.core.answer(ticket, Answer::Settings(settings));
-            }
-            GroupRequest::SetSettings { group, settings } => {
-                self.set_settings(ticket, &group, settings)
-            }
-            GroupRequest::Policy { group } => {
-                let policy = self.find(&group).and_then(|(group, _)| group.fold.policy);
-                self.core.answer(ticket, Answer::Policy(policy));
-            }
-            GroupRequest::SetPolicy { group, policy } => self.set_policy(ticket, &group, policy),
-            GroupRequest::Settle(settle) => {
-                let count = settle.items.len();
-                if count > limits::MOVED_MAX {
-                    return self.refuse(ticket, too_many(count));
-                }
-                let name = settle.group.clone();
-                self.with_group(ticket, &name, |group, core| {
-                    group.settle(core, ticket, settle);
-                });
-            }
-            GroupRequest::Letters {
-                group,
-                after,
-                limit,
-                payloads,
-            } => match self.find(&group) {
-                Some((group, core)) => {
-                    group.list_dead_letters(core, ticket, after, limit, payloads)
-                }
-                None => {
-                    let (letters, more) = (Vec::new(), false);
-                    self.core.answer(ticket, Answer::Letters { letters, more });
-                }
-            },
-            GroupRequest::Redrive { group, which } | GroupRequest::Discard { group, which }
-                if which.len() > limits::MOVED_MAX =>
-            {
-                let _ = group;
-                self.refuse(ticket, too_many(which.len()));
-            }
-            GroupRequest::Redrive { group, which } => match self.find(&group) {
-                Some((group, core)) => group.redrive(core, ticket, &which),
-                None => self.no_dead_letters(ticket, &which),
-            },
-            GroupRequest::Discard { group, which } => match self.find(&group) {
-                Some((group, core)) => group.discard(core, ticket, &which),
-                None => self.no_dead_letters(ticket, &which),
-            },
-            GroupRequest::Seek { group, to, if_new } => self.seek(ticket, &group, to, if_new),
-            GroupRequest::Describe { group } => {
-                let description = match self.find(&group) {
-                    Some((group, core)) => group.describe(core),
-                    None => self.unknown(group),
-                };
-                self.core.answer(ticket, Answer::Description(description));
-            }
-            GroupRequest::Delete { group } => self.delete(ticket, &group),
-            GroupRequest::List { after, limit } => self.list(ticket, after.as_ref(), limit),
-            GroupRequest::Schedule { id, due, batch } => {
-                self.schedules.add(&mut self.core, ticket, id, due, batch);
-            }
-            GroupRequest::Recur { id, cron, batch } => {
-                let answer = self
-                    .schedules
-                    .add_recurring(&mut self.core, id, cron, batch);
-                self.core
-                    .answer(ticket, answer.unwrap_or_else(Answer::Refused));
-            }
-            GroupRequest::Recurrences => self.core.answer(ticket, self.schedules.recurrences()),
-            GroupRequest::Retain(change) => self.retain(ticket, *change),
-            GroupRequest::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
-            GroupRequest::Schedules {
-                after,
-                limit,
-                records,
-            } => {
-                self.schedules
-                    .list(&mut self.core, ticket, after, limit, records);
-            }
-        }
-    }
-
-    fn retain(&mut self, ticket: Ticket, change: Retained) {
-        let (core, before) = (&mut self.core, self.retained.start);
-        let (now, record) = (core.now(), change.encode(kind::RETAINED));
-        core.group_log.push_shard(now, &record, &mut core.effects);
-        self.retained.merge(change);
-        let offset = self.retained.start;
-        let moved = offset > before;
-        core.answer(ticket, Answer::Position { offset, moved });
-    }
-
-    fn refuse(&mut self, ticket: Ticket, refused: GroupRefused) {
-        self.core.answer(ticket, Answer::Refused(refused));
-    }
-
-    fn no_dead_letters(&mut self, ticket: Ticket, which: &Which) {
-        let missing = match which {
-            Which::These(offsets) => offsets.clone(),
-            Which::All => Vec::new(),
-        };
-        let (count, left) = (0, 0);
-        let answer = Answer::Moved {
-            count,
-            left,
-            missing,
-        };
-        self.core.answer(ticket, answer);
-    }
-
-    fn find(&mut self, name: &GroupName) -> Option<(&mut Group, &mut Core)> {
-        let group = self.groups.get_mut(self.names.get(name)?)?;
-        Some((group, &mut self.core))
-    }
-
-    /// Runs `act` on a group, and creates the group if it is new.
-    fn with_group(
-        &mut self,
-        ticket: Ticket,
-        name: &GroupName,
-        act: impl FnOnce(&mut Group, &mut Core),
-    ) {
-        match self.make(name) {
-            Ok(id) => {
-                if let Some(group) = self.groups.get_mut(&id) {
-                    act(group, &mut self.core);
-                }
-            }
-            Err(refused) => self.refuse(ticket, refused),
-        }
-    }
-
-    fn make(&mut self, name: &GroupName) -> Result<GroupId, GroupRefused> {
-        if let Some(id) = self.names.get(name) {
-            return Ok(*id);
-        }
-        let limit = limits::GROUPS_MAX;
-        if self.groups.len() >= limit {
-            self.forget_empty(TimeMs(u64::MAX));
-        }
-        if self.groups.len() >= limit {
-            return Err(GroupRefused::TooManyGroups { limit });
-        }
-        let id = GroupId(self.core.name());
-        let group = Group::new(id, name.clone(), Fold::default(), &self.core);
-        self.groups.insert(id, group);
-        self.names.insert(name.clone(), id);
-        Ok(id)
-    }
-
-    fn poll(&mut self, ticket: Ticket, poll: Poll, mode: Mode) {
-        let limit = limits::POLLS_MAX;
-        if self.core.polls.len() >= limit {
-            return self.refuse(ticket, GroupRefused::TooManyPolls { limit });
-        }
-        let name = poll.group.clone();
-        let deadline = self.core.now();
-        let waiting = Waiting {
-            ticket,
-            poll,
-            mode,
-            deadline,
-        };
-        self.with_group(ticket, &name, |group, core| group.poll(core, waiting));
-    }
-
-    fn seek(&mut self, ticket: Ticket, name: &GroupName, to: SeekTo, if_new: bool) {
-        let Moment { start, tail, .. } = self.core.moment;
-        let to = match to {
-            SeekTo::Earliest => start,
-            SeekTo::Latest => tail,
-            SeekTo::Offset(offset) if offset < start || offset > tail => {
-                let oldest = start;
-                return self.refuse(
-                    ticket,
-                    GroupRefused::OutOfRange {
-                        offset,
-                        oldest,
-                        tail,
-                    },
-                );
-            }
-            SeekTo::Offset(offset) => offset,
-        };
-        self.with_group(ticket, name, |group, core| {
-            group.used = core.now();
-            if if_new && (group.fold.persisted || !group.fold.open.is_empty()) {
-                let offset = Offset(group.fold.position());
-                let moved = false;
-                return core.answer(ticket, Answer::Position { offset, moved });
-            }
-            group.void(core);
-            group.commit(core, &Change::Moved { to: to.0 });
-            let moved = true;
-            core.answer(ticket, Answer::Position { offset: to, moved });
-            group.serve(core);
-        });
-    }
-
-    fn delete(&mut self, ticket: Ticket, name: &GroupName) {
-        let mut existed = false;
-        if let Some(id) = self.names.remove(name)
-            && let Some(mut group) = self.groups.remove(&id)
-        {
-            let core = &mut self.core;
-            existed = group.fold.persisted || !group.fold.open.is_empty();
-            group.void(core);
-            for waiting in std::mem::take(&mut group.waiting) {
-                group.answer_empty(core, &waiting);
-            }
-            if group.fold.persisted {
-                group.commit(core, &Change::Deleted);
-            }
-        }
-        self.core.answer(ticket, Answer::Deleted { existed });
-    }
-
-    fn list(&mut self, ticket: Ticket, after: Option<&GroupName>, limit: u32) {
-        use std::ops::Bound;
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut left = self.names.range((from, Bound::Unbounded));
-        let limit = limit.clamp(1, limits::PAGE_MAX) as usize;
-        let groups = left
-            .by_ref()
-            .take(limit)
-            .filter_map(|(_, id)| self.groups.get(id))
-            .map(|group| group.describe(&self.core))
-            .collect();
-        let more = left.next().is_some();
-        self.core.answer(ticket, Answer::Listed { groups, more });
-    }
-
-    fn unknown(&self, group: GroupName) -> Description {
-        let id = GroupId(0);
-        Group::new(id, group, Fold::default(), &self.core).describe(&self.core)
     }
 
     fn stop_waiting(&mut self, ticket: Ticket) {
@@ -735,18 +500,4 @@ impl Groups {
             keep
         });
     }
-}
-
-impl Which {
-    fn len(&self) -> usize {
-        match self {
-            Self::These(offsets) => offsets.len(),
-            Self::All => 0,
-        }
-    }
-}
-
-fn too_many(count: usize) -> GroupRefused {
-    let limit = limits::MOVED_MAX;
-    GroupRefused::TooMany { count, limit }
 }

@@ -11,6 +11,7 @@ use super::group::Group;
 use super::io::Moment;
 use super::log::{self, Change, Entry, GroupLogRefused, Writer, kind};
 use super::request::{GroupName, ScheduleId};
+use super::reservations::Reservations;
 use super::schedule::{InDoubt, Schedules};
 use super::{GroupOptions, Groups, Retained};
 
@@ -21,7 +22,9 @@ pub struct Replay {
     folds: BTreeMap<GroupName, Fold>,
     schedules: Schedules,
     retained: Retained,
+    reservations: Reservations,
     checkpoint: u64,
+    stream_committed: Offset,
     cut: Option<Offset>,
 }
 
@@ -33,15 +36,22 @@ impl Replay {
             folds: BTreeMap::new(),
             schedules: Schedules::default(),
             retained: Retained::default(),
+            reservations: Reservations::default(),
             checkpoint: 0,
+            stream_committed: Offset::ZERO,
             cut: None,
         }
     }
 
     /// Sets the end that the stream's log had when it was recovered, for a log that has grown since. If this is called
-    /// several times, the lowest end applies. The default is [`Moment::tail`].
+    /// several times, the lowest end applies. The default is the stream's committed mark.
     pub fn cut(&mut self, end: Offset) {
         self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
+    }
+
+    /// Sets the stream's committed mark, which is beyond [`Moment::tail`] while a transaction is open there.
+    pub fn set_stream_committed(&mut self, committed: Offset) {
+        self.stream_committed = committed;
     }
 
     /// Reads the next batch. Compaction may have left out records, and batches.
@@ -79,6 +89,7 @@ impl Replay {
                 self.folds.clear();
                 self.schedules = Schedules::default();
                 self.retained = Retained::default();
+                self.reservations = Reservations::default();
                 self.checkpoint = at.0;
             }
             Entry::GroupState(name, fields) => {
@@ -92,6 +103,8 @@ impl Replay {
             }
             Entry::Retained(change) => self.retained.merge(change),
             Entry::RetentionState(retained) => self.retained = retained,
+            Entry::Control(record) => self.reservations.replay(record, &mut self.folds),
+            Entry::Gate(gate) => self.reservations.gate = gate,
         }
         Ok(())
     }
@@ -114,13 +127,15 @@ impl Replay {
             names: BTreeMap::new(),
             schedules: self.schedules,
             retained: self.retained,
+            reservations: self.reservations,
             checkpoint: self.checkpoint,
             idle_at: moment.now,
             stopped: None,
         };
-        let end = self.cut.map_or(moment.tail, |cut| cut.min(moment.tail)).0;
+        let committed = self.stream_committed.max(moment.tail);
+        let end = self.cut.map_or(committed, |cut| cut.min(committed)).0;
         let core = &mut groups.core;
-        if groups.retained.cut(moment.tail) {
+        if groups.retained.cut(committed) {
             let state = groups.retained.encode(kind::RETENTION);
             core.group_log
                 .push_shard(moment.now, &state, &mut core.effects);
@@ -233,12 +248,16 @@ impl Groups {
         if self.retained != Retained::default() {
             states.push((Bytes::new(), self.retained.encode(kind::RETENTION)));
         }
+        let has_transactions = !self.reservations.gate.is_unused();
+        if has_transactions {
+            self.encode_reservations(&mut states);
+        }
         let now = self.core.now();
         let core = &mut self.core;
         // Skip a checkpoint that is too large for a batch. The group log grows until the state shrinks.
-        if let Ok(at) = core
-            .group_log
-            .push_checkpoint(now, &states, &mut core.effects)
+        if let Ok(at) =
+            core.group_log
+                .push_checkpoint(now, &states, has_transactions, &mut core.effects)
         {
             self.checkpoint = at;
         }

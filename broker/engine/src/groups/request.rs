@@ -9,7 +9,7 @@ use felix_model::{
     TimeMs,
 };
 
-use super::{Cron, ShardSettings, limits};
+use super::{ControlRefused, Cron, ShardSettings, limits};
 
 /// Name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning shares it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -393,6 +393,8 @@ pub enum Answer {
         /// Whether another page follows.
         more: bool,
     },
+    /// The result of a transaction's `Begin` or marker.
+    Control(Result<(), ControlRefused>),
     /// The request was refused.
     Refused(GroupRefused),
 }
@@ -434,7 +436,7 @@ pub struct Description {
     pub next: Offset,
     /// The committed mark of the shard.
     pub tail: Offset,
-    /// Claimed records.
+    /// Records that a worker has claimed or a transaction has reserved.
     pub in_flight: u64,
     /// Records waiting to be handed out again, at once or later.
     pub owed: u64,
@@ -527,6 +529,9 @@ pub enum GroupRefused {
     /// A run of the schedule is being appended. Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,
+    /// A transaction has reserved one of the records, and too many requests wait for transactions already.
+    #[error("a transaction is acknowledging one of these records; try again")]
+    Reserved,
     /// The shard is at its limit of groups.
     #[error("the shard has reached its limit of {limit} groups")]
     TooManyGroups {

@@ -257,7 +257,8 @@ impl Schedules {
             if !self.catch_up(core, &id) {
                 continue;
             }
-            let data_end = core.moment.tail.0;
+            // An earlier run may lie behind an open transaction, and recovery must not take it for this one.
+            let data_end = core.moment.tail.max(core.stream_committed).0;
             self.commit(core, id.clone(), &Planned::Firing { data_end });
             let needs = core.group_log.end();
             if let Some(schedule) = self.by_id.get_mut(&id) {

@@ -148,7 +148,11 @@ impl Group {
                 State::Claimed(lease) => core.holder(lease).is_some_and(|held| {
                     held.member.as_ref() == Some(member) && held.connection < holder.connection
                 }),
-                State::Owed | State::Resting(_) | State::Fetching(_) | State::Burying => false,
+                State::Owed
+                | State::Resting(_)
+                | State::Fetching(_)
+                | State::Burying
+                | State::Reserved(_) => false,
             })
             .map(|(&offset, _)| offset)
             .collect();

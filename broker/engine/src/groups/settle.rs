@@ -32,6 +32,14 @@ impl Group {
     /// Handles a worker's ack, nack or similar request, and answers with one result for each record.
     pub(super) fn settle(&mut self, core: &mut Core, ticket: Ticket, settle: Settle) {
         self.used = core.now();
+        if self.must_defer(core, &settle) {
+            return self.defer(core, ticket, settle);
+        }
+        self.apply_settlement(core, ticket, settle);
+        self.serve(core);
+    }
+
+    pub(super) fn apply_settlement(&mut self, core: &mut Core, ticket: Ticket, settle: Settle) {
         let Settle {
             verb,
             items,
@@ -52,7 +60,6 @@ impl Group {
             Verb::Bury { reason } => self.bury_asked(core, &items, holder.as_ref(), reason),
         };
         core.settled(ticket, settled);
-        self.serve(core);
     }
 
     pub(super) fn record_state(
@@ -88,6 +95,15 @@ impl Group {
                     Err(SettleRefused::Stale)
                 } else {
                     Ok(RecordState::Claimed(lease))
+                }
+            }
+            State::Reserved(_) => {
+                let held = self.parked.get(&offset).map(|claim| &claim.holder);
+                let foreign = held.zip(holder).is_some_and(|(held, by)| !same(held, by));
+                if foreign || (named && item.attempts != open.attempts) {
+                    Err(SettleRefused::Stale)
+                } else {
+                    Ok(RecordState::Open(open.state))
                 }
             }
             State::Owed if open.attempts == 0 && self.blocked.contains(&offset) => {
@@ -160,6 +176,13 @@ impl Group {
             }
             let owner = match self.record_state(core, item, holder) {
                 Ok(RecordState::Claimed(lease)) => core.holder(lease),
+                Ok(RecordState::Open(State::Reserved(_))) => {
+                    if let Some(claim) = self.parked.get_mut(&item.offset.0) {
+                        claim.deadline = core.now().plus(granted);
+                    }
+                    results.push(Ok(Outcome::Extended(granted)));
+                    continue;
+                }
                 // The claim expired or was lost in a restart. No other worker has the record, so this one keeps it.
                 Ok(RecordState::Open(State::Owed)) => {
                     holder.filter(|holder| holder.member.is_some())

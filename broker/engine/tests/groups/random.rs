@@ -265,6 +265,7 @@ impl Run {
                 | Answer::Listed { .. }
                 | Answer::Scheduled { .. }
                 | Answer::Cancelled { .. }
+                | Answer::Control(_)
                 | Answer::Schedules { .. }
                 | Answer::Refused(_) => {}
             }

@@ -395,6 +395,7 @@ fn show(answer: Answer) -> String {
         Answer::Deleted { existed } => format!("deleted existed={existed}"),
         Answer::Listed { groups, .. } => join(groups.iter().map(description)),
         Answer::Scheduled { due, created } => format!("due at {due} created={created}"),
+        Answer::Control(result) => format!("{result:?}"),
         Answer::Cancelled { existed } => format!("cancelled existed={existed}"),
         Answer::Schedules { schedules, .. } => join(schedules.iter().map(|schedule| {
             let id = String::from_utf8_lossy(schedule.id.as_bytes()).into_owned();

@@ -16,6 +16,9 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         GroupRefused::RunInProgress => Failure::new(Code::Overloaded, message)
             .with_reason("being_appended")
             .with_retry_after_ms(20),
+        GroupRefused::Reserved => Failure::new(Code::Overloaded, message)
+            .with_reason("reserved")
+            .with_retry_after_ms(250),
         GroupRefused::TooMany { .. } => invalid(message).with_reason("too_many"),
         GroupRefused::BeingAppended => invalid(message).with_reason("being_appended"),
         GroupRefused::TooManyGroups { .. } => {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use felix_model::batch::BuildRefused;
+use felix_model::transaction::set_transactional;
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, TimeMs, patch};
 
 use super::{Change, Planned, Writer, kind};
@@ -19,6 +20,8 @@ pub(in crate::groups) struct GroupLogWriter {
     base: u64,
     /// The offset the next record gets.
     next: u64,
+    /// Whether the batch in the builder gets the transactional bit, so that every replica flushes it.
+    must_flush: bool,
 }
 
 impl GroupLogWriter {
@@ -28,6 +31,7 @@ impl GroupLogWriter {
             builder: None,
             base: end.0,
             next: end.0,
+            must_flush: false,
         }
     }
 
@@ -70,11 +74,23 @@ impl GroupLogWriter {
         self.push(now, None, &value.0, effects);
     }
 
+    /// Adds a transaction's record, which counts as written only once it is flushed.
+    pub(in crate::groups) fn push_flushed(
+        &mut self,
+        now: TimeMs,
+        value: &Writer,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.push_shard(now, value, effects);
+        self.must_flush = true;
+    }
+
     /// Writes a checkpoint as one batch, whatever its size, so that it is atomic.
     pub(in crate::groups) fn push_checkpoint(
         &mut self,
         now: TimeMs,
         states: &[(Bytes, Writer)],
+        must_flush: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<u64, BuildRefused> {
         self.finish(effects);
@@ -87,6 +103,7 @@ impl GroupLogWriter {
         let at = self.next;
         self.next += u64::from(builder.records());
         self.builder = Some(builder);
+        self.must_flush = must_flush;
         self.finish(effects);
         Ok(at)
     }
@@ -128,6 +145,9 @@ impl GroupLogWriter {
         self.base = self.next;
         match builder.finish() {
             Ok(mut batch) => {
+                if std::mem::take(&mut self.must_flush) {
+                    set_transactional(&mut batch, true);
+                }
                 patch(&mut batch, Offset(base), self.generation);
                 effects.push(Effect::Write {
                     batch: batch.freeze(),

@@ -208,8 +208,9 @@ impl Streams {
         if !doubts.is_empty() {
             wait_for_appends(actor)?;
         }
-        let moment = moment(actor);
-        let appended = look_for(&data, &doubts, moment.tail)?;
+        let (moment, committed) = moment(actor);
+        replay.set_stream_committed(committed);
+        let appended = look_for(&data, &doubts, committed)?;
         let cut_path = cut_path(&spec.directory);
         let cut = read_cut(store, &cut_path)?;
         if let Some(end) = cut {

@@ -6,10 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
-    Answer, Description, Effect, FeedEnd, FeedId, GroupRequest, Groups, Input, Keeping, Moment,
-    Retained, Ticket, Totals,
+    Acks, Answer, Description, Effect, FeedEnd, FeedId, GroupRequest, Groups, Input, Keeping,
+    Moment, Retained, Ticket, Totals,
 };
+use felix_engine::transactions::Begun;
 use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
+use felix_model::Offset;
+use felix_model::transaction::Control;
 
 use super::find::find;
 use crate::clock::{now, steady};
@@ -49,7 +52,9 @@ impl StateMachine for WorkQueue {
     fn handle(&mut self, input: driver::Input<Self::Request>, _: &mut Io<Self>) {
         self.inputs.push(match input {
             driver::Input::Request((input, reply)) => {
-                if let (Input::Ask { ticket, .. }, Some(reply)) = (&input, reply) {
+                if let Input::Ask { ticket, .. } | Input::Control { ticket, .. } = &input
+                    && let Some(reply) = reply
+                {
                     self.waiting.insert(*ticket, reply);
                 }
                 input
@@ -70,7 +75,8 @@ impl StateMachine for WorkQueue {
         if self.inputs.is_empty() {
             return;
         }
-        let (moment, space) = (moment(&stream), &self.group_log.space);
+        let ((moment, committed), space) = (moment(&stream), &self.group_log.space);
+        self.core.set_stream_committed(committed);
         let is_full = !space.has_room(0);
         self.core.pause_schedules(is_full);
         self.core.pause_dead_letters(space.is_nearly_exhausted());
@@ -103,16 +109,22 @@ impl StateMachine for WorkQueue {
     }
 }
 
-/// The current time and the stream's offsets.
-pub(super) fn moment(stream: &StreamActor) -> Moment {
+/// The current time and the stream's offsets, and its committed mark.
+pub(super) fn moment(stream: &StreamActor) -> (Moment, Offset) {
     let marks = stream.marks();
-    Moment {
+    let moment = Moment {
         now: steady(),
         wall: now(),
         start: marks.start,
         tail: marks.stable.max(marks.start),
         visible_end: stream.visible_end().min(marks.stable),
-    }
+    };
+    (moment, marks.committed)
+}
+
+fn next_ticket() -> Ticket {
+    static TICKETS: AtomicU64 = AtomicU64::new(0);
+    Ticket(TICKETS.fetch_add(1, Ordering::Relaxed))
 }
 
 impl WorkQueue {
@@ -198,10 +210,24 @@ fn feed_input(feed: FeedId, event: ReaderEvent) -> Option<Input> {
 impl QueueActor {
     /// Carries out a request. `reply` may be called before this returns.
     pub(crate) fn ask(self: &Arc<Self>, ask: GroupRequest, reply: Reply) -> Ticket {
-        static TICKETS: AtomicU64 = AtomicU64::new(0);
-        let ticket = Ticket(TICKETS.fetch_add(1, Ordering::Relaxed));
+        let ticket = next_ticket();
         self.request((Input::Ask { ticket, ask }, Some(reply)));
         ticket
+    }
+
+    /// Carries out a transaction's `Begin` or marker. `reply` may be called before this returns.
+    pub(crate) fn control(self: &Arc<Self>, control: Control, acks: Acks, reply: Reply) {
+        let input = Input::Control {
+            ticket: next_ticket(),
+            control,
+            acks,
+        };
+        self.request((input, Some(reply)));
+    }
+
+    /// The transactions that have begun here and have no marker yet.
+    pub(crate) fn open_transactions(&self) -> Vec<Begun> {
+        self.lock().core.open_transactions().copied().collect()
     }
 
     /// Withdraws a request whose client has left.

@@ -3,42 +3,118 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_engine::transactions::{Participant, Rejection, RejectionKind};
+use felix_engine::CloseReason;
+use felix_engine::groups::{
+    Acks, Answer, ControlRefused, GroupName, GroupRequest, Item, Settle, Verb,
+};
+use felix_engine::transactions::{Participant, ParticipantKind};
 use felix_model::transaction::Control;
+use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::{ClaimsOf, ParticipantAnswer, ParticipantControl};
 use felix_wire::publish::Names;
+use tokio::sync::oneshot;
 
-use super::participant::{NotDone, rejected};
+use super::participant::{self, NotDone, done, rejected};
+use crate::errors::{append_failure, closed};
+use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
+use crate::operations::group::check_durable;
+use crate::operations::permissions::check_group;
 use crate::operations::shared::Shared;
 
 /// Checks the client's permissions, and sorts the acknowledgements by participant.
 pub(crate) async fn admit(
-    _client: &Client,
+    client: &Client,
     claims: &List<ClaimsOf>,
-    _into: &mut BTreeMap<Participant, Writes>,
+    into: &mut BTreeMap<Participant, Writes>,
 ) -> Result<(), Failure> {
-    match claims.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Code::FeatureNotEnabled,
-            "transactions take no acknowledgements yet",
-        )),
+    for of in claims.iter() {
+        let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
+        let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;
+        let plain_ack = GroupRequest::Settle(Settle {
+            group: group_name(&of)?,
+            verb: Verb::Ack,
+            items: Vec::new(),
+            holder: None,
+        });
+        check_group(&client.principal, &id, &plain_ack)?;
+        let handle = client.shared.stream(&id, &client.principal).await?;
+        let (spec, shard) = (handle.spec(), handle.index(of.shard)?);
+        check_durable(&spec)?;
+        // Attempt 0 names whichever delivery is current, so it would not fence a stalled worker.
+        if of.claims.iter().any(|claim| claim.attempts == 0) {
+            let message =
+                "a transaction must give the attempt number of each record that it acknowledges";
+            return Err(Failure::new(Code::InvalidRequest, message));
+        }
+        if of.claims.is_empty() {
+            continue;
+        }
+        let participant = Participant {
+            kind: ParticipantKind::Groups,
+            namespace: namespace.into(),
+            name: name.into(),
+            incarnation: spec.incarnation,
+            shard,
+        };
+        into.entry(participant).or_default().claims.push(of);
     }
+    Ok(())
+}
+
+fn group_name(of: &ClaimsOf) -> Result<GroupName, Failure> {
+    GroupName::new(of.group.as_str()).map_err(|error| {
+        let message = format!("invalid group name: {error}");
+        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
+    })
 }
 
 /// Carries out a `Begin` or a marker. `None` if the catalogue lacks that incarnation.
 pub(super) async fn control(
-    _shared: &Arc<Shared>,
-    _names: &Names,
-    _ask: &ParticipantControl,
-    _control: Control,
+    shared: &Arc<Shared>,
+    names: &Names,
+    ask: &ParticipantControl,
+    control: Control,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
-    Ok(Some(rejected(Rejection {
-        kind: RejectionKind::WriteRefused,
-        message: "transactions take no acknowledgements yet".into(),
-    })))
+    let Some(handle) = participant::stream(shared, names, ask).await else {
+        return Ok(None);
+    };
+    let mut acks = Acks::new();
+    for of in ask.claims.iter() {
+        let items = of.claims.iter().map(|claim| Item {
+            offset: Offset(claim.offset),
+            attempts: claim.attempts,
+        });
+        acks.entry(group_name(&of)?).or_default().extend(items);
+    }
+    let shard = handle.index(ask.shard)?;
+    send(shared, (&handle, shard), control, acks)
+        .await
+        .map(Some)
+}
+
+/// Passes a `Begin` or a marker to a shard's groups.
+pub(super) async fn send(
+    shared: &Shared,
+    (handle, shard): (&Arc<StreamHandle>, ShardIndex),
+    control: Control,
+    acks: Acks,
+) -> Result<ParticipantAnswer, NotDone> {
+    let groups = shared.shards.open_groups(handle, shard).await?;
+    // A change of leader waits for the admission, and then for the write. Groups that closed before it refuse.
+    let admission = shared.shards.admit(handle, shard).await?;
+    let (sender, answer) = oneshot::channel();
+    groups.control(control, acks, Box::new(|it| drop(sender.send(it))));
+    drop(admission);
+    let failure = match answer.await {
+        Ok(Answer::Control(Ok(()))) => return Ok(done()),
+        Ok(Answer::Control(Err(ControlRefused::Rejected(why)))) => return Ok(rejected(why)),
+        Ok(Answer::Control(Err(ControlRefused::OutOfTurn(why)))) => append_failure(why),
+        Ok(Answer::Refused(why)) => Failure::new(Code::ShardUnavailable, why.to_string()),
+        Ok(_) | Err(_) => closed(CloseReason::Reopening),
+    };
+    Err(failure.into())
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use felix_engine::groups::Acks;
 use felix_engine::transactions::Begun;
 use felix_model::transaction::{Control, Outcome, Stamp, Step};
 use felix_wire::error::{Code, Failure};
@@ -13,7 +14,7 @@ use felix_wire::extension::requests::{Ask, Call};
 use felix_wire::extension::transactions::TransactionKnown;
 use felix_wire::publish::Names;
 
-use super::{caches, courier, participant};
+use super::{caches, claims, courier, participant};
 use crate::clock::now;
 use crate::logs::stream::shard::StreamActor;
 use crate::metrics::as_gauge;
@@ -78,6 +79,23 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
                 hanging += 1;
             }
         }
+        let Some(groups) = actor.groups() else {
+            continue;
+        };
+        for begun in groups
+            .open_transactions()
+            .iter()
+            .filter(|it| is_overdue(it))
+        {
+            let is_forgotten = is_forgotten(shared, begun).await.unwrap_or(false);
+            if is_forgotten && groups.open_transactions().contains(begun) {
+                let (spec, producer) = (handle.spec(), begun.control.producer.id.0);
+                tracing::error!(stream = %spec.id, shard = shard.0, producer, "a coordinator has lost a transaction; aborting its acknowledgements, so their records are delivered again");
+                let aborted =
+                    claims::send(shared, (&handle, shard), abort_marker(begun), Acks::new());
+                hanging += u64::from(aborted.await.is_err());
+            }
+        }
     }
     for (handle, shard, actor) in shared.caches.open_shards() {
         for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
@@ -106,6 +124,8 @@ pub(crate) fn measure(shared: &Shared) {
     let begun = shards.iter().flat_map(|it| it.2.open_transactions());
     let caches = shared.caches.open_shards();
     let begun = begun.chain(caches.iter().flat_map(|it| it.2.open_transactions()));
+    let groups = shards.iter().filter_map(|it| it.2.groups());
+    let begun = begun.chain(groups.flat_map(|it| it.open_transactions()));
     let age = begun.map(|it| now().since(it.at)).max().unwrap_or(0);
     metrics.transaction_age.set(as_gauge(age) / 1000.0);
 }

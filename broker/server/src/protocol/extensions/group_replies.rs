@@ -153,7 +153,8 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
             | Answer::Settings(_)
             | Answer::Moved { .. }
             | Answer::Scheduled { .. }
-            | Answer::Schedules { .. },
+            | Answer::Schedules { .. }
+            | Answer::Control(_),
             _,
         ) => {
             return Err(Failure::new(

@@ -267,6 +267,7 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
         | Answer::Recurrences(_)
         | Answer::Scheduled { .. }
         | Answer::Cancelled { .. }
+        | Answer::Control(_)
         | Answer::Schedules { .. } => {
             return Err(Failure::new(
                 Code::Internal,

@@ -1,0 +1,344 @@
+//! Lets transactions acknowledge claimed records.
+//!
+//! A transaction's `Begin` reserves its records, and its marker finishes them or hands them back to their claims. A
+//! record has one reservation at a time, and a finished record can get none, so only one transaction acknowledges it.
+//!
+//! Plain requests that would settle a reserved record wait for the marker. A seek or a deletion drops the group's
+//! reservations, which leaves the group as it would be had their transactions ended just before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use felix_model::transaction::{Control, Outcome, Step};
+use felix_model::{Offset, ProducerId, TimeMs};
+
+use super::core::Core;
+use super::fold::{Fold, State};
+use super::group::{Group, UNKNOWN_HOLDER};
+use super::log::{Fields, Writer, kind};
+use super::ranges::Run;
+use super::request::{Answer, GroupName, GroupRefused, Holder, Item, Settle, Ticket, Verb};
+use super::settle::RecordState;
+use super::{Groups, limits};
+use crate::refused::AppendRefused;
+use crate::transactions::{Begun, Gate, Rejection, RejectionKind, Ruling};
+
+/// The claims that a transaction acknowledges on one shard, by group.
+pub type Acks = BTreeMap<GroupName, Vec<Item>>;
+
+/// Offsets, by group.
+type Records = Vec<(GroupName, Vec<Run>)>;
+
+/// Why a `Begin` reserved nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ControlRefused {
+    /// It came too late or too early. A coordinator that still wants it sends it again.
+    #[error(transparent)]
+    OutOfTurn(AppendRefused),
+    /// The transaction must abort.
+    #[error(transparent)]
+    Rejected(Rejection),
+}
+
+/// A worker's claim on a reserved record. It does not expire until an abort hands the record back.
+#[derive(Debug)]
+pub(super) struct ParkedClaim {
+    pub(super) holder: Holder,
+    pub(super) deadline: TimeMs,
+}
+
+impl ParkedClaim {
+    pub(super) fn of_unknown_holder(deadline: TimeMs) -> Self {
+        let holder = UNKNOWN_HOLDER;
+        Self { holder, deadline }
+    }
+}
+
+/// A `Begin` or a marker in the group log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ControlRecord {
+    control: Control,
+    at: TimeMs,
+    /// The records that a `Begin` reserves.
+    records: Records,
+}
+
+impl ControlRecord {
+    fn encode(&self) -> Writer {
+        let mut out = Writer::of(kind::CONTROL);
+        out.number(self.at.0);
+        // This cannot fail for a control record that was read from a batch.
+        out.bytes(&self.control.batch(0).unwrap_or_default());
+        out.number(self.records.len() as u64);
+        for (group, runs) in &self.records {
+            out.bytes(group.as_str().as_bytes());
+            out.runs(runs.iter().copied(), runs.len());
+        }
+        out
+    }
+
+    /// Returns `None` if the record is malformed.
+    pub(super) fn decode(mut fields: Fields) -> Option<Self> {
+        Some(Self {
+            at: TimeMs(fields.number()?),
+            control: Control::parse(&fields.bytes()?)?,
+            records: fields.pairs(|it| Some((GroupName::new(&it.text()?).ok()?, it.runs()?)))?,
+        })
+    }
+}
+
+/// The open transactions of a shard's groups.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    pub(super) gate: Gate,
+    /// The records that each `Begin` reserved. Only those whose state still names the producer count.
+    records: BTreeMap<ProducerId, Records>,
+}
+
+impl Reservations {
+    /// Applies a control record. Returns the records of the transaction that it ends.
+    fn apply(&mut self, record: ControlRecord) -> Records {
+        let producer = record.control.producer.id;
+        // Readers of the stream never wait for the group log, so the gate needs no offset.
+        let ends = self.gate.apply(record.control, Offset::ZERO, record.at);
+        match record.control.step {
+            Step::Begin { .. } => drop(self.records.insert(producer, record.records)),
+            Step::Marker(_) if ends => return self.records.remove(&producer).unwrap_or_default(),
+            Step::Marker(_) => {}
+        }
+        Vec::new()
+    }
+
+    /// Replays a control record. A commit's records are finished already, because that change precedes its marker.
+    pub(super) fn replay(&mut self, record: ControlRecord, folds: &mut BTreeMap<GroupName, Fold>) {
+        let producer = record.control.producer.id;
+        for (group, runs) in &record.records {
+            if let Some(fold) = folds.get_mut(group) {
+                fold.set_state(offsets(runs), State::Reserved(producer));
+            }
+        }
+        for (group, runs) in self.apply(record) {
+            if let Some(fold) = folds.get_mut(&group) {
+                let reserved = fold.reserved_by(producer, &runs);
+                fold.set_state(offsets(&reserved), State::Owed);
+            }
+        }
+    }
+}
+
+impl Groups {
+    /// The transactions that have begun here and have no marker yet.
+    pub fn open_transactions(&self) -> impl Iterator<Item = &Begun> {
+        self.reservations.gate.iter()
+    }
+
+    pub(super) fn control(&mut self, ticket: Ticket, control: Control, acks: &Acks) {
+        let result = match (self.reservations.gate.judge(&control), control.step) {
+            (Ruling::Refuse(refused), _) => Err(ControlRefused::OutOfTurn(refused)),
+            (Ruling::Acknowledge, _) => Ok(()),
+            (Ruling::Append, Step::Begin { .. }) => {
+                self.begin(control, acks).map_err(ControlRefused::Rejected)
+            }
+            (Ruling::Append, Step::Marker(outcome)) => {
+                self.end(control, outcome);
+                Ok(())
+            }
+        };
+        self.core.answer(ticket, Answer::Control(result));
+    }
+
+    /// Reserves all of a transaction's records, or none.
+    fn begin(&mut self, control: Control, acks: &Acks) -> Result<(), Rejection> {
+        let mut records = Records::new();
+        for (name, items) in acks {
+            let (group, _) = self.find(name).ok_or_else(|| Rejection {
+                kind: RejectionKind::ClaimLost,
+                message: format!("group `{name}` has handed out no record of this shard"),
+            })?;
+            records.push((name.clone(), group.check_claims(items)?));
+        }
+        for (name, runs) in &records {
+            if let Some((group, core)) = self.find(name) {
+                group.reserve(core, control.producer.id, runs);
+            }
+        }
+        let (at, core) = (self.core.wall(), &mut self.core);
+        let record = ControlRecord {
+            control,
+            at,
+            records,
+        };
+        core.group_log
+            .push_flushed(at, &record.encode(), &mut core.effects);
+        self.reservations.apply(record);
+        Ok(())
+    }
+
+    fn end(&mut self, control: Control, outcome: Outcome) {
+        let (producer, at) = (control.producer.id, self.core.wall());
+        let record = ControlRecord {
+            control,
+            at,
+            records: Records::new(),
+        };
+        let marker = record.encode();
+        let records = self.reservations.apply(record);
+        // The marker must follow a commit's `Finished` changes, and precede every change that an abort allows.
+        if outcome == Outcome::Commit {
+            for (name, runs) in &records {
+                if let Some((group, core)) = self.find(name) {
+                    group.finish(core, group.fold.reserved_by(producer, runs));
+                }
+            }
+        }
+        let core = &mut self.core;
+        core.group_log.push_flushed(at, &marker, &mut core.effects);
+        for (name, runs) in &records {
+            if let Some((group, core)) = self.find(name) {
+                group.hand_back(core, &group.fold.reserved_by(producer, runs));
+                group.resume_deferred(core);
+                group.serve(core);
+            }
+        }
+    }
+
+    /// Adds the gate and the reservations to a checkpoint. They must follow the groups' states.
+    pub(super) fn encode_reservations(&self, states: &mut Vec<(Bytes, Writer)>) {
+        let (mut gate, mut out) = (Vec::new(), Writer::of(kind::GATE));
+        self.reservations.gate.put(&mut gate);
+        out.bytes(&gate);
+        states.push((Bytes::new(), out));
+        for &Begun { control, at, .. } in self.open_transactions() {
+            let producer = control.producer.id;
+            let listed = self.reservations.records.get(&producer).into_iter();
+            let records = listed.flatten().filter_map(|(name, runs)| {
+                let group = self.groups.get(self.names.get(name)?)?;
+                Some((name.clone(), group.fold.reserved_by(producer, runs)))
+            });
+            let record = ControlRecord {
+                control,
+                at,
+                records: records.collect(),
+            };
+            states.push((Bytes::new(), record.encode()));
+        }
+    }
+}
+
+impl Group {
+    /// Checks that a transaction may acknowledge these claims, and returns their offsets. A claim that expired or was
+    /// lost in a restart counts until its record is handed out again.
+    fn check_claims(&self, items: &[Item]) -> Result<Vec<Run>, Rejection> {
+        use RejectionKind::{ClaimLost, Conflict};
+        let named: BTreeSet<u64> = items.iter().map(|item| item.offset.0).collect();
+        for &Item { offset, attempts } in items {
+            let previous = self.fold.order.previous(offset.0);
+            let is_early = previous.is_some_and(|previous| !named.contains(&previous));
+            let open = self.fold.open.get(&offset.0);
+            let current = open.filter(|open| attempts > 0 && open.attempts == attempts);
+            let (kind, why) = match current.map(|open| open.state) {
+                None if open.is_none() => (ClaimLost, "is finished, or was not handed out"),
+                None => (ClaimLost, "was released or handed out again"),
+                Some(State::Resting(_) | State::Burying) => (ClaimLost, "has failed"),
+                Some(State::Reserved(_)) => (Conflict, "is reserved by another transaction"),
+                Some(State::Claimed(_)) if is_early => (Conflict, AFTER_UNFINISHED),
+                Some(State::Owed | State::Fetching(_)) if is_early => (ClaimLost, AFTER_UNFINISHED),
+                Some(State::Claimed(_) | State::Owed | State::Fetching(_)) => continue,
+            };
+            let message = format!("record {offset} of group `{}` {why}", self.name);
+            return Err(Rejection { kind, message });
+        }
+        Ok(runs_of(named))
+    }
+
+    fn reserve(&mut self, core: &mut Core, producer: ProducerId, runs: &[Run]) {
+        self.used = core.now();
+        for offset in offsets(runs) {
+            let mut claim = ParkedClaim::of_unknown_holder(core.now());
+            if let Some(State::Claimed(lease)) = self.fold.open.get(&offset).map(|it| it.state)
+                && let Some(lease) = core.lease_of(lease)
+            {
+                (claim.holder, claim.deadline) = (lease.holder.clone(), lease.deadline);
+            }
+            self.leave(core, offset);
+            self.parked.insert(offset, claim);
+            self.claimed += 1;
+        }
+        let reserved = State::Reserved(producer);
+        self.fold.set_state(offsets(runs), reserved);
+    }
+
+    /// Returns reserved records to their claims, or queues them for redelivery if those have expired.
+    fn hand_back(&mut self, core: &mut Core, runs: &[Run]) {
+        let mut expired = Vec::new();
+        for offset in offsets(runs) {
+            let (claim, now) = (self.parked.remove(&offset), core.now());
+            self.leave(core, offset);
+            match claim.filter(|claim| claim.deadline > now) {
+                Some(claim) => self.claim(core, claim.holder, claim.deadline.since(now), &[offset]),
+                None => expired.push(offset),
+            }
+        }
+        self.owe(core, expired);
+    }
+
+    /// Whether a request would settle a reserved record.
+    pub(super) fn must_defer(&self, core: &Core, settle: &Settle) -> bool {
+        let is_reserved = |item: &Item| {
+            let state = self.record_state(core, *item, settle.holder.as_ref());
+            matches!(state, Ok(RecordState::Open(State::Reserved(_))))
+        };
+        !self.parked.is_empty()
+            && !matches!(settle.verb, Verb::Extend { .. })
+            && settle.items.iter().any(is_reserved)
+    }
+
+    pub(super) fn defer(&mut self, core: &mut Core, ticket: Ticket, settle: Settle) {
+        let deferred: usize = self.deferred.iter().map(|(_, it)| it.items.len()).sum();
+        if deferred + settle.items.len() > limits::DEFERRED_MAX {
+            return core.answer(ticket, Answer::Refused(GroupRefused::Reserved));
+        }
+        self.deferred.push((ticket, settle));
+    }
+
+    /// Carries out the deferred requests whose records are no longer reserved.
+    pub(super) fn resume_deferred(&mut self, core: &mut Core) {
+        for (ticket, settle) in std::mem::take(&mut self.deferred) {
+            if self.must_defer(core, &settle) {
+                self.deferred.push((ticket, settle));
+            } else {
+                self.apply_settlement(core, ticket, settle);
+            }
+        }
+    }
+}
+
+const AFTER_UNFINISHED: &str = "follows an unfinished record with the same key";
+
+impl Fold {
+    /// The records among `runs` that a producer has reserved.
+    fn reserved_by(&self, producer: ProducerId, runs: &[Run]) -> Vec<Run> {
+        let state = |offset: &u64| self.open.get(offset).map(|open| open.state);
+        runs_of(offsets(runs).filter(|offset| state(offset) == Some(State::Reserved(producer))))
+    }
+
+    fn set_state(&mut self, offsets: impl Iterator<Item = u64>, state: State) {
+        for offset in offsets {
+            if let Some(open) = self.open.get_mut(&offset) {
+                open.state = state;
+            }
+        }
+    }
+}
+
+fn offsets(runs: &[Run]) -> impl Iterator<Item = u64> + '_ {
+    runs.iter().copied().flat_map(Run::offsets)
+}
+
+fn runs_of(ascending: impl IntoIterator<Item = u64>) -> Vec<Run> {
+    let mut runs = Vec::new();
+    for offset in ascending {
+        Run::add(&mut runs, offset);
+    }
+    runs
+}
