@@ -5,6 +5,7 @@ mod cache_compaction;
 mod cache_transactions;
 mod caches;
 mod certificates;
+mod claim_transactions;
 mod commits;
 mod compaction;
 mod counters;

@@ -11,4 +11,5 @@ mod bounds;
 mod random;
 mod retained;
 mod scripts;
+mod transactions;
 mod world;

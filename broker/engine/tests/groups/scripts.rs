@@ -10,6 +10,8 @@
 //! letters 6 g      redrive 7 g 0|all      discard 8 g 0|all
 //! seek 9 g earliest|latest|N [if_new]      describe 10 g      delete 11 g      list 12
 //! schedule 13 ID due=MS "a"      cancel 14 ID      schedules 15      stream
+//! keyed "a" "b" (each payload is its own key)      claim 1 g [sequential] (like poll, in key order)
+//! begin 16 g 0/1 txn=N [position=N]      marker 17 commit|abort txn=N (its position is N + 1)
 //! ```
 //!
 //! The group log commits at once, except between `hold` and `commit`. A settlement may name an attempt after a slash,
@@ -20,11 +22,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::world::{World, holder, name, poll, settle};
+use super::world::{BEGIN, World, control, holder, name, poll, settle};
 use felix_engine::groups::{
-    Answer, Delivery, Description, GroupName, GroupRequest, Item, Outcome, ScheduleId, SeekTo,
-    Settle, Ticket, Verb, Which,
+    Answer, ControlRefused, Delivery, Description, GroupName, GroupRequest, Item, Outcome,
+    ScheduleId, SeekTo, Settle, Ticket, Verb, Which,
 };
+use felix_model::transaction::{self, Step};
 use felix_model::{BatchBuilder, BatchOptions, Offset, RetryPolicy, TimeMs};
 
 #[test]
@@ -212,9 +215,9 @@ impl Run {
             }
             "compact" => self.world.compact(),
             "stream" => return vec![self.stream()],
+            "keyed" => (words.quoted().iter()).for_each(|key| self.world.publish_keyed(key)),
             _ => {
-                let ask = ask(&words);
-                let ticket = self.world.ask(ask);
+                let ticket = self.send(&words);
                 self.asked.push((ticket, words.0[1].to_owned()));
             }
         }
@@ -231,6 +234,19 @@ impl Run {
                 format!("{number}: {}", show(answer))
             })
             .collect()
+    }
+
+    fn send(&mut self, words: &Words<'_>) -> Ticket {
+        let Some(number) = words.number("txn") else {
+            return self.world.ask(ask(words));
+        };
+        let (step, position) = match (words.0[0], words.0[2]) {
+            ("begin", _) => (BEGIN, words.number("position").unwrap_or(number)),
+            (_, "commit") => (Step::Marker(transaction::Outcome::Commit), number + 1),
+            _ => (Step::Marker(transaction::Outcome::Abort), number + 1),
+        };
+        let control = control(step, number, position);
+        self.world.control(control, words.0[2], words.items())
     }
 
     fn stream(&self) -> String {
@@ -260,7 +276,7 @@ fn ask(words: &Words<'_>) -> GroupRequest {
     let due = words.number("due").unwrap_or(0);
     let id = || ScheduleId::new(words.0[2].as_bytes()).unwrap();
     match words.0[0] {
-        verb @ ("poll" | "wait") => {
+        verb @ ("poll" | "wait" | "claim") => {
             let max = words.number("max").unwrap_or(10) as u32;
             let mut poll = poll(words.0[2], who.clone(), max);
             poll.wait_ms = words.number("wait").unwrap_or(0);
@@ -268,6 +284,9 @@ fn ask(words: &Words<'_>) -> GroupRequest {
             poll.reclaim = words.has("reclaim");
             if verb == "wait" {
                 GroupRequest::Wait(poll)
+            } else if verb == "claim" {
+                let sequential = words.has("sequential");
+                GroupRequest::Claim { poll, sequential }
             } else {
                 GroupRequest::Poll(poll)
             }
@@ -395,7 +414,11 @@ fn show(answer: Answer) -> String {
         Answer::Deleted { existed } => format!("deleted existed={existed}"),
         Answer::Listed { groups, .. } => join(groups.iter().map(description)),
         Answer::Scheduled { due, created } => format!("due at {due} created={created}"),
-        Answer::Control(result) => format!("{result:?}"),
+        Answer::Control(Ok(())) => "ok".to_owned(),
+        Answer::Control(Err(ControlRefused::OutOfTurn(why))) => format!("{why:?}"),
+        Answer::Control(Err(ControlRefused::Rejected(why))) => {
+            format!("{:?}: {}", why.kind, why.message)
+        }
         Answer::Cancelled { existed } => format!("cancelled existed={existed}"),
         Answer::Schedules { schedules, .. } => join(schedules.iter().map(|schedule| {
             let id = String::from_utf8_lossy(schedule.id.as_bytes()).into_owned();

@@ -10,7 +10,11 @@ use felix_engine::groups::{
     schedule_of,
 };
 use felix_engine::{Batch, CommitWhen};
-use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Record, Records, TimeMs, patch};
+use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
+use felix_model::{
+    BatchBuilder, BatchOptions, Generation, Offset, ProducerId, Record, Records, ShardIndex,
+    TimeMs, patch,
+};
 
 #[derive(Debug)]
 pub(crate) struct World {
@@ -24,6 +28,8 @@ pub(crate) struct World {
     /// Batches of the stream, by base offset.
     pub(crate) stream: BTreeMap<u64, Arc<Batch>>,
     pub(crate) tail: u64,
+    /// The `Begin` of a transaction that is open on the stream. Readers stop there.
+    pub(crate) undecided: Option<u64>,
     /// Batches of the group log with their exclusive ends.
     pub(crate) group_log: Vec<(Bytes, Offset)>,
     /// How many of them are committed.
@@ -55,6 +61,7 @@ impl World {
             start: 0,
             stream: BTreeMap::new(),
             tail: 0,
+            undecided: None,
             group_log: Vec::new(),
             committed: 0,
             feeds: BTreeMap::new(),
@@ -77,13 +84,14 @@ impl World {
             now: TimeMs(self.now),
             wall: TimeMs(self.now.saturating_sub(self.set_back)),
             start: Offset(self.start),
-            tail: Offset(self.tail),
-            visible_end: self
-                .stream
-                .values()
-                .next_back()
-                .map_or(Offset(0), |batch| batch.end),
+            tail: Offset(self.stable()),
+            visible_end: (self.stream.range(..self.stable()).next_back())
+                .map_or(Offset(0), |(_, batch)| batch.end),
         }
+    }
+
+    fn stable(&self) -> u64 {
+        self.undecided.unwrap_or(self.tail)
     }
 
     /// Appends a batch whose records are the payloads, after `hole` offsets that hold nothing.
@@ -99,6 +107,17 @@ impl World {
             let time = i64::try_from(self.now).unwrap();
             builder.push(time, None, Some(payload), headers).unwrap();
         }
+        self.append(builder);
+    }
+
+    /// Appends one record whose key is also its payload.
+    pub(crate) fn publish_keyed(&mut self, key: &[u8]) {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(0, Some(key), Some(key), &[]).unwrap();
+        self.append(builder);
+    }
+
+    fn append(&mut self, builder: BatchBuilder) {
         let mut log = builder.finish().unwrap();
         patch(&mut log, Offset(self.tail), Generation(0));
         self.put(log.freeze());
@@ -125,6 +144,7 @@ impl World {
 
     /// Answers a pull on `feed` with its next batch. If there is none yet, parks the feed until one is appended.
     fn deliver(&mut self, feed: FeedId) {
+        let stable = self.stable();
         let Some((position, pulled)) = self.feeds.get_mut(&feed) else {
             return;
         };
@@ -137,7 +157,7 @@ impl World {
         let next = self
             .stream
             .values()
-            .find(|batch| batch.end.0 > *position)
+            .find(|batch| batch.end.0 > *position && batch.end.0 <= stable)
             .cloned();
         match next {
             Some(batch) => {
@@ -165,6 +185,7 @@ impl World {
     pub(crate) fn turn(&mut self, input: Input) {
         let mut effects = Vec::new();
         let moment = self.moment();
+        self.groups.set_stream_committed(Offset(self.tail));
         self.groups.handle(moment, input, &mut effects);
         self.groups.finish(&mut effects);
         for effect in effects {
@@ -287,6 +308,7 @@ impl World {
         self.feeds.clear();
         self.inbox.clear();
         let mut replay = Replay::new(self.options);
+        replay.set_stream_committed(Offset(self.tail));
         if let Some(end) = self.cut.take() {
             replay.cut(end);
         }
@@ -336,6 +358,19 @@ impl World {
         ticket
     }
 
+    /// Sends a transaction's `Begin`, with its claims on one group, or its marker.
+    pub(crate) fn control(&mut self, control: Control, group: &str, items: Vec<Item>) -> Ticket {
+        self.tickets += 1;
+        let ticket = Ticket(self.tickets);
+        let acks = [(name(group), items)].into();
+        self.turn(Input::Control {
+            ticket,
+            control,
+            acks,
+        });
+        ticket
+    }
+
     /// Sends a request, lets everything settle, and returns the answer.
     pub(crate) fn asked(&mut self, ask: GroupRequest) -> Answer {
         let ticket = self.ask(ask);
@@ -347,6 +382,29 @@ impl World {
     pub(crate) fn taken(&mut self, ticket: Ticket) -> Option<Answer> {
         let place = self.answers.iter().position(|(of, _)| *of == ticket)?;
         Some(self.answers.remove(place).1)
+    }
+}
+
+pub(crate) const BEGIN: Step = Step::Begin {
+    id: IdHash([0; 16]),
+    timeout_ms: 60_000,
+};
+
+/// A control record of the transaction with this number, whose producer runs no other.
+pub(crate) fn control(step: Step, number: u64, position: u64) -> Control {
+    let stamp = |end| Stamp {
+        generation: Generation(1),
+        end: Offset(end),
+    };
+    Control {
+        producer: ProducerEpoch {
+            id: ProducerId(number),
+            epoch: 0,
+        },
+        coordinator: ShardIndex(0),
+        number: stamp(number),
+        position: stamp(position),
+        step,
     }
 }
 
