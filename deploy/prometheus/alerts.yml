@@ -70,6 +70,19 @@ groups:
         annotations:
           summary: "{{ $value }} records were set aside: see `felixctl group dead-letters`"
           action: "List them with `felixctl group dead-letters ls`, fix the worker, then redrive or discard them."
+      - alert: FelixTransactionHanging
+        expr: felix_transactions_hanging > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "a transaction that no coordinator will end stops readers on {{ $labels.instance }}"
+          action: "The broker's log names the stream. Run `felixctl transaction abort --hanging STREAM`."
+      - alert: FelixTransactionOld
+        expr: felix_transaction_oldest_age_seconds > 900
+        labels: { severity: warn }
+        annotations:
+          summary: "readers on {{ $labels.instance }} have waited over 15 minutes for an open transaction"
+          action: "Find it with `felixctl transaction ls`. Fix its producer, or run `felixctl transaction abort ID`."
       - alert: FelixPublishSlow
         expr: histogram_quantile(0.99, sum by (le) (rate(felix_broker_publish_seconds_bucket[5m]))) > 0.25
         for: 10m

@@ -144,7 +144,7 @@ test('axe finds nothing serious in any view', async () => {
   await setEditing(page, true);
   const tabs = {
     '': ['overview', 'streams', 'caches', 'groups', 'kafka', 'new-stream', 'new-cache', 'cluster', 'accounts'],
-    'streams/jobs': ['', '?q=é', '/tail?from=0', '/publish', '/groups', '/scheduled', '/settings'],
+    'streams/jobs': ['', '?q=é', '/tail?from=0', '/publish', '/groups', '/scheduled', '/transactions', '/settings'],
     'caches/config': ['?key=theme', '/watch', '/counters', '/settings'],
     'groups/jobs/billing': ['', '/members', '/letters', '/policy'],
   };

@@ -43,7 +43,7 @@ PROBES = {"/live": 200, "/ready": 503}
 # The routes of the gateway inside a host. Those of the console's API need a token.
 GROUP_ROUTES = ["/members", "/plan", "/policy", "/seek", "/letters"]
 GROUP_ROUTES += [f"/letters/{rest}" for rest in ("{offset}", "redrive", "discard")]
-STREAM_PARTS = ["", "/records", "/records/{offset}", "/scheduled", "/search", "/tail"]
+STREAM_PARTS = ["", "/records", "/records/{offset}", "/scheduled", "/search", "/tail", "/transactions"]
 CACHE_PARTS = ["", "/keys", "/entry", "/history", "/watch", "/counter"]
 # These call the control plane, so they need a sign-in and take no token.
 SESSION_ROUTES = ["/accounts", "/cluster", "/health", "/outage", "/ns/{ns}/streams/{stream}/copies"]

@@ -6,6 +6,7 @@
 
 mod coordinators;
 mod leaders;
+mod listings;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::coordinators::Coordinated;
+pub use self::listings::OpenTransaction;
 use crate::address::Address;
 use crate::calls::{Dispatched, How, Repeat};
 use crate::client::Client;

@@ -127,6 +127,7 @@ function answer(method, path, query, body) {
     if (more === undefined) return { ...streamItem(s), acknowledged_means: s.durable === false ? "the broker has it in memory; it is lost when the broker stops" : "flushed to disk: it survives a crash and a power cut", settings: { sync: "on_commit", consistency: "leader", replication_factor: 1, routing: "jump_hash", cleanup: s.compacted ? "compact" : "delete" } };
     if (more === "copies") return { items: CLUSTER.shards, next: null };
     if (more === "scheduled") return { items: [{ id: "nightly", shard: 0, due_ms: born + 3_600_000, key: null, value: null, cron: "0 3 * * *", time_zone: "UTC" }], more: false };
+    if (more === "transactions") return { items: [{ id: "billing-0", producer: "7", shard: 0, offset: 0, held: 3, started_ms: born, hanging: false }], more: false };
     if (more === "records" && method === "POST") return { shard: 0, offset: s.ends[0]++ };
     if (more === "records" && last !== undefined) return recordOf(s, Number(query.get("shard") ?? 0), Number(last));
     if (more === "records") return records(s, query);

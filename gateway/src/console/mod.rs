@@ -32,6 +32,7 @@ mod shown;
 mod start_position;
 mod streams;
 mod tail;
+mod transactions;
 mod user_limits;
 
 use axum::extract::DefaultBodyLimit;
@@ -101,6 +102,10 @@ fn of_streams() -> Router<App> {
         )
         .route("/ns/{ns}/streams/{stream}/copies", get(cluster::copies))
         .route("/ns/{ns}/streams/{stream}/scheduled", get(scheduled::list))
+        .route(
+            "/ns/{ns}/streams/{stream}/transactions",
+            get(transactions::list),
+        )
         .route("/ns/{ns}/streams/{stream}/search", get(search::search))
         .route("/ns/{ns}/streams/{stream}/tail", get(tail::tail))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_client::Client;
 use felix_client::raw::transactions::{
-    KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAbort,
-    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd, TransactionError,
-    TransactionInit, TransactionOffsets,
+    KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAdd,
+    TransactionAnswer, TransactionAppend, TransactionEnd, TransactionError, TransactionInit,
+    TransactionOffsets,
 };
 use felix_client::raw::{
     FetchShard, FetchStream, KafkaOffsets, List, OffsetAsk, OffsetOf, OffsetsOf, Raw,
@@ -392,10 +392,20 @@ async fn a_timeout_a_new_producer_and_an_operator_each_abort_and_fence() -> Outc
 
     let successor = Producer::init(&client, "zombie", HOUR_MS).await?;
     assert_eq!(successor.epoch, zombie.epoch + 1);
-    let abort = TransactionAbort {
-        id: "stopped".into(),
-    };
-    assert_eq!(client.raw().transaction(abort).await?.error, 0);
+    for list in ["transaction ls --json", "transaction ls --stream s --json"] {
+        let listed = cluster.run(list).await?;
+        assert!(
+            listed.contains("stopped") && !listed.contains("zombie"),
+            "{listed}"
+        );
+    }
+    assert!(
+        cluster
+            .run("transaction abort --hanging s --yes")
+            .await
+            .is_err()
+    );
+    cluster.run("transaction abort stopped --yes").await?;
     settled(&client).await?;
     for mut fenced in [stalled, zombie, stopped] {
         assert_eq!(
@@ -496,5 +506,37 @@ async fn a_commit_survives_a_trim_past_its_begin_a_move_and_a_deleted_participan
     assert_eq!(producer.end(true).await?, None);
     settled(&client).await?;
     assert_eq!(cluster.home.payloads("s").await?, ["kept", "next"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_whose_coordinator_lost_its_data_is_reported_and_can_be_aborted() -> Outcome {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    home.ok(&["stream", "create", "s"]).await?;
+    let client = node.client().await?;
+    let mut producer = Producer::init(&client, "p", 8_000).await?;
+    producer.write("lost").await?;
+    assert_eq!(producer.add(&[], Some("g")).await?, None);
+    assert_eq!(producer.commit_offset(1, 7).await?, None);
+    client.publish("s", "held").await?;
+    node.kill().await?;
+    for segment in home.segments("_transactions")? {
+        std::fs::remove_dir_all(segment.parent().ok_or("no log")?)?;
+    }
+
+    let node = home.start().await?;
+    until(async || {
+        let hanging = node.metric("felix_transactions_hanging").await?;
+        (hanging == 1.0)
+            .then_some(())
+            .ok_or_else(|| "nothing hangs yet".into())
+    })
+    .await?;
+    assert_eq!(home.payloads("s").await?, [""; 0]);
+    home.ok(&["transaction", "abort", "--hanging", "s", "--yes"])
+        .await?;
+    assert_eq!(home.payloads("s").await?, ["held"]);
+    assert_eq!(position(&node.client().await?).await?, (0, -1));
     Ok(())
 }

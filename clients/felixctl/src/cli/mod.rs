@@ -14,6 +14,7 @@ mod operate;
 mod readings;
 mod spelling;
 mod template;
+mod transaction;
 
 pub use bench::{
     Bench, BenchCommand, CacheBench, Common, CounterBench, Fanout, GroupBench, Ingest, Latency,
@@ -49,6 +50,7 @@ pub use readings::{
 };
 pub(crate) use spelling::{same_word, suggest_option};
 pub use template::{TemplateCommand, TemplateSet};
+pub use transaction::TransactionCommand;
 
 use std::path::PathBuf;
 
@@ -282,6 +284,9 @@ pub enum Command {
     /// List and cancel scheduled records
     #[command(subcommand)]
     Schedule(ScheduleCommand),
+    /// List and abort transactions
+    #[command(subcommand)]
+    Transaction(TransactionCommand),
     /// Run pipelines with felix-pipeline, on this connection
     #[command(after_help = help::PIPELINE_COMMANDS)]
     Pipeline(Passed),

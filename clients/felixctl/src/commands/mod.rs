@@ -38,6 +38,7 @@ mod template;
 mod template_file;
 mod tenant;
 mod token;
+mod transaction;
 mod version;
 mod whoami;
 
@@ -114,6 +115,7 @@ impl App {
             Command::Commit(command) => commit::run(self, &command).await,
             Command::State(command) => commit::state(self, &command).await,
             Command::Schedule(command) => schedule::run(self, &command).await,
+            Command::Transaction(command) => Box::pin(transaction::run(self, &command)).await,
             Command::Pipeline(passed) => launch::pipeline(self, &passed.args),
             Command::Cluster(command) => cluster::run(self, command).await,
             Command::Console(command) => Box::pin(console::run(self, &command)).await,

@@ -9,6 +9,7 @@ const TABS = [
     ["publish", "Publish"],
     ["groups", "Groups"],
     ["scheduled", "Scheduled"],
+    ["transactions", "Transactions"],
     ["settings", "Shards and settings"],
 ];
 export const stream = (params) => {
@@ -36,6 +37,8 @@ async function show(space, name, context) {
         await (await import("./groups.js")).groupsOf(part);
     else if (tab === "scheduled")
         await (await import("./stream_scheduled.js")).scheduled(part);
+    else if (tab === "transactions")
+        await (await import("./stream_transactions.js")).transactions(part);
     else
         await (await import("./stream_settings.js")).settings(part);
 }

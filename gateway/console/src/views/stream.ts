@@ -19,6 +19,7 @@ const TABS = [
   ["publish", "Publish"],
   ["groups", "Groups"],
   ["scheduled", "Scheduled"],
+  ["transactions", "Transactions"],
   ["settings", "Shards and settings"],
 ] as const;
 
@@ -47,5 +48,6 @@ async function show(space: string, name: string, context: Context): Promise<void
   else if (tab === "publish") (await import("./stream_publish.js")).publish(part);
   else if (tab === "groups") await (await import("./groups.js")).groupsOf(part);
   else if (tab === "scheduled") await (await import("./stream_scheduled.js")).scheduled(part);
+  else if (tab === "transactions") await (await import("./stream_transactions.js")).transactions(part);
   else await (await import("./stream_settings.js")).settings(part);
 }

@@ -1,0 +1,39 @@
+/** Lists the open transactions that hold back a stream's readers. */
+
+import { get } from "../api.js";
+import { commandLine, felixctl } from "../command.js";
+import { fill, h } from "../dom.js";
+import { count, relative } from "../format.js";
+import { empty } from "../overlay.js";
+import { badge, type Column, poll, skeleton, table } from "../parts.js";
+import type { Part } from "./stream.js";
+
+interface Open {
+  id: string | null;
+  producer: string;
+  shard: number;
+  offset: number;
+  held: number;
+  started_ms: number;
+  hanging: boolean;
+}
+
+const COLUMNS: readonly Column<Open>[] = [
+  { name: "Id", cell: (open) => h("code", {}, open.id ?? `producer ${open.producer}`) },
+  { name: "State", cell: (open) => (open.hanging ? badge("hanging", "bad") : "open") },
+  { name: "Began", cell: (open) => relative(open.started_ms) },
+  { name: "Shard", kind: "num", cell: (open) => open.shard },
+  { name: "Offset", kind: "num", cell: (open) => open.offset },
+  { name: "Offsets held back", kind: "num", cell: (open) => count(open.held) },
+];
+
+export async function transactions({ root, space, stream: { stream }, signal }: Part): Promise<void> {
+  const list = h("div", { class: "view" }, skeleton());
+  root.append(list, commandLine(() => felixctl(space, "transaction", "ls", "--stream", stream)));
+  await poll(signal, 3000, root, async () => {
+    const { items, more } = await get<{ items: Open[]; more: boolean }>(["ns", space, "streams", stream, "transactions"], {}, signal).finally(() => list.querySelector(".skeleton")?.remove());
+    if (items.length === 0) return fill(list, empty("No transaction is open", ["Readers of this stream wait for nothing."]));
+    const advice = ["Readers wait at the oldest transaction of their shard. End one with ", h("code", {}, "felixctl transaction abort"), "."];
+    fill(list, table(COLUMNS, items), h("p", { class: "muted" }, ...advice, more ? ` Only the oldest ${items.length} are shown.` : ""));
+  });
+}
