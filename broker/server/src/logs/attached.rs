@@ -65,6 +65,7 @@ impl<M: StateMachine> Attached<M> {
     /// The coordinator of an open shard. Each time the shard is opened, `replay` makes a new one.
     pub(super) async fn get_or_replay(
         &self,
+        streams: &Arc<Streams>,
         (shard, actor): (ShardIndex, &Arc<StreamActor>),
         replay: impl Future<Output = Result<Arc<Driver<M>>, Failure>>,
     ) -> Result<Arc<Driver<M>>, Failure> {
@@ -83,7 +84,7 @@ impl<M: StateMachine> Attached<M> {
             return Ok(coordinator);
         }
         // A coordinator of a shard that has begun to close would miss the notification, so check before and after.
-        let check = || match self.is_open(shard, &opened) {
+        let check = || match is_open(self.handle(streams), shard, &opened) {
             true => Ok(()),
             false => Err(closed(CloseReason::Reopening)),
         };
@@ -98,14 +99,15 @@ impl<M: StateMachine> Attached<M> {
     /// The coordinators whose shards are still open.
     pub(crate) fn open(&self) -> Vec<Arc<Driver<M>>> {
         let mut shards = self.shards.lock();
-        shards.retain(|shard, (opened, _)| self.is_open(*shard, opened));
+        let handle = self.handle.get();
+        shards.retain(|shard, it| handle.is_some_and(|handle| is_open(handle, *shard, &it.0)));
         shards.values().map(|it| Arc::clone(&it.1)).collect()
     }
+}
 
-    fn is_open(&self, shard: ShardIndex, opened: &Weak<StreamActor>) -> bool {
-        let actor = self.handle.get().and_then(|it| it.open_actor(shard));
-        actor.is_some_and(|actor| Arc::downgrade(&actor).ptr_eq(opened))
-    }
+fn is_open(handle: &StreamHandle, shard: ShardIndex, opened: &Weak<StreamActor>) -> bool {
+    let actor = handle.open_actor(shard);
+    actor.is_some_and(|actor| Arc::downgrade(&actor).ptr_eq(opened))
 }
 
 impl<M: StateMachine> std::fmt::Debug for Attached<M> {

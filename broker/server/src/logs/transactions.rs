@@ -255,7 +255,7 @@ impl Transactions {
     /// The coordinator of an open shard.
     pub(crate) async fn of_open_shard(
         &self,
-        streams: &Streams,
+        streams: &Arc<Streams>,
         (shard, actor): (ShardIndex, &Arc<StreamActor>),
         courier: impl FnOnce() -> Courier,
     ) -> Result<Arc<TransactionShard>, Failure> {
@@ -286,7 +286,7 @@ impl Transactions {
             });
             Ok(coordinator)
         };
-        self.get_or_replay((shard, actor), replay).await
+        self.get_or_replay(streams, (shard, actor), replay).await
     }
 }
 
