@@ -95,6 +95,8 @@ impl Caller {
                     .await
                     .unwrap(),
             };
+            // Otherwise each request waits 40 ms for the acknowledgement of its length.
+            connection.set_nodelay(true).ok()?;
             for request in [Some(request), behind].into_iter().flatten() {
                 let length = u32::try_from(request.len()).unwrap().to_be_bytes();
                 connection.write_all(&length).await.ok()?;
