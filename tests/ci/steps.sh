@@ -61,6 +61,7 @@ step pipeline-schemas   full  clients  10 'programs kafka' "$kafka_python" tests
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
 step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
+step pipeline-txn       full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
@@ -126,6 +127,8 @@ step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
 step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
 step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache
+step long-pipeline-txn  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin" --long
+step long-pipeline-txn-apache long first 20 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin" --apache
 step long-pipeline-auth long  first    20 'programs kafka' "$kafka_python" tests/pipeline/logins.py "$bin"
 step long-pipeline-registry long first 20 'programs kafka apicurio' "$kafka_python" tests/pipeline/schemas.py "$bin" --real
 step long-pipeline-sim  long  first    40 programs env FELIX_PIPELINE_SEEDS=200 cargo test --workspace --test pipeline simulator

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use ring::hmac;
 
-use crate::config::file::Start;
+use crate::config::file::{Delivery, Start};
 use crate::config::{Cluster, Input, Plan, SOURCE_TOPIC, Target};
 use crate::engine::Endpoints;
 use crate::event_id::EventIds;
@@ -129,6 +129,9 @@ impl<'a> Connector<'a> {
                 Arc::new(TopicSink::connect(self.plan, topic, model).await?)
             }
             Target::Stream(stream, partitioning) => {
+                if self.plan.delivery == Delivery::ExactlyOnce {
+                    self.felix()?.refuse_in_memory(stream).await?;
+                }
                 Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
             }
             Target::Cache(cache, ttl) => Arc::new(CacheSink {

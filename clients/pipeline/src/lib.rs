@@ -34,6 +34,7 @@ pub mod schema;
 pub mod sink;
 pub mod source;
 pub mod tracker;
+pub mod transaction;
 mod transform;
 pub mod webhook;
 

@@ -5,6 +5,7 @@ use futures_util::future::BoxFuture;
 
 use crate::failure::Outcome;
 use crate::record::{Partition, Record};
+use crate::transaction::{Address, unsupported};
 
 /// Takes the records of a destination, or dead letters.
 pub trait Sink: Send + Sync {
@@ -15,6 +16,11 @@ pub trait Sink: Send + Sync {
     /// Whether one call writes its records in order, and none succeeds after one that must be resent. Other sinks get
     /// only records that are safe to reorder.
     fn keeps_order(&self) -> bool;
+
+    /// For `exactly_once`: where a transaction must write the records that [`send`](Self::send) would get.
+    fn address<'a>(&'a self, _origin: &'a Origin) -> BoxFuture<'a, Outcome<Address>> {
+        Box::pin(async { Err(unsupported()) })
+    }
 
     /// Discards what is queued, because a task that queued it has lost its partition.
     fn cancel(&self) {}

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, Outcome};
 use crate::record::{Partition, Position, Record};
+use crate::transaction::{Producer, unsupported};
 
 /// Topics, streams or a file, together with the consumer group that assigns their partitions.
 pub trait Source: Send + Sync {
@@ -20,6 +21,12 @@ pub trait Source: Send + Sync {
         &'a self,
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>>;
+
+    /// The group's position in one partition. It fails or waits while an open transaction may change that position.
+    fn stable<'a>(&'a self, partition: &'a Partition) -> BoxFuture<'a, Outcome<Option<Position>>> {
+        let positions = self.committed(std::slice::from_ref(partition));
+        Box::pin(async move { Ok(positions.await?.pop().flatten()) })
+    }
 
     /// The oldest offset of each partition.
     fn starts<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
@@ -54,6 +61,11 @@ pub trait Source: Send + Sync {
 
     /// Stores positions. The group refuses them from a member that it has replaced.
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome>;
+
+    /// For `exactly_once`: a producer whose transactions commit this partition's position.
+    fn producer(&self, _partition: &Partition) -> Outcome<Box<dyn Producer>> {
+        Err(unsupported())
+    }
 
     /// Leaves the group, so that others take over at once.
     fn leave(&self) -> BoxFuture<'_, ()>;
@@ -109,7 +121,7 @@ pub struct Jump {
 /// Why a position jumped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The offsets hold no records, only transaction markers, control records or gaps from compaction.
+    /// The offsets hold only control records, aborted records or gaps from compaction.
     NoRecords,
     /// Retention or a deletion removed records that were not read.
     Removed,

@@ -205,6 +205,15 @@ impl Tracker {
         }
     }
 
+    /// Records that a transaction has committed `offset`, and with it every finished record.
+    pub fn confirm_finished(&mut self, ticket: &Ticket, offset: u64) {
+        if let Some(window) = self.window(ticket) {
+            let lineage = window.lineage.clone();
+            window.confirmed = window.finished;
+            window.committed = Some(Position { offset, lineage });
+        }
+    }
+
     /// Every assigned partition, in order.
     pub fn progress(&self) -> Vec<Progress> {
         let progress = |(partition, window): (&Partition, &Window)| Progress {

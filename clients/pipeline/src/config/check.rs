@@ -132,17 +132,6 @@ impl Checker<'_> {
                 "a name must be 1 to 249 letters, digits, `.`, `_` or `-`",
             );
         }
-        if let Some(At {
-            value: Delivery::ExactlyOnce,
-            place,
-        }) = file.delivery
-        {
-            self.refuse(
-                place,
-                "exactly_once needs Kafka transactions, which pipelines do not use; use effectively_once for \
-                 streams and caches, or ordered_at_least_once for topics",
-            );
-        }
         if let Some(admin) = &file.admin
             && !admin.value.listen.ip().is_loopback()
             && admin.value.token_file.is_none()
@@ -167,6 +156,16 @@ impl Checker<'_> {
                         ),
                     );
                 }
+            }
+            let isolation = cluster.value.properties.get(crate::kafka::ISOLATION_LEVEL);
+            if isolation.is_some_and(|level| level != "read_committed") {
+                self.warn(
+                    cluster.place,
+                    format!(
+                        "kafka.{name}.properties: `isolation.level` has no effect, because pipelines read only \
+                         committed records; remove it"
+                    ),
+                );
             }
             if let Err(why) = crate::kafka::check_sasl(&cluster.value) {
                 self.refuse(cluster.place, format!("kafka.{name}.sasl: {why}"));
@@ -211,7 +210,7 @@ impl Checker<'_> {
         if let Some(path) = &source.file {
             if matches!(
                 self.delivery,
-                Delivery::AtMostOnce | Delivery::EffectivelyOnce
+                Delivery::AtMostOnce | Delivery::EffectivelyOnce | Delivery::ExactlyOnce
             ) {
                 let word = self.delivery.word();
                 self.refuse(

@@ -194,6 +194,9 @@ impl Checker<'_> {
                 format!("the source reads `{name}` too, so records would loop for ever"),
             );
         }
+        if let Some(input) = input {
+            self.check_exactly_once(input, &target, place);
+        }
         Some((name, target))
     }
 }

@@ -66,7 +66,7 @@ pub(crate) enum Delivery {
     OrderedAtLeastOnce,
     /// As `ordered_at_least_once`, without duplicates. For streams and caches.
     EffectivelyOnce,
-    /// Refused, because it needs Kafka transactions.
+    /// Commits output, dead letters and offsets in transactions. Between streams, or within one Kafka cluster.
     ExactlyOnce,
 }
 

@@ -3,6 +3,7 @@
 mod check;
 mod cutover;
 mod destination;
+mod exactly_once;
 pub(crate) mod file;
 mod loops;
 mod problem;

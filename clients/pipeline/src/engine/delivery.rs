@@ -212,7 +212,7 @@ impl Route<'_> {
         self.give_up(failed).await
     }
 
-    fn on_error(&self, fault: &Fault) -> OnError {
+    pub(super) fn on_error(&self, fault: &Fault) -> OnError {
         self.engine.plan.on_error(self.destination, &fault.failure)
     }
 
@@ -253,11 +253,10 @@ impl Route<'_> {
             ..
         } in failed
         {
-            let id = self.origin.partition.record_id(source.offset);
             let is_lost =
                 self.engine.plan.delivery == Delivery::AtMostOnce && fault.stage == "send";
             if self.on_error(&fault) == OnError::Skip || is_lost {
-                tracing::warn!(id, destination = self.destination.name, failure = %fault.failure, "dropped a record");
+                self.log_drop(source.offset, &fault.failure);
                 self.drop_records(if is_lost { "at_most_once" } else { "on_error" }, &[number]);
             } else if self.has_end() {
                 return Err(fault
@@ -279,9 +278,7 @@ impl Route<'_> {
     /// source record instead.
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
-        let (Some(settings), Some(sink)) =
-            (&plan.dead_letters, &self.engine.endpoints.dead_letters)
-        else {
+        let Some(sink) = &self.engine.endpoints.dead_letters else {
             unreachable!("`on_error: dead_letter` is refused without dead letters");
         };
         let alarm = Alarm::new(self.engine, partition, DEAD_LETTERS);
@@ -293,23 +290,14 @@ impl Route<'_> {
         let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
-            let allowed = self
-                .allowance(&alarm, offset, failed.len(), settings.max_per_minute)
-                .await;
+            let allowed = self.allowance(&alarm, offset, failed.len()).await;
             let wave: Vec<Failed<'_>> = failed.drain(..allowed).collect();
             let letter = |failed: &Failed<'_>| {
-                let write = if shortened.contains(&failed.number) {
-                    Failed::short_letter
+                if shortened.contains(&failed.number) {
+                    self.short_letter(failed)
                 } else {
-                    Failed::letter
-                };
-                write(
-                    failed,
-                    plan,
-                    &settings.header_prefix,
-                    partition,
-                    &self.destination.name,
-                )
+                    self.letter(failed)
+                }
             };
             let letters: Vec<Record> = wave.iter().map(letter).collect();
             let outcomes = alarm
@@ -328,16 +316,13 @@ impl Route<'_> {
             for (failed, outcome) in wave.into_iter().zip(outcomes) {
                 if let Err(failure) = outcome {
                     if may_shorten && failure.is_too_large() && shortened.insert(failed.number) {
-                        let id = partition.record_id(failed.source.offset);
-                        tracing::warn!(id, %failure, "a dead letter is too large, so it will only point to its source record");
+                        self.log_shortening(failed.source.offset, &failure);
                     } else if failure.class != Class::NotTried {
                         blocker.get_or_insert((failed.source.offset, failure));
                     }
                     again.push(failed);
                 } else {
-                    counter!("felix_pipeline_dlq_total", "reason" => failed.fault.failure.code)
-                        .increment(1);
-                    self.settle(&[failed.number]);
+                    self.finish_letter(&failed);
                 }
             }
             self.return_allowance(again.len());
@@ -363,29 +348,53 @@ impl Route<'_> {
         Ok(())
     }
 
+    pub(super) fn letter(&self, failed: &Failed<'_>) -> Record {
+        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        failed.letter(
+            plan,
+            self.header_prefix(),
+            partition,
+            &self.destination.name,
+        )
+    }
+
+    pub(super) fn short_letter(&self, failed: &Failed<'_>) -> Record {
+        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        failed.short_letter(
+            plan,
+            self.header_prefix(),
+            partition,
+            &self.destination.name,
+        )
+    }
+
+    fn header_prefix(&self) -> &str {
+        let letters = self.engine.plan.dead_letters.as_ref();
+        letters.map_or("", |letters| &letters.header_prefix)
+    }
+
+    pub(super) fn log_shortening(&self, offset: u64, failure: &Failure) {
+        let id = self.origin.partition.record_id(offset);
+        tracing::warn!(id, %failure, "a dead letter is too large, so it will only point to its source record");
+    }
+
+    pub(super) fn log_drop(&self, offset: u64, failure: &Failure) {
+        let id = self.origin.partition.record_id(offset);
+        tracing::warn!(id, destination = self.destination.name, %failure, "dropped a record");
+    }
+
+    pub(super) fn finish_letter(&self, failed: &Failed<'_>) {
+        let reason = failed.fault.failure.code.clone();
+        counter!("felix_pipeline_dlq_total", "reason" => reason).increment(1);
+        self.settle(&[failed.number]);
+    }
+
     /// Waits until the rate limit allows at least one dead letter, and returns how many it allows.
-    async fn allowance(
-        &self,
-        alarm: &Alarm<'_>,
-        offset: u64,
-        wanted: usize,
-        per_minute: Option<u64>,
-    ) -> usize {
-        let Some(per_minute) = per_minute else {
-            return wanted;
-        };
+    pub(super) async fn allowance(&self, alarm: &Alarm<'_>, offset: u64, wanted: usize) -> usize {
         loop {
-            let next_minute = {
-                let mut minute = self.engine.letters_sent.lock();
-                if minute.0.elapsed() >= MINUTE {
-                    *minute = (Instant::now(), 0);
-                }
-                let allowed = wanted.min(usize::try_from(per_minute - minute.1).unwrap_or(wanted));
-                if allowed > 0 {
-                    minute.1 += allowed as u64;
-                    return allowed;
-                }
-                minute.0 + MINUTE
+            let (per_minute, next_minute) = match self.take_allowance(wanted) {
+                Ok(allowed) => return allowed,
+                Err(exhausted) => exhausted,
             };
             let message =
                 format!("more than {per_minute} records failed in a minute; see `pipeline dlq ls`");
@@ -395,6 +404,25 @@ impl Route<'_> {
             );
             sleep_until(next_minute).await;
         }
+    }
+
+    /// Returns how many dead letters the rate limit allows now. If it allows none, returns the limit and the time at
+    /// which it allows more.
+    pub(super) fn take_allowance(&self, wanted: usize) -> Result<usize, (u64, Instant)> {
+        let letters = self.engine.plan.dead_letters.as_ref();
+        let Some(per_minute) = letters.and_then(|letters| letters.max_per_minute) else {
+            return Ok(wanted);
+        };
+        let mut minute = self.engine.letters_sent.lock();
+        if minute.0.elapsed() >= MINUTE {
+            *minute = (Instant::now(), 0);
+        }
+        let allowed = wanted.min(usize::try_from(per_minute - minute.1).unwrap_or(wanted));
+        if allowed == 0 {
+            return Err((per_minute, minute.0 + MINUTE));
+        }
+        minute.1 += allowed as u64;
+        Ok(allowed)
     }
 
     /// Gives back the rate limit's allowance for dead letters that were not stored.
@@ -438,7 +466,7 @@ impl Route<'_> {
         self.settle(numbers);
     }
 
-    fn finish(&self, metric: &'static str, numbers: &[u64]) {
+    pub(super) fn finish(&self, metric: &'static str, numbers: &[u64]) {
         counter!(metric, "destination" => self.destination.name.clone())
             .increment(numbers.len() as u64);
         self.settle(numbers);
@@ -470,6 +498,6 @@ fn independent(queue: &Queue<'_>, concurrency: usize) -> usize {
     count
 }
 
-fn count_error(fault: &Fault) {
+pub(super) fn count_error(fault: &Fault) {
     counter!("felix_pipeline_errors_total", "stage" => fault.stage, "kind" => fault.failure.code.clone()).increment(1);
 }

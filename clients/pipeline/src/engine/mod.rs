@@ -1,8 +1,11 @@
 //! Runs a pipeline: one task for each assigned partition, and one loop that follows the group and commits.
 //!
 //! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
+//! With `exactly_once`, each task commits in its own transactions instead; see [`crate::transaction`].
 
+mod atomic;
 mod batch;
+mod committer;
 mod delivery;
 pub(crate) mod jumps;
 mod partition_task;
@@ -137,7 +140,7 @@ impl Engine {
     /// covers it.
     async fn commit(&self) {
         let due = self.tracker.lock().due();
-        if due.is_empty() {
+        if due.is_empty() || self.plan.delivery == Delivery::ExactlyOnce {
             return;
         }
         let positions: Vec<_> = due

@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use metrics::{counter, histogram};
-use tokio::time::{Instant, sleep};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::atomic::AtomicBatch;
+use super::committer::Committer;
 use super::delivery::Route;
 use super::status::{Alarm, SOURCE};
 use super::{Engine, Transformer};
@@ -36,6 +39,8 @@ pub(super) struct PartitionTask {
     origin: Origin,
     /// The offset after the last record that was added to the commit tracker.
     position: u64,
+    /// Present with `exactly_once`. Only this task locks it.
+    committer: Option<Mutex<Committer>>,
 }
 
 impl PartitionTask {
@@ -47,6 +52,7 @@ impl PartitionTask {
                 lineage: String::new(),
             },
             position: 0,
+            committer: None,
             engine,
             ticket,
             stop,
@@ -60,11 +66,11 @@ impl PartitionTask {
         };
         let mut feed = feed?;
         let mut unread = VecDeque::new();
-        while let Some(batch) = stop
-            .run_until_cancelled(self.next_batch(feed.as_mut(), &mut unread))
-            .await
-        {
-            let batch = batch?;
+        loop {
+            let read = stop.run_until_cancelled(self.next_batch(feed.as_mut(), &mut unread));
+            let Some(batch) = self.commit_while(read).await.transpose()? else {
+                break;
+            };
             if !batch.is_empty() {
                 self.process(&batch).await?;
                 continue;
@@ -76,22 +82,49 @@ impl PartitionTask {
                     break;
                 }
             }
-            self.follow(jump);
+            self.follow(jump).await;
         }
+        self.commit_position().await;
         Ok(())
     }
 
-    fn follow(&mut self, jump: Jump) {
+    /// Awaits a read. With `exactly_once`, commits a position that has passed offsets without records, unless records
+    /// follow within `commit_interval` and carry it.
+    async fn commit_while<T>(&self, read: impl Future<Output = T>) -> T {
+        let mut read = std::pin::pin!(read);
+        if let Some(committer) = &self.committer {
+            let due = committer.lock().await.committed_at + self.engine.plan.commit_interval;
+            match timeout_at(due, &mut read).await {
+                Ok(result) => return result,
+                Err(_) => self.commit_position().await,
+            }
+        }
+        read.await
+    }
+
+    /// With `exactly_once`, commits the position if it is not committed yet. Every record that was read is finished.
+    async fn commit_position(&self) {
+        let is_committed = self.engine.tracker.lock().is_committed(&self.ticket);
+        if let Some(committer) = self.committer.as_ref().filter(|_| !is_committed) {
+            let (engine, mut committer) = (&self.engine, committer.lock().await);
+            committer.advance(engine, &self.ticket, self.position).await;
+        }
+    }
+
+    async fn follow(&mut self, jump: Jump) {
         self.engine.report(&self.origin.partition, jump);
         self.position = jump.to;
-        let mut tracker = self.engine.tracker.lock();
-        tracker.seek(&self.ticket, jump.to);
+        self.engine.tracker.lock().seek(&self.ticket, jump.to);
         if matches!(jump.cause, Cause::Truncated | Cause::Recreated) {
             // Offsets will repeat, so drop the deduplication id (the lineage). With the old id, destinations would
             // discard the new records as duplicates.
             self.origin.lineage.clear();
-            tracker.set_lineage(&self.ticket, "");
+            self.engine.tracker.lock().set_lineage(&self.ticket, "");
             self.engine.commit_wanted.notify_one();
+            if let Some(committer) = &mut self.committer {
+                let committer = committer.get_mut();
+                committer.rewind(&self.engine, &self.ticket, jump.to).await;
+            }
         }
     }
 
@@ -99,11 +132,19 @@ impl PartitionTask {
     /// instance may have changed it.
     async fn open(&mut self) -> Outcome<Box<dyn Feed>> {
         let source = self.engine.endpoints.source.clone();
-        let partitions = [self.origin.partition.clone()];
+        let partition = &self.origin.partition;
+        if self.engine.plan.delivery == Delivery::ExactlyOnce {
+            self.committer = Some(Mutex::new(Committer::new(source.producer(partition)?)));
+        }
         let mut waiting = Waiting::new(&self.engine, &self.ticket);
         let committed: Option<Position> = loop {
-            match source.committed(&partitions).await {
-                Ok(mut positions) => break positions.pop().flatten(),
+            let position = match &mut self.committer {
+                Some(committer) => committer.get_mut().fence(&self.engine, partition).await,
+                None => source.stable(partition).await,
+            };
+            match position {
+                Ok(position) => break position,
+                Err(failure) if failure.class == Class::Rejected => return Err(failure),
                 Err(failure) => waiting.after(&failure).await,
             }
         };
@@ -169,7 +210,8 @@ impl PartitionTask {
                 cause: Cause::Truncated,
                 from: self.position,
                 to: first.offset,
-            });
+            })
+            .await;
         }
         self.position = batch.last().map_or(self.position, |last| last.offset + 1);
         let offsets = batch.iter().map(|record| record.offset);
@@ -225,16 +267,24 @@ impl PartitionTask {
 
     /// Drops a record at the destinations that it blocks. The others apply their `on_error`.
     async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
-        for route in Vec::from_iter(self.routes()) {
+        let (routes, batch) = (Vec::from_iter(self.routes()), std::slice::from_ref(record));
+        let fault = Fault {
+            stage: "decode",
+            failure: failure.clone(),
+        };
+        if let Some(committer) = &self.committer {
+            let outputs = vec![vec![Err(fault)]; routes.len()];
+            let mut batch = AtomicBatch::new(&self.engine, &routes, (number, batch), outputs);
+            batch.skip_halted();
+            batch.commit(&mut *committer.lock().await).await;
+            return Ok(());
+        }
+        for route in routes {
             if route.halts_for(failure) {
                 route.drop_records("operator", &[number]);
             } else {
-                let fault = Fault {
-                    stage: "decode",
-                    failure: failure.clone(),
-                };
                 route
-                    .deliver(number, std::slice::from_ref(record), vec![Err(fault)])
+                    .deliver(number, batch, vec![Err(fault.clone())])
                     .await?;
             }
         }
@@ -256,10 +306,16 @@ impl PartitionTask {
         while !rest.is_empty() {
             let outputs = self.transform(rest, schemas).await;
             let (slice, after) = rest.split_at(outputs.first().map_or(rest.len(), Vec::len));
-            let routes = self.routes().zip(outputs);
-            let deliveries =
-                join_all(routes.map(|(route, outputs)| route.deliver(first, slice, outputs)));
-            deliveries.await.into_iter().collect::<Outcome>()?;
+            if let Some(committer) = &self.committer {
+                let routes = Vec::from_iter(self.routes());
+                let batch = AtomicBatch::new(&self.engine, &routes, (first, slice), outputs);
+                batch.commit(&mut *committer.lock().await).await;
+            } else {
+                let routes = self.routes().zip(outputs);
+                let deliveries =
+                    join_all(routes.map(|(route, outputs)| route.deliver(first, slice, outputs)));
+                deliveries.await.into_iter().collect::<Outcome>()?;
+            }
             (first, rest) = (first + slice.len() as u64, after);
             // Yield, or expensive records from a source that is always ready would starve other tasks and delay
             // shutdown.

@@ -70,7 +70,7 @@ pub(super) struct Board {
 /// Shows a task as blocked from [`raise`](Self::raise) until it is cleared or dropped.
 pub(super) struct Alarm<'a> {
     engine: &'a Engine,
-    partition: &'a Partition,
+    pub(super) partition: &'a Partition,
     destination: &'a str,
     number: u64,
 }

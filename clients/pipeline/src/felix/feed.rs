@@ -38,12 +38,13 @@ struct Stream {
 impl Feed for ShardFeed {
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
         Box::pin(async move {
-            loop {
+            while self.jump.is_none() {
                 let records = self.read().await?;
-                if !records.is_empty() || self.jump.is_some() {
+                if !records.is_empty() {
                     return Ok(records);
                 }
             }
+            Ok(Vec::new())
         })
     }
 
@@ -92,8 +93,10 @@ impl ShardFeed {
                     self.mark.lock().generation = generation;
                 }
                 self.next = Some(next);
-                if records.is_empty() && next > from {
-                    self.jump_to(Cause::NoRecords, from, next);
+                // Move past trailing markers too, or the partition would show lag until its next record.
+                let read_to = records.last().map_or(from, |last| last.offset + 1);
+                if next > read_to {
+                    self.jump_to(Cause::NoRecords, read_to, next);
                 }
                 return Ok(records);
             }

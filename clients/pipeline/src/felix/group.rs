@@ -36,6 +36,7 @@ pub(super) struct Group {
     pub(super) connection: Connection,
     pub(super) name: Text,
     pub(super) marks: Marks,
+    pub(super) transaction_timeout: Duration,
     raw: Raw,
     streams: Vec<String>,
     session: Duration,
@@ -52,6 +53,7 @@ impl Group {
             connection: connection.clone(),
             name: plan.group.as_str().into(),
             marks: Marks::default(),
+            transaction_timeout: crate::transaction::timeout(plan),
             raw: connection.client.raw(),
             streams: streams.to_vec(),
             session: plan.session_timeout,
@@ -235,7 +237,8 @@ impl Group {
         )
     }
 
-    pub(super) async fn commit(&self, positions: &[(Partition, Position)]) -> Outcome {
+    /// Encodes positions for a commit.
+    pub(super) fn offsets(&self, positions: &[(Partition, Position)]) -> Outcome<List<OffsetsOf>> {
         let mut streams = Vec::new();
         for (partition, position) in positions {
             let (metadata, generation) = self.marks.encode(partition, position);
@@ -251,8 +254,11 @@ impl Group {
                 shards: List::build([offset]).map_err(bad_call)?,
             });
         }
-        let ((member, generation), streams) =
-            (self.member(), List::build(streams).map_err(bad_call)?);
+        List::build(streams).map_err(bad_call)
+    }
+
+    pub(super) async fn commit(&self, positions: &[(Partition, Position)]) -> Outcome {
+        let ((member, generation), streams) = (self.member(), self.offsets(positions)?);
         let answer = self
             .ask(KafkaCommit {
                 group: self.name.clone(),
@@ -288,7 +294,7 @@ impl Group {
             .map_err(unavailable)
     }
 
-    fn member(&self) -> (Text, i64) {
+    pub(super) fn member(&self) -> (Text, i64) {
         self.member.lock().clone()
     }
 }

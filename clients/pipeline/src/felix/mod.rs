@@ -7,7 +7,9 @@ mod scan;
 mod shard;
 mod sink;
 mod source;
+mod transaction;
 
+use felix_client::raw::transactions::TransactionError;
 use felix_client::raw::{DescribedStream, List, RawDescribe, RawError, StreamName};
 use felix_client::{CacheFailed, CallFailed, Client, CredentialsFile, Error, PublishFailed, Retry};
 
@@ -51,6 +53,20 @@ impl Connection {
         match self.namespace.as_str() {
             "default" => stream.to_owned(),
             namespace => format!("{namespace}.{stream}"),
+        }
+    }
+
+    /// Fails if the stream is known to be in memory. Other errors show when the stream is written.
+    pub(crate) async fn refuse_in_memory(&self, stream: &str) -> Outcome {
+        match self.describe(stream).await {
+            Ok(found) if !found.is(DescribedStream::DURABLE) => Err(Failure::rejected(
+                "invalid_config",
+                format!(
+                    "exactly_once cannot write to {stream}, because an in-memory stream cannot join a transaction; \
+                     use a durable stream"
+                ),
+            )),
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 
@@ -121,7 +137,9 @@ fn check(error: i16) -> Outcome {
     if error == 0 {
         return Ok(());
     }
-    let word = RawError::from_number(error).map_or("unknown", RawError::word);
+    let word = RawError::from_number(error).map(RawError::word);
+    let word = word.or_else(|| TransactionError::from_number(error).map(TransactionError::word));
+    let word = word.unwrap_or("unknown");
     Err(Failure::unavailable(
         word,
         format!("the broker answered {word}"),

@@ -1,6 +1,6 @@
 //! Reads one shard from its leader, and appends to it as an idempotent producer.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use felix_client::raw::{
     FetchShard, FetchStream, FetchedShard, List, OffsetAsk, Raw, RawAppend, RawError, RawFetch,
     RawOffsets,
@@ -105,7 +105,7 @@ impl Shard {
             max_bytes,
             min_bytes: 1,
             max_wait_ms: WAIT_MS,
-            committed: false,
+            committed: true,
             streams,
         };
         let fetched = leader.fetch(fetch).await.map_err(unavailable)?;
@@ -186,7 +186,7 @@ impl Shard {
         let found = stream
             .offsets(RawOffsets {
                 asks,
-                committed: false,
+                committed: true,
             })
             .await
             .map_err(unavailable)?
@@ -288,13 +288,21 @@ impl Log for Shard {
 /// random id (the lineage).
 fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
     let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
-    let producer = Some(ProducerStamp {
+    let stamp = ProducerStamp {
         id,
         epoch: 0,
         base_sequence: sequence.cast_signed(),
-    });
+    };
+    build_batch(stamp, records.iter()).map(BytesMut::freeze)
+}
+
+/// Encodes records anew, so that a batch has nothing of its source's producer or transaction.
+pub(super) fn build_batch<'a>(
+    producer: ProducerStamp,
+    records: impl Iterator<Item = &'a Record>,
+) -> Result<BytesMut, BuildRefused> {
     let mut batch = BatchBuilder::new(BatchOptions {
-        producer,
+        producer: Some(producer),
         ..BatchOptions::default()
     });
     for record in records {
@@ -310,7 +318,7 @@ fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, Bui
             &headers,
         )?;
     }
-    Ok(batch.finish()?.freeze())
+    batch.finish()
 }
 
 pub(super) fn is_out_of_range(failure: &Failure) -> bool {

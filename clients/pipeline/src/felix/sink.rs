@@ -16,6 +16,7 @@ use crate::limits::{APPEND_BYTES, REFRESH_INTERVAL};
 use crate::once::Writer;
 use crate::record::{Partition, Record};
 use crate::sink::{Origin, Sink};
+use crate::transaction::Address;
 
 pub(crate) struct StreamSink {
     connection: Connection,
@@ -23,6 +24,9 @@ pub(crate) struct StreamSink {
     destination: String,
     partitioning: Partitioning,
     publisher: Publisher,
+    /// The largest batch in a transaction. The broker applies the stream's record limit only to a record that is alone
+    /// in its batch, so a batch must not exceed that limit.
+    batch_bytes: usize,
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
     /// One writer for each shard, which the tasks of an `effectively_once` pipeline use one at a time.
@@ -43,7 +47,10 @@ impl StreamSink {
             .stream_shards(stream)
             .await
             .map_err(unavailable)?;
+        let described = connection.describe(stream).await;
+        let limit = described.map_or(APPEND_BYTES, |found| found.max_record_bytes as usize);
         Ok(Self {
+            batch_bytes: limit.min(APPEND_BYTES),
             connection: connection.clone(),
             stream: stream.to_owned(),
             destination: destination.to_owned(),
@@ -69,6 +76,25 @@ impl StreamSink {
             .unwrap_or(width);
         *self.width.lock() = (width, Instant::now());
         width
+    }
+
+    /// Returns the function that picks each record's shard.
+    async fn router(&self, origin: &Origin) -> Outcome<impl Fn(&Record) -> u32 + use<>> {
+        let Width {
+            shards, routing, ..
+        } = self.width(origin).await;
+        let (index, partitioning) = (origin.partition.index, self.partitioning);
+        if partitioning == Partitioning::Preserve && index >= shards {
+            let message = format!(
+                "stream {} has no shard {index}; add shards, or use `partition: key`",
+                self.stream
+            );
+            return Err(Failure::unavailable("no_such_partition", message));
+        }
+        Ok(move |record: &Record| match (&record.key, partitioning) {
+            (Some(key), Partitioning::Key) => routing.shard(Some(key), shards).0,
+            (None, _) | (_, Partitioning::Preserve) => index % shards.max(1),
+        })
     }
 
     /// Stops at the first failure.
@@ -129,25 +155,9 @@ impl Sink for StreamSink {
         records: &'a [Record],
     ) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
-            let (
-                Width {
-                    shards, routing, ..
-                },
-                index,
-            ) = (self.width(origin).await, origin.partition.index);
-            if self.partitioning == Partitioning::Preserve && index >= shards {
-                let message = format!(
-                    "stream {} has no shard {index}; add shards, or use `partition: key`",
-                    self.stream
-                );
-                return vec![
-                    Err(Failure::unavailable("no_such_partition", message));
-                    records.len()
-                ];
-            }
-            let shard_of = |record: &Record| match (&record.key, self.partitioning) {
-                (Some(key), Partitioning::Key) => routing.shard(Some(key), shards).0,
-                (None, _) | (_, Partitioning::Preserve) => index % shards.max(1),
+            let shard_of = match self.router(origin).await {
+                Ok(shard_of) => shard_of,
+                Err(failure) => return vec![Err(failure); records.len()],
             };
             let mut by_shard: BTreeMap<u32, (Vec<usize>, Vec<Record>)> = BTreeMap::new();
             for (place, record) in records.iter().enumerate() {
@@ -165,6 +175,17 @@ impl Sink for StreamSink {
                 places.zip(sent.into_iter().flatten()).collect();
             outcomes.sort_by_key(|(place, _)| *place);
             outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+        })
+    }
+
+    fn address<'a>(&'a self, origin: &'a Origin) -> BoxFuture<'a, Outcome<Address>> {
+        Box::pin(async move {
+            let shard_of = self.router(origin).await?;
+            Ok(Address {
+                topic: self.stream.clone(),
+                batch_bytes: self.batch_bytes,
+                partitioner: Box::new(move |record| Some(shard_of(record))),
+            })
         })
     }
 

@@ -11,12 +11,14 @@ use tokio::task::JoinHandle;
 use super::feed::ShardFeed;
 use super::group::Group;
 use super::shard::Shard;
+use super::transaction::StreamProducer;
 use super::{Connection, bad_call, check};
 use crate::config::Plan;
 use crate::failure::Outcome;
 use crate::once::Log;
 use crate::record::{Partition, Position};
 use crate::source::{Change, Feed, Layout, Source};
+use crate::transaction::Producer;
 
 pub(crate) struct StreamSource {
     group: Arc<Group>,
@@ -29,6 +31,50 @@ impl StreamSource {
             group: Arc::new(Group::new(plan, connection, streams)),
             member: Mutex::default(),
         }
+    }
+
+    /// The group's positions. With `stable`, it fails if an open transaction may change one of them.
+    async fn positions(
+        &self,
+        partitions: &[Partition],
+        stable: bool,
+    ) -> Outcome<Vec<Option<Position>>> {
+        let namespace = self.group.connection.namespace.as_str();
+        let mut streams = Vec::new();
+        for partition in partitions {
+            let shards = List::build([partition.index]).map_err(bad_call)?;
+            streams.push(ShardsOf {
+                namespace: namespace.into(),
+                stream: partition.topic.as_ref().into(),
+                shards,
+            });
+        }
+        let streams = Some(List::build(streams).map_err(bad_call)?);
+        let ask = KafkaOffsets {
+            group: self.group.name.clone(),
+            streams,
+            member: None,
+            epoch: -1,
+            stable,
+        };
+        let answer = self.group.ask(ask).await?;
+        check(answer.error)?;
+        let shards = answer
+            .streams
+            .iter()
+            .flat_map(|stream| stream.shards.iter());
+        let positions = partitions.iter().zip(shards).map(|(partition, shard)| {
+            check(shard.error)?;
+            let (offset, generation) = (
+                shard.offset.try_into().ok(),
+                shard.generation.try_into().ok(),
+            );
+            Ok(self
+                .group
+                .marks
+                .decode(partition, offset, shard.metadata.as_str(), generation))
+        });
+        positions.collect()
     }
 
     /// The oldest offset of each shard, and the end offset of each shard.
@@ -51,44 +97,12 @@ impl Source for StreamSource {
         &'a self,
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>> {
-        Box::pin(async move {
-            let namespace = self.group.connection.namespace.as_str();
-            let mut streams = Vec::new();
-            for partition in partitions {
-                let shards = List::build([partition.index]).map_err(bad_call)?;
-                streams.push(ShardsOf {
-                    namespace: namespace.into(),
-                    stream: partition.topic.as_ref().into(),
-                    shards,
-                });
-            }
-            let streams = Some(List::build(streams).map_err(bad_call)?);
-            let ask = KafkaOffsets {
-                group: self.group.name.clone(),
-                streams,
-                member: None,
-                epoch: -1,
-                stable: false,
-            };
-            let answer = self.group.ask(ask).await?;
-            check(answer.error)?;
-            let shards = answer
-                .streams
-                .iter()
-                .flat_map(|stream| stream.shards.iter());
-            let positions = partitions.iter().zip(shards).map(|(partition, shard)| {
-                check(shard.error)?;
-                let (offset, generation) = (
-                    shard.offset.try_into().ok(),
-                    shard.generation.try_into().ok(),
-                );
-                Ok(self
-                    .group
-                    .marks
-                    .decode(partition, offset, shard.metadata.as_str(), generation))
-            });
-            positions.collect()
-        })
+        Box::pin(self.positions(partitions, false))
+    }
+
+    fn stable<'a>(&'a self, partition: &'a Partition) -> BoxFuture<'a, Outcome<Option<Position>>> {
+        let positions = self.positions(std::slice::from_ref(partition), true);
+        Box::pin(async move { Ok(positions.await?.pop().flatten()) })
     }
 
     fn starts<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
@@ -138,6 +152,10 @@ impl Source for StreamSource {
 
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome> {
         Box::pin(self.group.commit(positions))
+    }
+
+    fn producer(&self, partition: &Partition) -> Outcome<Box<dyn Producer>> {
+        Ok(Box::new(StreamProducer::new(self.group.clone(), partition)))
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {

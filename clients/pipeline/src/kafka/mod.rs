@@ -16,6 +16,7 @@ mod sender;
 mod settings;
 mod sink;
 mod source;
+mod transaction;
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -59,6 +60,9 @@ const RESERVED: [&str; 19] = [
     "ssl.key.password",
     "ssl.key.pem",
 ];
+
+/// Pipelines ignore this property, and keep librdkafka's default, `read_committed`.
+pub(crate) const ISOLATION_LEVEL: &str = "isolation.level";
 
 pub(crate) fn check_property(key: &str, value: &str) -> Result<(), String> {
     if RESERVED.contains(&key.trim_start_matches("topic.")) {
@@ -131,6 +135,7 @@ fn client_config(
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
     );
     config.extend(settings.properties.clone());
+    config.remove(ISOLATION_LEVEL);
     Ok(config)
 }
 

@@ -25,11 +25,11 @@ pub(super) const TOO_LARGE: &str = "too_large";
 pub(super) struct Sender(Mutex<(ClientConfig, Option<Arc<ThreadedProducer<Reports>>>)>);
 
 #[derive(Default)]
-struct Reports(ClientLog);
+pub(super) struct Reports(ClientLog);
 
 /// Collects the failures of one call. Each record in flight holds a reference, and dropping the last sends the
 /// failures.
-struct Call {
+pub(super) struct Call {
     failures: Mutex<Vec<(usize, Failure)>>,
     done: Option<oneshot::Sender<Vec<(usize, Failure)>>>,
 }
@@ -116,55 +116,11 @@ impl Sender {
         partition: Option<u32>,
         records: &[Record],
     ) -> Vec<Outcome> {
-        let producer = match self.producer() {
-            Ok(producer) => producer,
-            Err(failure) => return vec![Err(failure); records.len()],
-        };
-        let (done, failures) = oneshot::channel();
-        let call = Arc::new(Call {
-            failures: Mutex::default(),
-            done: Some(done),
-        });
-        for (index, record) in records.iter().enumerate() {
-            let queued = headers_of(record).and_then(|headers| {
-                let message = BaseRecord {
-                    topic,
-                    partition: partition.map(u32::cast_signed),
-                    payload: record.value.as_deref(),
-                    key: record.key.as_deref(),
-                    timestamp: record.timestamp_ms,
-                    headers,
-                    delivery_opaque: Box::new((call.clone(), index)),
-                };
-                producer
-                    .send(message)
-                    .map_err(|(error, _)| failure_of(&error))
-            });
-            match queued {
-                Ok(()) => {}
-                Err(failure) if failure.class == Class::Rejected => {
-                    call.failures.lock().push((index, failure))
-                }
-                Err(failure) => {
-                    call.failures
-                        .lock()
-                        .extend((index..records.len()).map(|index| (index, failure.clone())));
-                    break;
-                }
-            }
+        let messages = Vec::from_iter(records.iter().map(|record| (topic, partition, record)));
+        match self.producer() {
+            Ok(producer) => deliver(&producer, &messages).await,
+            Err(failure) => vec![Err(failure); records.len()],
         }
-        drop(call);
-        let failures = match failures.await {
-            Ok(failures) => failures,
-            Err(error) => return vec![Err(unavailable(error)); records.len()],
-        };
-        let mut outcomes = vec![Ok(()); records.len()];
-        for (index, failure) in failures {
-            if let Some(outcome) = outcomes.get_mut(index) {
-                *outcome = Err(failure);
-            }
-        }
-        outcomes
     }
 
     /// Discards the records that are queued.
@@ -173,6 +129,58 @@ impl Sender {
             producer.purge(PurgeConfig::default().queue().non_blocking());
         }
     }
+}
+
+/// Queues records, each with its topic and partition, and gives one outcome for each.
+pub(super) async fn deliver(
+    producer: &ThreadedProducer<Reports>,
+    records: &[(&str, Option<u32>, &Record)],
+) -> Vec<Outcome> {
+    let (done, failures) = oneshot::channel();
+    let call = Arc::new(Call {
+        failures: Mutex::default(),
+        done: Some(done),
+    });
+    for (index, (topic, partition, record)) in records.iter().enumerate() {
+        let queued = headers_of(record).and_then(|headers| {
+            let message = BaseRecord {
+                topic,
+                partition: partition.map(u32::cast_signed),
+                payload: record.value.as_deref(),
+                key: record.key.as_deref(),
+                timestamp: record.timestamp_ms,
+                headers,
+                delivery_opaque: Box::new((call.clone(), index)),
+            };
+            producer
+                .send(message)
+                .map_err(|(error, _)| failure_of(&error))
+        });
+        match queued {
+            Ok(()) => {}
+            Err(failure) if failure.class == Class::Rejected => {
+                call.failures.lock().push((index, failure))
+            }
+            Err(failure) => {
+                call.failures
+                    .lock()
+                    .extend((index..records.len()).map(|index| (index, failure.clone())));
+                break;
+            }
+        }
+    }
+    drop(call);
+    let failures = match failures.await {
+        Ok(failures) => failures,
+        Err(error) => return vec![Err(unavailable(error)); records.len()],
+    };
+    let mut outcomes = vec![Ok(()); records.len()];
+    for (index, failure) in failures {
+        if let Some(outcome) = outcomes.get_mut(index) {
+            *outcome = Err(failure);
+        }
+    }
+    outcomes
 }
 
 fn headers_of(record: &Record) -> Outcome<Option<OwnedHeaders>> {

@@ -20,10 +20,23 @@ use crate::limits::REQUEST_TIMEOUT;
 use crate::record::Record;
 use crate::sink::{Origin, Sink};
 use crate::source::{Layout, Source};
+use crate::transaction::Address;
 
 /// How many topics are prepared at once. Each takes its own clients.
 const PREPARING_MAX: usize = 4;
 const CREATION_POLL: Duration = Duration::from_millis(50);
+
+pub(super) const PRODUCER_DEFAULTS: [(&str, &str); 6] = [
+    ("partitioner", "murmur2_random"),
+    ("linger.ms", "2"),
+    // Let the broker enforce the size. It refuses whole batches, so a record near the limit is sent alone.
+    ("message.max.bytes", "1000000000"),
+    // librdkafka's own default, which fits Kafka's default limit.
+    ("batch.size", "1000000"),
+    // Turn off the producer's queue limit, because the tasks already limit what they queue.
+    ("queue.buffering.max.messages", "0"),
+    ("queue.buffering.max.kbytes", "2147483647"),
+];
 
 pub(crate) struct TopicSink {
     topic: Topic,
@@ -56,24 +69,13 @@ impl TopicSink {
         topic: &Topic,
         model: Option<(Arc<dyn Source>, &Destination)>,
     ) -> Outcome<Self> {
-        let defaults = [
-            ("partitioner", "murmur2_random"),
-            ("linger.ms", "2"),
-            // Let the broker enforce the size. It refuses whole batches, so a record near the limit is sent alone.
-            ("message.max.bytes", "1000000000"),
-            // librdkafka's own default, which fits Kafka's default limit.
-            ("batch.size", "1000000"),
-            // Turn off the producer's queue limit, because the tasks already limit what they queue.
-            ("queue.buffering.max.messages", "0"),
-            ("queue.buffering.max.kbytes", "2147483647"),
-        ];
         let may_repeat = plan.delivery != Delivery::AtMostOnce;
         let timeout_ms = if may_repeat {
             0
         } else {
             REQUEST_TIMEOUT.as_millis()
         };
-        let mut config = client_config(&topic.cluster, &plan.directory, &defaults)?;
+        let mut config = client_config(&topic.cluster, &plan.directory, &PRODUCER_DEFAULTS)?;
         config
             .set("enable.idempotence", "true")
             .set("message.timeout.ms", timeout_ms.to_string());
@@ -127,6 +129,11 @@ impl TopicSink {
         }
         self.prepare(&name, Some(source)).await?;
         Ok(name)
+    }
+
+    /// The partition of every record, unless their keys decide.
+    fn partition_for(&self, origin: &Origin) -> Option<u32> {
+        (self.topic.partitioning == Partitioning::Preserve).then_some(origin.partition.index)
     }
 
     /// Ensures that the topic exists and that batches fit its limit. Without `source`, the topic receives every source
@@ -302,8 +309,7 @@ impl Sink for TopicSink {
                     tracing::warn!(topic, "records with the timestamp 0 get the current time, because librdkafka cannot send 0")
                 });
             }
-            let partition = (self.topic.partitioning == Partitioning::Preserve)
-                .then_some(origin.partition.index);
+            let partition = self.partition_for(origin);
             let batch_bytes = self.batches.batch_bytes();
             let mut outcomes = self.batches.send(&topic, partition, records).await;
             if outcomes.iter().any(Result::is_err)
@@ -329,6 +335,18 @@ impl Sink for TopicSink {
                 }
             }
             outcomes
+        })
+    }
+
+    fn address<'a>(&'a self, origin: &'a Origin) -> BoxFuture<'a, Outcome<Address>> {
+        Box::pin(async move {
+            let topic = self.topic_for(&origin.partition.topic).await?;
+            let partition = self.partition_for(origin);
+            Ok(Address {
+                topic,
+                batch_bytes: self.batches.batch_bytes() / 100 * 99,
+                partitioner: Box::new(move |_| partition),
+            })
         })
     }
 

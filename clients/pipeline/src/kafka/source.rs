@@ -19,13 +19,17 @@ use super::admin::{Admin, partitions_of_topic, unreachable};
 use super::ends::each_end;
 use super::feed::QueueFeed;
 use super::group::{Group, Member};
+use super::sink::PRODUCER_DEFAULTS;
+use super::transaction::TopicProducer;
 use super::{blocking, client_config, missing_topic, unavailable};
+use crate::config::file::Delivery;
 use crate::config::{Cluster, Plan};
 use crate::failure::Outcome;
 use crate::limits::REQUEST_TIMEOUT;
 use crate::marks::Marks;
 use crate::record::{Partition, Position};
 use crate::source::{Change, Feed, Layout, Source};
+use crate::transaction::{self, Producer};
 
 /// librdkafka's default for `max.poll.interval.ms`, and the most that it accepts.
 const POLL_GAP_MIN: Duration = Duration::from_secs(300);
@@ -36,6 +40,10 @@ pub(crate) struct TopicSource {
     marks: Arc<Marks>,
     cluster: Cluster,
     directory: PathBuf,
+    group_name: String,
+    transaction_timeout: Duration,
+    /// Whether transactions commit the group's offsets.
+    is_transactional: bool,
     poller: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -46,6 +54,9 @@ impl TopicSource {
             marks: Arc::default(),
             cluster: cluster.clone(),
             directory: plan.directory.clone(),
+            group_name: plan.group.clone(),
+            transaction_timeout: transaction::timeout(plan),
+            is_transactional: plan.delivery == Delivery::ExactlyOnce,
             poller: Mutex::default(),
         })
     }
@@ -112,14 +123,20 @@ impl Source for TopicSource {
         &'a self,
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>> {
-        let stored = self.ask(
-            partitions,
-            Offset::Invalid,
-            |consumer, list| consumer.committed_offsets(list, REQUEST_TIMEOUT),
-            |found| (offset_of(found), found.metadata().to_owned()),
-        );
         Box::pin(async move {
-            let stored = partitions.iter().zip(stored.await?);
+            // librdkafka repeats a call until none of its offsets is pending, which a busy pipeline may never allow.
+            let most = if self.is_transactional { 1 } else { usize::MAX };
+            let mut stored = Vec::new();
+            for some in partitions.chunks(most) {
+                let found = self.ask(
+                    some,
+                    Offset::Invalid,
+                    |consumer, list| consumer.committed_offsets(list, REQUEST_TIMEOUT),
+                    |found| (offset_of(found), found.metadata().to_owned()),
+                );
+                stored.extend(found.await?);
+            }
+            let stored = partitions.iter().zip(stored);
             let positions = stored.map(|(partition, (offset, metadata))| {
                 self.marks.decode(partition, offset, &metadata, None)
             });
@@ -189,27 +206,24 @@ impl Source for TopicSource {
         });
         let entries: Vec<_> = entries.collect();
         Box::pin(blocking(move || {
-            // Only this list carries leader epochs, which let the next owner notice a truncated log.
-            let mut list = consumer.position().map_err(unavailable)?;
-            // Mark every offset as invalid first. librdkafka does not commit partitions whose offset stays invalid.
-            list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;
-            for (partition, offset, metadata) in &entries {
-                let index = partition.index.cast_signed();
-                let mut entry = match list.find_partition(&partition.topic, index) {
-                    Some(entry) => entry,
-                    None => list.add_partition(&partition.topic, index),
-                };
-                entry
-                    .set_offset(Offset::Offset(offset.cast_signed()))
-                    .map_err(unavailable)?;
-                if !metadata.is_empty() {
-                    entry.set_metadata(metadata);
-                }
-            }
+            let list = commit_list(&consumer, &entries)?;
             consumer
                 .commit(&list, CommitMode::Sync)
                 .map_err(unavailable)
         }))
+    }
+
+    fn producer(&self, partition: &Partition) -> Outcome<Box<dyn Producer>> {
+        let timeout = self.transaction_timeout.as_millis().to_string();
+        let mut defaults = PRODUCER_DEFAULTS.to_vec();
+        defaults.push(("transaction.timeout.ms", &timeout));
+        let mut config = client_config(&self.cluster, &self.directory, &defaults)?;
+        let id = transaction::id(&self.group_name, &partition.topic, partition.index);
+        config.set("transactional.id", id);
+        let (group, marks) = (self.group.clone(), self.marks.clone());
+        Ok(Box::new(TopicProducer::new(
+            config, group, marks, partition,
+        )))
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
@@ -219,6 +233,31 @@ impl Source for TopicSource {
             let _ = tokio::task::spawn_blocking(move || poller.map(JoinHandle::join)).await;
         })
     }
+}
+
+/// Builds the list to commit from each partition's offset and metadata. Blocks.
+pub(super) fn commit_list(
+    consumer: &BaseConsumer<Member>,
+    entries: &[(Partition, u64, String)],
+) -> Outcome<TopicPartitionList> {
+    // Only this list carries leader epochs, which let the next owner notice a truncated log.
+    let mut list = consumer.position().map_err(unavailable)?;
+    // Mark every offset as invalid first. librdkafka does not commit partitions whose offset stays invalid.
+    list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;
+    for (partition, offset, metadata) in entries {
+        let index = partition.index.cast_signed();
+        let mut entry = match list.find_partition(&partition.topic, index) {
+            Some(entry) => entry,
+            None => list.add_partition(&partition.topic, index),
+        };
+        entry
+            .set_offset(Offset::Offset(offset.cast_signed()))
+            .map_err(unavailable)?;
+        if !metadata.is_empty() {
+            entry.set_metadata(metadata);
+        }
+    }
+    Ok(list)
 }
 
 fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {

@@ -54,8 +54,9 @@ impl History {
         self.by_key.keys()
     }
 
-    /// Where to start reading a partition: at its first dead letter, and at the time of the oldest dead letter of any
-    /// other partition.
+    /// Returns the positions from which to scan a partition for newer writes. Its own dead letters need a scan from the
+    /// first one's offset. Offsets do not compare across partitions, so the other partitions' letters need a scan from
+    /// their oldest timestamp.
     pub(super) fn seeks(&self, partition: &Partition) -> Vec<Seek> {
         let own = self.letters.get(partition);
         let own = own.and_then(|letters| letters.keys().next().copied());

@@ -67,9 +67,9 @@ fn a_mistake_is_refused_with_its_line_and_the_nearest_choice() {
             "token_file",
         ),
         (
-            format!("{kafka}delivery: exactly_once\ndestinations: [{{topic: out}}]"),
-            ":4:",
-            "needs Kafka transactions",
+            format!("{kafka}delivery: exactly_once\ndestinations: [{{stream: out}}]"),
+            ":5:",
+            "cannot span a Kafka topic and a stream",
         ),
         (
             format!("{kafka}delivery: effectively_once\ndestinations: [{{topic: out}}]"),
@@ -99,6 +99,45 @@ fn a_mistake_is_refused_with_its_line_and_the_nearest_choice() {
             run.code == 1 && run.err.contains(&format!("p.yaml{line}")) && run.err.contains(words),
             "{text}\n{run:?}"
         );
+    }
+}
+
+#[test]
+fn exactly_once_is_accepted_only_where_one_transaction_reaches() {
+    let (topic, stream) = ("{topic: in, cluster: a}", "{stream: in}");
+    let (near, far) = ("{topic: out, cluster: a}", "{topic: out, cluster: b}");
+    let (near_letters, letters) = ("{topic: dead, cluster: a}", "{stream: dead}");
+    let cases = [
+        (topic, near, near_letters, None),
+        (stream, "{stream: out}", letters, None),
+        (topic, far, near_letters, Some("two Kafka clusters")),
+        (topic, near, letters, Some("a Kafka topic and a stream")),
+        (stream, near, letters, Some("a stream and a Kafka topic")),
+        (stream, "{cache: out}", letters, Some("and a cache")),
+        (stream, "{counter: out}", letters, Some("and a counter")),
+        (
+            stream,
+            "{url: 'https://a.example'}",
+            letters,
+            Some("and a webhook"),
+        ),
+        (stream, "{stream: out}", "{file: dead}", Some("and a file")),
+        (
+            "{file: in}",
+            "{stream: out}",
+            letters,
+            Some("a file keeps no position"),
+        ),
+    ];
+    for (source, destination, letters, why) in cases {
+        let text = format!(
+            "name: p\ndelivery: exactly_once\nkafka: {{a: {{brokers: 'a:1'}}, b: {{brokers: 'b:1'}}}}\n\
+             source: {source}\ndestinations: [{destination}]\ndead_letters: {letters}"
+        );
+        let run = Folder::with(&text).run(&["check"], b"");
+        assert_eq!(run.code, i32::from(why.is_some()), "{text}\n{run:?}");
+        let said = format!("{}{}", run.out, run.err);
+        assert!(said.contains(why.unwrap_or_default()), "{text}\n{run:?}");
     }
 }
 

@@ -1,0 +1,198 @@
+//! Commits records and a source partition's offset in one Kafka transaction.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use rdkafka::ClientConfig;
+use rdkafka::consumer::Consumer;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::producer::{Producer as _, ThreadedProducer};
+
+use super::group::Group;
+use super::sender::{Reports, deliver};
+use super::source::commit_list;
+use super::{blocking, unavailable};
+use crate::failure::{Class, Failure, Outcome};
+use crate::limits::REQUEST_TIMEOUT;
+use crate::marks::Marks;
+use crate::record::{Partition, Position};
+use crate::transaction::{CommitFailed, Producer, Write, fitting};
+
+/// The refusals of a transactional id that a retry cannot fix, with a code and advice for each.
+const FATAL: [(Code, &str, &str); 3] = [
+    (
+        Code::TransactionalIdAuthorizationFailed,
+        "forbidden",
+        "let the login use this id (transaction.use on Felix, Write on Kafka)",
+    ),
+    (
+        Code::InvalidTransactionTimeout,
+        "invalid_config",
+        "lower `transaction.timeout.ms` under `properties`",
+    ),
+    (
+        Code::UnsupportedFeature,
+        "feature_not_enabled",
+        "exactly_once needs a cluster with transactions",
+    ),
+];
+
+pub(super) struct TopicProducer {
+    config: ClientConfig,
+    group: Arc<Group>,
+    marks: Arc<Marks>,
+    partition: Partition,
+    /// Each `init` starts a new client, because a fenced one cannot be used again.
+    client: Option<Arc<ThreadedProducer<Reports>>>,
+    /// Shrinks when a broker refuses a batch for its size.
+    batch_bytes: usize,
+}
+
+impl Producer for TopicProducer {
+    fn init(&mut self) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let (config, old) = (self.config.clone(), self.client.take());
+            let client = blocking(move || {
+                drop(old);
+                let client: ThreadedProducer<Reports> = config
+                    .create_with_context(Reports::default())
+                    .map_err(|error| Failure::rejected("invalid_config", error))?;
+                let id = config.get("transactional.id").unwrap_or_default();
+                client.init_transactions(REQUEST_TIMEOUT).map_err(|error| {
+                    init_failure(&error).during(format_args!("transactional id {id}"))
+                })?;
+                Ok(client)
+            });
+            self.client = Some(Arc::new(client.await?));
+            Ok(())
+        })
+    }
+
+    fn commit<'a>(
+        &'a mut self,
+        writes: &'a [Write<'a>],
+        offset: u64,
+    ) -> BoxFuture<'a, Result<(), CommitFailed>> {
+        Box::pin(async move {
+            let client = self.client()?;
+            client.begin_transaction().map_err(unavailable)?;
+            self.send(writes).await?;
+            self.send_offset(offset).await?;
+            let commit = move || {
+                let committed = client.commit_transaction(REQUEST_TIMEOUT);
+                committed.map_err(unavailable)
+            };
+            Ok(blocking(commit).await?)
+        })
+    }
+}
+
+impl TopicProducer {
+    pub(super) fn new(
+        config: ClientConfig,
+        group: Arc<Group>,
+        marks: Arc<Marks>,
+        partition: &Partition,
+    ) -> Self {
+        Self {
+            config,
+            group,
+            marks,
+            partition: partition.clone(),
+            client: None,
+            batch_bytes: usize::MAX,
+        }
+    }
+
+    fn client(&self) -> Outcome<Arc<ThreadedProducer<Reports>>> {
+        let client = self.client.clone();
+        client.ok_or_else(|| unavailable("the producer has not taken its transactional id"))
+    }
+
+    /// Queues one batch at a time, so that no batch exceeds its topic's limit.
+    async fn send(&mut self, writes: &[Write<'_>]) -> Result<(), CommitFailed> {
+        let (client, mut done) = (self.client()?, 0);
+        while let Some(rest @ [_, ..]) = writes.get(done..) {
+            let (batch, _) = rest.split_at(fitting(rest, self.batch_bytes));
+            let messages = Vec::from_iter(batch.iter().map(|write| {
+                let partition = (write.address.partitioner)(write.record);
+                (write.address.topic.as_str(), partition, write.record)
+            }));
+            let outcomes = deliver(&client, &messages).await;
+            self.check(batch, done, outcomes)?;
+            done += batch.len();
+        }
+        Ok(())
+    }
+
+    /// Finds the cause of a failed batch, whose first write has the index `first`. A broker refuses a whole batch for
+    /// one record, and librdkafka then discards the records of other partitions.
+    fn check(
+        &mut self,
+        batch: &[Write<'_>],
+        first: usize,
+        outcomes: Vec<Outcome>,
+    ) -> Result<(), CommitFailed> {
+        let all = (first..).zip(batch).zip(outcomes);
+        let failed =
+            all.filter_map(|((index, write), outcome)| Some((index, write, outcome.err()?)));
+        let (refused, others): (Vec<_>, Vec<_>) = failed
+            .partition(|(.., failure)| matches!(failure.class, Class::Rejected | Class::Transient));
+        let Some((index, write, failure)) = refused.first() else {
+            let cause = others
+                .iter()
+                .min_by_key(|(.., it)| it.class == Class::Unknown);
+            return cause.map_or(Ok(()), |(_, write, failure)| {
+                let topic = format_args!("topic {}", write.address.topic);
+                Err(failure.clone().during(topic).into())
+            });
+        };
+        let mut is_certain = refused
+            .iter()
+            .all(|(_, other, _)| other.record.offset == write.record.offset);
+        if failure.is_too_large() && refused.len() > 1 {
+            let bytes: usize = batch.iter().map(|write| write.record.bytes()).sum();
+            (self.batch_bytes, is_certain) = (bytes / 2, false);
+        }
+        Err(CommitFailed {
+            failure: failure.clone(),
+            refused: is_certain.then_some(*index),
+        })
+    }
+
+    /// Adds the offset to the transaction. The group refuses it from a member that it has replaced.
+    async fn send_offset(&self, offset: u64) -> Outcome {
+        let position = Position {
+            offset,
+            lineage: String::new(),
+        };
+        let (metadata, _) = self.marks.encode(&self.partition, &position);
+        let entries = [(self.partition.clone(), offset, metadata)];
+        let (client, consumer) = (self.client()?, self.group.consumer());
+        blocking(move || {
+            let list = commit_list(&consumer, &entries)?;
+            let member = consumer.group_metadata();
+            let member = member.ok_or_else(|| unavailable("the consumer has left its group"))?;
+            client
+                .send_offsets_to_transaction(&list, &member, REQUEST_TIMEOUT)
+                .map_err(unavailable)
+        })
+        .await
+    }
+}
+
+impl Drop for TopicProducer {
+    fn drop(&mut self) {
+        // Stopping a client blocks.
+        let client = self.client.take();
+        tokio::task::spawn_blocking(move || drop(client));
+    }
+}
+
+fn init_failure(error: &KafkaError) -> Failure {
+    let code = error.rdkafka_error_code();
+    match FATAL.iter().find(|(own, ..)| Some(*own) == code) {
+        Some((_, code, advice)) => Failure::rejected(code, format!("{error}; {advice}")),
+        None => unavailable(error),
+    }
+}
