@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use felix_model::batch::{self, BatchHeader, BatchRefused, BuildRefused};
+use felix_model::forms::TransactionRecord;
 use felix_model::native::Payloads;
-use felix_model::transaction::Control;
+use felix_model::transaction::{Control, is_transactional};
 use felix_model::{Generation, Offset, TimeMs};
 
 use crate::kafka_producers::KafkaProduced;
@@ -168,6 +169,14 @@ impl Draft {
             .is_sequenced
             .then(|| BatchHeader::parse(&self.log).ok());
         KafkaProduced::of(&header.flatten()?)
+    }
+
+    /// Whether it ends a transaction in a cache's log. No limit may refuse it.
+    #[cold]
+    pub(crate) fn is_cache_marker(&self) -> bool {
+        self.part.is_none()
+            && is_transactional(&self.log)
+            && TransactionRecord::is_marker_batch(&Bytes::copy_from_slice(&self.log))
     }
 
     pub(crate) fn has_log(&self) -> bool {

@@ -700,6 +700,21 @@ mod tests {
     }
 
     #[test]
+    fn a_shard_at_its_limit_of_bytes_in_flight_takes_a_marker() {
+        let mut options = ShardOptions::durable(CommitWhen::Written);
+        options.limits.in_flight_bytes_max = 1;
+        let shard = Shard::new(options, ProducerTable::new(0));
+        let mut world = World::new(0);
+        world.cache = CacheShard::new(shard, CacheOptions::default(), empty());
+        let prepared = world.begin(0, vec![write("c", Change::Add(7))]);
+        world.commit_all();
+        world.begin(1, vec![write("d", Change::Add(1))]);
+        world.end(prepared, Outcome::Commit);
+        world.commit_all();
+        assert_eq!(world.sums, [("c".into(), 7)].into());
+    }
+
+    #[test]
     fn closing_a_shard_answers_the_operations_that_wait() {
         let mut world = World::new(0);
         world.begin(0, vec![write("k", Change::Delete)]);

@@ -171,7 +171,8 @@ impl Shard {
         }
         let limit = self.options.limits.in_flight_bytes_max;
         let in_flight = self.in_flight_bytes;
-        if in_flight > 0 && in_flight + append.batch.bytes_len() > limit {
+        if in_flight > 0 && in_flight + append.batch.bytes_len() > limit && !batch.is_cache_marker()
+        {
             return Verdict::Refuse(AppendRefused::Busy { in_flight, limit });
         }
         Verdict::Append
