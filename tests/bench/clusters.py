@@ -126,7 +126,7 @@ class JetStream(Peer):
 
 
 class Kafka(Peer):
-    def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
+    def __init__(self, home: Path, cleanup: contextlib.ExitStack, settings: dict | None = None) -> None:
         super().__init__(home, cleanup)
         ports = free_ports(6)
         java = ["java", "-cp", (CACHE / "kafka-clients/java/classpath").read_text().strip()]
@@ -139,8 +139,14 @@ class Kafka(Peer):
                 "listeners": f"PLAINTEXT://127.0.0.1:{ports[n]},CONTROLLER://127.0.0.1:{ports[3 + n]}",
                 "controller.listener.names": "CONTROLLER",
                 "log.dirs": home / str(n),
+                **(settings or {}),
             }
             file = home / f"{n}.conf"
             file.write_text("".join(f"{key}={value}\n" for key, value in config.items()))
             self.output(*java, "kafka.tools.StorageTool", "format", "-t", "Y2x1c3Rlci1iZW5jaG1hcg", "-c", file)
         self.start("kafka", ports[:3], [[*java, "kafka.Kafka", home / f"{n}.conf"] for n in range(3)])
+
+    def wait_for_brokers(self) -> list[str]:
+        """Gives their addresses once a topic with three copies has a leader."""
+        self.leader("written")
+        return self.addresses

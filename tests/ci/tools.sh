@@ -68,6 +68,8 @@ tool_kafka() {
     ls -d "$FELIX_KAFKA_CLIENTS"/{kafkajs,go,java} >/dev/null
 }
 
+tool_flink() { tool_kafka && tests/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
+
 # A schema registry for the pipelines' tests.
 tool_apicurio() {
   [ ! -d "$FELIX_APICURIO" ] || return 0

@@ -7,6 +7,7 @@ Needs what tests/kafka/install puts into the directory that $FELIX_KAFKA_CLIENTS
 
 from __future__ import annotations
 
+import contextlib
 import json
 import pathlib
 import re
@@ -20,8 +21,9 @@ from dev import NODES
 from harness import check
 from jvm import TOOLS, tool
 
-from clients import rows
+from clients import confluent, rows
 from clients.rows import end, until
+from clients.transactions import FENCED, error_of, write
 
 GROUPS = f"{TOOLS}.consumer.group.ConsumerGroupCommand"
 CONSOLE_CONSUMER = f"{TOOLS}.consumer.ConsoleConsumer"
@@ -261,14 +263,42 @@ def kafka_acls_lists_the_rules_of_the_tenant(node):
 
 
 @check
-def transactions_are_refused_at_once(node):
+def the_performance_tool_commits_transactions(node):
     name = node.create_stream()
     said = tool(
-        f"{TOOLS}.ProducerPerformance", "--topic", name, "--num-records", "10", "--record-size", "10",
-        "--throughput", "-1", "--bootstrap-server", node.kafka_bootstrap, "--transactional-id", "mine",
-        "--transaction-duration-ms", "100", ok=False,
+        f"{TOOLS}.ProducerPerformance", "--topic", name, "--num-records", "1000", "--record-size", "10",
+        "--throughput", "-1", "--bootstrap-server", node.kafka_bootstrap, "--transactional-id", fresh("id"),
+        "--transaction-duration-ms", "10",
     )
-    assert "ransaction" in said, said
+    assert "1000 records sent" in said, said
+    assert len(console_consume(node, name, 1000, "--from-beginning", "--isolation-level", "read_committed")) == 1000
+
+
+@check
+def kafka_transactions_shows_an_open_transaction_and_ends_it(node):
+    def transactions(*arguments: str) -> list[dict[str, str]]:
+        lines = tool(f"{TOOLS}.TransactionsCommand", *at(node), *arguments).splitlines()
+        head, *found = ([cell.strip() for cell in line.split("\t")] for line in lines)
+        return [dict(zip(head, line)) for line in found]
+
+    name, id_, client = node.create_stream(), fresh("id"), confluent.Client(node)
+    partition = ("--topic", name, "--partition", "0")
+    with contextlib.closing(client.transactional(id_, 600_000)) as producer:
+        write(producer, [name], "aborted")
+        (listed,) = (one for one in transactions("list") if one["TransactionalId"] == id_)
+        assert listed["TransactionState"] == "Ongoing", listed
+        (described,) = transactions("describe", "--transactional-id", id_)
+        assert listed.items() <= described.items(), (listed, described)
+        assert (described["TransactionTimeoutMs"], described["TopicPartitions"]) == ("600000", f"{name}-0"), described
+        (state,) = transactions("describe-producers", *partition)
+        assert (state["ProducerId"], state["LastSequence"]) == (listed["ProducerId"], "0"), state
+        assert int(state["CurrentTransactionStartOffset"]) <= rows.offsets(node, name)[0], state
+        # With no allowance the transaction is suspect, so the tool asks its coordinator, which knows it.
+        assert transactions("find-hanging", *partition, "--max-transaction-timeout", "0") == []
+        tool(f"{TOOLS}.TransactionsCommand", *at(node), "forceTerminateTransaction", "--transactionalId", id_)
+        assert FENCED.search(error_of(lambda: producer.end(True)))
+    client.produce(name, [b"plain"])
+    client.expect_committed(name, ["plain"])
 
 
 @check
@@ -279,10 +309,7 @@ def consoles_for_kafka_are_answered_or_told_that_something_is_not_served(node):
         found = client.ask("survey", topic=name, group=group)
     refused = {question: error for question, error in found.items() if error != "ok"}
     # The page of docs/kafka.md says so.
-    not_served = (
-        "describeClientQuotas", "describeMetadataQuorum", "describeProducers", "describeUserScramCredentials",
-        "listConfigResources", "listTransactions",
-    )
+    not_served = ("describeClientQuotas", "describeMetadataQuorum", "describeUserScramCredentials", "listConfigResources")
     assert refused == dict.fromkeys(not_served, "UnsupportedVersionException"), refused
     client.close()
 

@@ -21,8 +21,8 @@ def is_there() -> bool:
     return (HOME / "classpath").exists()
 
 
-def command(main: str, *arguments: str) -> list[str]:
-    classpath = f"{HOME}/classes:{(HOME / 'classpath').read_text().strip()}"
+def command(main: str, *arguments: str, home: pathlib.Path = HOME) -> list[str]:
+    classpath = f"{home}/classes:{(home / 'classpath').read_text().strip()}"
     return ["java", *OPTIONS, "-cp", classpath, main, *map(str, arguments)]
 
 

@@ -1,16 +1,18 @@
 """Drives the Kafka listener with clients as their makers publish them, and prints what works as a table.
 
-    python tests/kafka/matrix.py DIRECTORY_OF_OUR_PROGRAMS [--write] [--only CLIENT,…] [--row ROW]
+    python tests/kafka/matrix.py DIRECTORY_OF_OUR_PROGRAMS [--write] [--only CLIENT,…] [--row ROW] [--apache]
 
 Needs kcat (Debian), the packages of tests/kafka/requirements.txt, and what tests/kafka/install builds of the clients in
 other languages, in the directory that $FELIX_KAFKA_CLIENTS names; a client that is not there is left out and said to
-be. `--write` puts the table into docs/kafka.md. The last line is `N passed, N failed`.
+be. `--write` puts the table into docs/kafka.md. `--apache` runs the rows about transactions against Apache Kafka,
+to show that they expect what Kafka does. The last line is `N passed, N failed`.
 """
 
 from __future__ import annotations
 
 import argparse
 import concurrent.futures
+import contextlib
 import faulthandler
 import importlib
 import pathlib
@@ -22,9 +24,13 @@ import traceback
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "conformance"))
 
+import apache  # noqa: E402
 import restartable  # noqa: E402
+import robot  # noqa: E402
 import secure  # noqa: E402
 from clients import rows  # noqa: E402
+from clients.transactions import Transactions  # noqa: E402
+from protocol import Partition  # noqa: E402
 
 CLIENTS = ("kcat", "confluent", "kafka_python", "aio", "kafkajs", "franz", "sarama", "java")
 PAGE = HERE.parent.parent / "docs" / "kafka.md"
@@ -101,22 +107,48 @@ def write(text: str) -> None:
     PAGE.write_text(f"{before}{MARKS[0]}\n{text}\n{MARKS[1]}{after}")
 
 
+class ApacheKafka(apache.Broker):
+    def create_stream(self) -> str:
+        with robot.Wire(self) as wire:
+            partition = Partition(wire, rows.fresh("topic"))
+            assert partition.create() == {"error": 0}
+            rows.until(lambda: partition.fetch(0)["error"] == 0)
+        return partition.topic
+
+
+@contextlib.contextmanager
+def on_apache_kafka(modules):
+    settings = {f"transaction.state.log.{name}": 1 for name in ("replication.factor", "min.isr", "num.partitions")}
+    with apache.start(**settings) as broker:
+        yield [module.Client(ApacheKafka(broker.kafka_bootstrap)) for module in modules]
+
+
+@contextlib.contextmanager
+def on_felix(modules):
+    with restartable.start() as machine, secure.start() as safe:
+        clients = [module.Client(machine.node) for module in modules]
+        for client in clients:
+            client.secure, client.machine = safe, machine
+        yield clients
+
+
 def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("programs")
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--only", default="")
     parser.add_argument("--row", default="")
+    parser.add_argument("--apache", action="store_true")
     options = parser.parse_args()
     modules = [module for name in CLIENTS if any(one in name for one in options.only.split(",")) and (module := load(name))]
     if not modules:
         parser.error("no client of that name is installed")
     # Brokers restart faster before the other rows have created their streams.
-    wanted = sorted((row for row in rows.ROWS if options.row in row), key=lambda row: row != "survives_a_crash")
-    with restartable.start() as machine, secure.start() as safe:
-        clients = [module.Client(machine.node) for module in modules]
-        for client in clients:
-            client.secure, client.machine = safe, machine
+    wanted = [row for row, title in rows.ROWS.items() if options.row in row or options.row in title]
+    wanted.sort(key=lambda row: row != "survives_a_crash")
+    if options.apache:
+        wanted = [row for row in wanted if hasattr(Transactions, row)]
+    with (on_apache_kafka if options.apache else on_felix)(modules) as clients:
         cells = everything(clients, wanted)
         for client in clients:
             getattr(client, "close", lambda: None)()

@@ -14,6 +14,7 @@ from aiokafka.helpers import create_ssl_context
 from aiokafka.errors import KafkaError
 from clients import relay, rows
 from clients.logins import Logins
+from clients.transactions import Transactions, write
 
 TITLE = "aiokafka"
 
@@ -38,7 +39,35 @@ class Bearer(AbstractTokenProvider):
         return self.at.get("extensions", {})
 
 
-class Client(Logins):
+class Transactional:
+    """Its event loop runs only during a call."""
+
+    def __init__(self, base: dict, name: str, timeout_ms: int):
+        async def start():
+            self.producer = AIOKafkaProducer(**base, transactional_id=name, transaction_timeout_ms=timeout_ms)
+            await self.producer.start()
+
+        self.runner = asyncio.Runner()
+        self.run(start())
+
+    def run(self, call):
+        return self.runner.run(asyncio.wait_for(call, rows.PATIENCE))
+
+    def begin(self) -> None:
+        self.run(self.producer.begin_transaction())
+
+    def send(self, topic: str, value: str) -> None:
+        self.run(self.producer.send_and_wait(topic, value.encode()))
+
+    def end(self, commit: bool) -> None:
+        self.run(self.producer.commit_transaction() if commit else self.producer.abort_transaction())
+
+    def close(self) -> None:
+        self.run(self.producer.stop())
+        self.runner.close()
+
+
+class Client(Logins, Transactions):
     def __init__(self, node):
         self.node = node
         self.base = {"bootstrap_servers": node.kafka_bootstrap}
@@ -62,6 +91,29 @@ class Client(Logins):
             consumer.assign([place])
             consumer.seek(place, offset)
             return [await asyncio.wait_for(consumer.getone(), rows.PATIENCE) for _ in range(count)]
+
+    def transactional(self, name: str, timeout_ms: int) -> Transactional:
+        return Transactional(self.base, name, timeout_ms)
+
+    def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
+        async def run():
+            async with self.consumer(isolation_level="read_committed", max_partition_fetch_bytes=max_bytes) as consumer:
+                consumer.assign([TopicPartition(topic, 0)])
+                return [(await consumer.getone()).value.decode() for _ in range(count)]
+
+        return asyncio.run(asyncio.wait_for(run(), rows.PATIENCE))
+
+    def copy(self, name: str, group: str, topic: str, to: str, count: int, commit: bool) -> None:
+        async def take():
+            async with self.consumer(topic, group=group, isolation_level="read_committed") as consumer:
+                return [await consumer.getone() for _ in range(count)]
+
+        with self.producer(name) as sender:
+            records = sender.run(take())
+            write(sender, [to], *(one.value.decode() for one in records))
+            offsets = {TopicPartition(topic, 0): records[-1].offset + 1}
+            sender.run(sender.producer.send_offsets_to_transaction(offsets, group))
+            sender.end(commit)
 
     def produces(self, codec: str | None) -> None:
         async def run():

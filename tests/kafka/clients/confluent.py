@@ -2,18 +2,43 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 
 import confluent_kafka
 from clients import relay, rows
 from clients.logins import Logins
+from clients.transactions import Transactions, write
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
 TITLE = "confluent-kafka"
 
 
-class Client(Logins):
+class Transactional:
+    def __init__(self, base: dict, name: str, timeout_ms: int):
+        self.producer = Producer({**base, "transactional.id": name, "transaction.timeout.ms": timeout_ms})
+        self.producer.init_transactions(rows.PATIENCE)
+
+    def begin(self) -> None:
+        self.producer.begin_transaction()
+
+    def send(self, topic: str, value: str) -> None:
+        errors = []
+        self.producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
+        # Otherwise librdkafka looks up a new topic only at its next scan, up to a second later.
+        self.producer.list_topics(topic, rows.PATIENCE)
+        self.producer.flush(rows.PATIENCE)
+        assert errors == [None], errors
+
+    def end(self, commit: bool) -> None:
+        (self.producer.commit_transaction if commit else self.producer.abort_transaction)(rows.PATIENCE)
+
+    def close(self) -> None:
+        del self.producer
+
+
+class Client(Logins, Transactions):
     def __init__(self, node):
         self.node = node
         self.base = {"bootstrap.servers": node.kafka_bootstrap}
@@ -50,6 +75,28 @@ class Client(Logins):
         for message in messages:
             assert message.error() is None, message.error()
         return messages
+
+    def transactional(self, name: str, timeout_ms: int) -> Transactional:
+        return Transactional(self.base, name, timeout_ms)
+
+    def take(self, consumer: Consumer, count: int):
+        found = []
+        rows.until(lambda: found.extend(self.good(consumer.consume(count - len(found), 0.5))) or len(found) == count)
+        return found
+
+    def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
+        settings = {"isolation_level": "read_committed", "max_partition_fetch_bytes": max_bytes}
+        with contextlib.closing(self.consumer(**settings)) as consumer:
+            consumer.assign([TopicPartition(topic, 0, 0)])
+            return [one.value().decode() for one in self.take(consumer, count)]
+
+    def copy(self, name: str, group: str, topic: str, to: str, count: int, commit: bool) -> None:
+        with self.producer(name) as sender, contextlib.closing(self.consumer(group)) as consumer:
+            consumer.subscribe([topic])
+            write(sender, [to], *(one.value().decode() for one in self.take(consumer, count)))
+            offsets = consumer.position(consumer.assignment())
+            sender.producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), rows.PATIENCE)
+            sender.end(commit)
 
     def produces(self, codec: str) -> None:
         topic = self.node.create_stream()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 
 import kafka
 from clients import relay, rows
 from clients.logins import Logins
+from clients.transactions import Transactions, write
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
@@ -59,7 +61,25 @@ def settled(members: list[Member], wanted: list[int]) -> None:
     rows.until(lambda: sorted(len(member.held) for member in members) == sorted(wanted))
 
 
-class Client(Logins):
+class Transactional:
+    def __init__(self, base: dict, name: str, timeout_ms: int):
+        self.producer = KafkaProducer(**base, transactional_id=name, transaction_timeout_ms=timeout_ms)
+        self.producer.init_transactions()
+
+    def begin(self) -> None:
+        self.producer.begin_transaction()
+
+    def send(self, topic: str, value: str) -> None:
+        self.producer.send(topic, value.encode()).get(rows.PATIENCE)
+
+    def end(self, commit: bool) -> None:
+        (self.producer.commit_transaction if commit else self.producer.abort_transaction)()
+
+    def close(self) -> None:
+        self.producer.close(timeout=0)
+
+
+class Client(Logins, Transactions):
     def __init__(self, node):
         self.node = node
         self.base = {"bootstrap_servers": node.kafka_bootstrap}
@@ -92,6 +112,31 @@ class Client(Logins):
     @staticmethod
     def polled(consumer):
         return [one for batch in consumer.poll(timeout_ms=300).values() for one in batch]
+
+    def transactional(self, name: str, timeout_ms: int) -> Transactional:
+        return Transactional(self.base, name, timeout_ms)
+
+    def take(self, consumer: KafkaConsumer, count: int):
+        found = []
+        # kafka-python drops the outcome of a join that ends between two polls, so the polls are long.
+        rows.until(lambda: found.extend(sum(consumer.poll(timeout_ms=2000).values(), [])) or len(found) >= count)
+        return found
+
+    def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
+        settings = {"isolation_level": "read_committed", "max_partition_fetch_bytes": max_bytes}
+        with contextlib.closing(self.consumer(**settings)) as consumer:
+            consumer.assign([TopicPartition(topic, 0)])
+            return [one.value.decode() for one in self.take(consumer, count)]
+
+    def copy(self, name: str, group: str, topic: str, to: str, count: int, commit: bool) -> None:
+        consumer = self.consumer(group, isolation_level="read_committed")
+        with self.producer(name) as sender, contextlib.closing(consumer):
+            consumer.subscribe([topic])
+            records = self.take(consumer, count)
+            write(sender, [to], *(one.value.decode() for one in records))
+            offsets = {TopicPartition(topic, 0): kafka.OffsetAndMetadata(records[-1].offset + 1, "", -1)}
+            sender.producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
+            sender.end(commit)
 
     def produces(self, codec: str | None) -> None:
         topic = self.node.create_stream()

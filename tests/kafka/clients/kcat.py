@@ -11,6 +11,7 @@ import time
 
 from clients import relay, rows
 from clients.logins import Logins
+from clients.transactions import Transactions
 
 TITLE = "kcat (Debian)"
 PARTITION = re.compile(r"\[(\d+)\]")
@@ -52,7 +53,46 @@ def settled(members: list[Member], wanted: list[int]) -> None:
     rows.until(lambda: sorted(len(member.held()) for member in members) == sorted(wanted))
 
 
-class Client(Logins):
+class Transactional:
+    """Each transaction is one kcat, which commits at the end of its input and aborts at a signal."""
+
+    def __init__(self, node, name: str, timeout_ms: int):
+        self.node, self.process = node, None
+        self.options = ["-X", f"transactional.id={name}", "-X", f"transaction.timeout.ms={timeout_ms}"]
+
+    def begin(self) -> None:
+        self.process = None
+
+    def send(self, topic: str, value: str) -> None:
+        if self.process is None:
+            command = ["kcat", "-b", self.node.kafka_bootstrap, "-m", "30", "-P", "-t", topic, *self.options]
+            self.errors = tempfile.TemporaryFile("a+b")
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=self.errors, bufsize=0)
+        before = rows.count(self.node, topic)
+        # kcat reads whole blocks, and skips empty lines.
+        self.process.stdin.write(value.encode() + b"\n" * 2048)
+        rows.until(lambda: rows.count(self.node, topic) > before or "ERROR" in self.said() or "FATAL" in self.said())
+
+    def said(self) -> str:
+        self.errors.seek(0)
+        return self.errors.read().decode(errors="replace")
+
+    def end(self, commit: bool) -> None:
+        if not commit:
+            self.process.terminate()
+        self.process.communicate(timeout=rows.PATIENCE)
+        assert ("successfully committed" if commit else "Aborting transaction") in self.said(), self.said()
+
+    def close(self) -> None:
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+
+
+class Client(Logins, Transactions):
+    TOPICS_IN_A_TRANSACTION = 1
+    commits_offsets_in_a_transaction = None
+
     def __init__(self, node):
         self.node = node
 
@@ -74,6 +114,14 @@ class Client(Logins):
 
     def consume(self, topic: str, *arguments: str) -> list[bytes]:
         return self.kcat("-C", "-t", topic, "-e", "-q", *arguments).splitlines()
+
+    def transactional(self, name: str, timeout_ms: int) -> Transactional:
+        return Transactional(self.node, name, timeout_ms)
+
+    def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
+        """Reads to the end, which lies behind the last marker."""
+        options = ["-X", "isolation.level=read_committed", "-X", f"max.partition.fetch.bytes={max_bytes}"]
+        return [one.decode() for one in self.consume(topic, "-o", "beginning", *options)]
 
     def produces(self, codec: str) -> None:
         topic = self.node.create_stream()

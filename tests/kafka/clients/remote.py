@@ -7,6 +7,7 @@ written here once, in terms of the verbs, for all of them.
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -16,6 +17,7 @@ import time
 
 from clients import relay, rows
 from clients.logins import Logins
+from clients.transactions import TIMEOUT_MS, Transactions
 
 HERE = pathlib.Path(__file__).resolve().parent
 ANSWER_SECONDS = 90.0
@@ -76,7 +78,7 @@ class Driver:
             self.kill()
 
 
-class Remote(Logins):
+class Remote(Logins, Transactions):
     """The rows, by way of a program. A client says with `LACKS` which of them its library has nothing for."""
 
     LACKS: frozenset[str] = frozenset()
@@ -310,6 +312,18 @@ class Remote(Logins):
         settled([stays], [4])
         stays.leave()
 
+    # Transactions.
+
+    def transactional(self, name: str, timeout_ms: int) -> Transactional:
+        return Transactional(self, name, timeout_ms)
+
+    def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
+        found = self.ask("read", topic=topic, partition=0, offset=0, count=count, committed=True, max_bytes=max_bytes)
+        return [one["value"] for one in found]
+
+    def copy(self, name: str, group: str, topic: str, to: str, count: int, commit: bool) -> None:
+        self.ask("copy", name=name, timeout_ms=TIMEOUT_MS, group=group, topic=topic, to=to, count=count, commit=commit)
+
     # Administration.
 
     def creates_and_deletes_topics(self):
@@ -384,6 +398,26 @@ class Remote(Logins):
             self.at_work(lambda: [driver.ask("send", sender=one, topic=topic, value="v") for one in senders])
             for sender in senders:
                 driver.ask("shut", sender=sender)
+
+
+class Transactional:
+    """A transactional producer in a program."""
+
+    def __init__(self, client: Remote, name: str, timeout_ms: int):
+        self.ask = functools.partial(client.ask, sender=rows.fresh("sender"))
+        self.ask("transactional", name=name, timeout_ms=timeout_ms)
+
+    def begin(self) -> None:
+        self.ask("begin")
+
+    def send(self, topic: str, value: str) -> None:
+        self.ask("send", topic=topic, value=value)
+
+    def end(self, commit: bool) -> None:
+        self.ask("end", commit=commit)
+
+    def close(self) -> None:
+        self.ask("shut")
 
 
 class Member:

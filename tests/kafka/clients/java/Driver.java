@@ -68,6 +68,16 @@ public final class Driver {
                 senders.put(text(ask, "sender"), producer(ask.get("at"), Map.of()));
                 yield null;
             }
+            case "transactional" -> {
+                senders.put(text(ask, "sender"), Transactional.producer(ask));
+                yield null;
+            }
+            case "begin" -> {
+                senders.get(text(ask, "sender")).beginTransaction();
+                yield null;
+            }
+            case "end" -> Transactional.end(senders.get(text(ask, "sender")), ask);
+            case "copy" -> Transactional.copy(ask);
             case "send" -> {
                 var record = new ProducerRecord<String, String>(text(ask, "topic"), text(ask, "value"));
                 senders.get(text(ask, "sender")).send(record).get();
@@ -146,7 +156,10 @@ public final class Driver {
         var place = partition(ask);
         int count = ask.get("count").asInt();
         List<Object> found = new ArrayList<>();
-        try (var consumer = consumer(ask.get("at"), Map.of())) {
+        Map<String, Object> settings = Map.of(
+            "isolation.level", ask.path("committed").asBoolean() ? "read_committed" : "read_uncommitted",
+            "max.partition.fetch.bytes", ask.path("max_bytes").asInt(1 << 20));
+        try (var consumer = consumer(ask.get("at"), settings)) {
             consumer.assign(List.of(place));
             consumer.seek(place, ask.get("offset").asLong());
             long deadline = System.currentTimeMillis() + PATIENCE_MS;

@@ -77,6 +77,7 @@ function message({ key, value, headers, time, partition }) {
 
 const members = new Map();
 const senders = new Map();
+const transactions = new Map();
 
 // A consumer of a group, and what has happened to it.
 async function join({ at, member, group, topic, session_ms = 30000 }) {
@@ -104,8 +105,10 @@ async function join({ at, member, group, topic, session_ms = 30000 }) {
 }
 
 // kafkajs reads in groups only: one of its own, whose member seeks.
-async function read({ at, topic, partition, offset, count }) {
-  const consumer = client(at).consumer({ groupId: `read-${process.pid}-${Date.now()}`, maxWaitTimeInMs: 100 });
+async function read({ at, topic, partition, offset, count, max_bytes }) {
+  const groupId = `read-${process.pid}-${Date.now()}`;
+  // It reads only committed records unless told otherwise.
+  const consumer = client(at).consumer({ groupId, maxWaitTimeInMs: 100, maxBytesPerPartition: max_bytes });
   return using(consumer, async () => {
     await consumer.subscribe({ topic, fromBeginning: true });
     const found = [];
@@ -124,6 +127,31 @@ async function read({ at, topic, partition, offset, count }) {
     await enough;
     return found;
   });
+}
+
+async function transactional({ at, name, timeout_ms }) {
+  const producer = client(at).producer({ transactionalId: name, transactionTimeout: timeout_ms, maxInFlightRequests: 1 });
+  await producer.connect();
+  return producer;
+}
+
+async function copy(request) {
+  const { at, group, topic, to, count, commit } = request;
+  const producer = await transactional(request);
+  const transaction = await producer.transaction();
+  await using(client(at).consumer({ groupId: group, maxWaitTimeInMs: 100 }), async (consumer) => {
+    await consumer.subscribe({ topic, fromBeginning: true });
+    const taken = [];
+    await new Promise((resolve, reject) => {
+      const eachMessage = async ({ message }) => taken.push(message) === count && resolve();
+      consumer.run({ autoCommit: false, eachMessage }).catch(reject);
+    });
+    await transaction.send({ topic: to, messages: taken.map(({ value }) => ({ value })) });
+    const partitions = [{ partition: 0, offset: String(Number(taken.at(-1).offset) + 1) }];
+    await transaction.sendOffsets({ consumerGroupId: group, topics: [{ topic, partitions }] });
+    await (commit ? transaction.commit() : transaction.abort());
+  });
+  await producer.disconnect();
 }
 
 const verbs = {
@@ -207,8 +235,16 @@ const verbs = {
     senders.set(sender, producer);
   },
   send: async ({ sender, topic, value }) => {
-    await senders.get(sender).send({ topic, messages: [{ value }] });
+    await (transactions.get(sender) ?? senders.get(sender)).send({ topic, messages: [{ value }] });
   },
+  transactional: async (request) => {
+    senders.set(request.sender, await transactional(request));
+  },
+  begin: async ({ sender }) => {
+    transactions.set(sender, await senders.get(sender).transaction());
+  },
+  end: ({ sender, commit }) => transactions.get(sender)[commit ? "commit" : "abort"](),
+  copy,
   shut: async ({ sender }) => senders.get(sender).disconnect(),
 };
 

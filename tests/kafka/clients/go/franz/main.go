@@ -89,7 +89,11 @@ func produce(ctx context.Context, ask *line.Request) (any, error) {
 
 func read(ctx context.Context, ask *line.Request) (any, error) {
 	from := map[string]map[int32]kgo.Offset{ask.Topic: {ask.Partition: kgo.NewOffset().At(ask.Offset)}}
-	client, err := connect(&ask.At, kgo.ConsumePartitions(from))
+	opts := []kgo.Opt{kgo.ConsumePartitions(from)}
+	if ask.Committed {
+		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxPartitionBytes(ask.MaxBytes))
+	}
+	client, err := connect(&ask.At, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -232,6 +236,16 @@ func do(ask *line.Request) (any, error) {
 		client, err := connect(&ask.At)
 		senders[ask.Sender] = client
 		return nil, err
+	case "transactional":
+		client, err := connect(&ask.At, transactional(ask)...)
+		senders[ask.Sender] = client
+		return nil, err
+	case "begin":
+		return nil, senders[ask.Sender].BeginTransaction()
+	case "end":
+		return nil, senders[ask.Sender].EndTransaction(ctx, kgo.TransactionEndTry(ask.Commit))
+	case "copy":
+		return nil, copyRecords(ctx, ask)
 	case "send":
 		sent := &kgo.Record{Topic: ask.Topic, Value: []byte(ask.Value)}
 		return nil, senders[ask.Sender].ProduceSync(ctx, sent).FirstErr()

@@ -78,7 +78,10 @@ type Request struct {
 	Do                                                            string
 	At                                                            At
 	Topic, Group, Member, Instance, Strategy, Codec, Name, Sender string
-	Value                                                         string
+	Value, To                                                     string
+	Commit, Committed                                             bool
+	MaxBytes                                                      int32 `json:"max_bytes"`
+	TimeoutMs                                                     int64 `json:"timeout_ms"`
 	Partition, Partitions                                         int32
 	Offset, Time                                                  int64
 	Count                                                         int

@@ -109,6 +109,9 @@ func read(ctx context.Context, ask *line.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if ask.Committed {
+		config.Consumer.IsolationLevel, config.Consumer.Fetch.Default = sarama.ReadCommitted, ask.MaxBytes
+	}
 	consumer, err := sarama.NewConsumer([]string{ask.At.Bootstrap}, config)
 	if err != nil {
 		return nil, err
@@ -163,6 +166,16 @@ func do(ask *line.Request) (any, error) {
 		}
 		senders[ask.Sender], err = sarama.NewSyncProducer([]string{ask.At.Bootstrap}, config)
 		return nil, err
+	case "transactional":
+		producer, err := transactional(ask)
+		senders[ask.Sender] = producer
+		return nil, err
+	case "begin":
+		return nil, senders[ask.Sender].BeginTxn()
+	case "end":
+		return nil, end(senders[ask.Sender], ask.Commit)
+	case "copy":
+		return nil, copyRecords(ctx, ask)
 	case "send":
 		one := &sarama.ProducerMessage{Topic: ask.Topic, Value: sarama.StringEncoder(ask.Value)}
 		_, _, err := senders[ask.Sender].SendMessage(one)

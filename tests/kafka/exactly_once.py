@@ -1,0 +1,279 @@
+"""Kills brokers and applications under Kafka Streams, Flink and Connect, and expects every result exactly once.
+
+    python tests/kafka/exactly_once.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+
+Needs tests/kafka/requirements.txt, and all parts of tests/kafka/install, `flink` included, in $FELIX_KAFKA_CLIENTS.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+
+import connect
+import harness
+import jvm
+import matrix
+import restartable
+from applications import expect
+from clients.rows import fresh, until
+from clients.transactions import FENCED, error_of, write
+from confluent_kafka import KafkaError, Producer, TopicPartition
+from dev import Node, is_running
+from harness import check
+from node import scratch
+from restartable import Machine
+
+from clients import confluent
+
+PARTITIONS, WORDS = 3, 20
+# A worker logs its address only at this level.
+LOGGING = ["org.apache.kafka.connect.runtime.rest=info", "org.apache.flink=warn", "org.apache.kafka.streams=warn"]
+
+
+class Application:
+    """A JVM that is killed and started again. Every run prints to the same file."""
+
+    def __init__(self, directory: pathlib.Path, command: Callable[[], list[str]]) -> None:
+        self.output, self.command = directory / "application.out", command
+        self.start()
+
+    def start(self) -> None:
+        java, *arguments = self.command()
+        levels = [f"-Dorg.slf4j.simpleLogger.log.{one}" for one in LOGGING]
+        with self.output.open("ab") as file:
+            self.process = subprocess.Popen([java, *levels, *arguments], stdout=file, stderr=file)
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+class Results:
+    """Counts the values in a topic."""
+
+    def __init__(self, node: Node, topic: str, isolation: str) -> None:
+        self.consumer = confluent.Client(node).consumer(isolation_level=isolation, enable_partition_eof=True)
+        self.consumer.assign([TopicPartition(topic, index, 0) for index in range(PARTITIONS)])
+        self.counts: collections.Counter[str] = collections.Counter()
+        self.ends = dict.fromkeys(range(PARTITIONS), 0)
+
+    def read(self) -> int:
+        for one in self.consumer.consume(10_000, 0.1):
+            if one.error() is None:
+                self.counts[one.value().decode()] += 1
+            else:
+                assert one.error().code() == KafkaError._PARTITION_EOF, one.error()
+                self.ends[one.partition()] = one.offset()
+        return self.counts.total()
+
+    def close(self) -> None:
+        self.consumer.close()
+
+
+@contextlib.contextmanager
+def feeding(send: Callable[[str, int], None]) -> Iterator[list[str]]:
+    """Sends words, each with its count so far, until the block ends. Gives the results to expect."""
+    expected: list[str] = []
+    ended = threading.Event()
+
+    def feed() -> None:
+        while not ended.wait(0.01):
+            count, word = divmod(len(expected), WORDS)
+            send(f"word{word}", count + 1)
+            expected.append(f"word{word} {count + 1}")
+
+    thread = threading.Thread(target=feed)
+    thread.start()
+    try:
+        yield expected
+    finally:
+        ended.set()
+        thread.join()
+
+
+def bootstrap(machine: Machine) -> str:
+    return ",".join(one.kafka_bootstrap for one in machine.nodes)
+
+
+def words_into(machine: Machine, topic: str) -> Callable[[str, int], None]:
+    producer = Producer({"bootstrap.servers": bootstrap(machine), "enable.idempotence": True, "log_level": 0})
+    # The caller keeps the function, and so the producer, until the last word has been counted.
+    return lambda word, _: producer.produce(topic, word)
+
+
+def survives_kills(
+    machine: Machine,
+    application: Application,
+    send: Callable[[str, int], None],
+    topic: str,
+    before_second_kill: Callable[[], None] = lambda: None,
+) -> None:
+    """Kills each broker and then the application, and at last everything at once."""
+    with (
+        contextlib.closing(Results(machine.node, topic, "read_committed")) as committed,
+        contextlib.closing(Results(machine.node, topic, "read_uncommitted")) as written,
+    ):
+        with feeding(send) as expected:
+
+            def catch_up() -> None:
+                """Waits for results of input that is not sent yet, and then for records in an open transaction."""
+                wanted = len(expected) + WORDS
+                expect(lambda: committed.read() >= wanted, application.output)
+                stored = written.read()
+                expect(lambda: written.read() > stored, application.output)
+
+            catch_up()
+            for number, broker in enumerate(machine.nodes):
+                os.kill(broker.pid, signal.SIGKILL)
+                catch_up()
+                if number == 1:
+                    before_second_kill()
+                application.close()
+                until(lambda broker=broker: not is_running(broker.pid))
+                machine.start_broker(broker)
+                application.start()
+                until(machine.has_leaders)
+                catch_up()
+            machine.cut_power(application.close)
+            application.start()
+            catch_up()
+
+        def has_read_everything() -> bool:
+            written.read()
+            return committed.read() >= len(expected) and committed.ends == written.ends
+
+        try:
+            expect(has_read_everything, application.output)
+        finally:
+            wanted = collections.Counter(expected)
+            lost, repeated = wanted - committed.counts, committed.counts - wanted
+            assert not lost and not repeated, f"lost: {list(lost)[:20]}, repeated: {list(repeated)[:20]}"
+        aborted = written.read() - len(expected)
+        assert aborted > 0, "no kill interrupted a transaction"
+        print(f"        {len(expected)} results, each once; {aborted} aborted records", flush=True)
+
+
+@check
+def kafka_streams_counts_exactly_once(machine: Machine) -> None:
+    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+    with scratch() as directory:
+        command = jvm.command("ExactCount", bootstrap(machine), words, counts, directory / "state")
+        with contextlib.closing(Application(directory, lambda: command)) as application:
+            survives_kills(machine, application, words_into(machine, words), counts)
+
+
+def flink_counts(machine: Machine, naming: str) -> None:
+    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+    with scratch() as directory:
+        stall = directory / "stall"
+
+        def command() -> list[str]:
+            stall.unlink(missing_ok=True)
+            complete = [file.parent for file in directory.glob("checkpoints/*/chk-*/_metadata")]
+            latest = sorted(complete, key=lambda one: int(one.name.removeprefix("chk-")))[-1:]
+            arguments = (bootstrap(machine), words, counts, directory, naming, *latest)
+            return jvm.command("ExactCount", *arguments, home=jvm.HOME.with_name("flink"))
+
+        def has_stalled() -> bool:
+            names = re.findall(r"stalled after (chk-\d+)", application.output.read_text(errors="replace"))
+            return any(list(directory.glob(f"checkpoints/*/{name}/_metadata")) for name in names)
+
+        def stall_before_a_commit() -> None:
+            stall.touch()
+            expect(has_stalled, application.output)
+
+        with contextlib.closing(Application(directory, command)) as application:
+            survives_kills(machine, application, words_into(machine, words), counts, stall_before_a_commit)
+
+
+@check
+def flink_counts_exactly_once_with_a_new_id_for_each_checkpoint(machine: Machine) -> None:
+    flink_counts(machine, "INCREMENTING")
+
+
+@check
+def flink_counts_exactly_once_with_a_pool_of_ids(machine: Machine) -> None:
+    flink_counts(machine, "POOLING")
+
+
+@check
+def connect_copies_a_file_exactly_once(machine: Machine) -> None:
+    topic, name = machine.node.create_stream(shards=PARTITIONS), fresh("connect")
+    with scratch() as directory, open(directory / "lines", "w", buffering=1) as lines:
+        settings = connect.worker(machine.node, directory) | {
+            "bootstrap_servers": bootstrap(machine),
+            "group_id": name,
+            "exactly_once_source_support": "enabled",
+            # Otherwise the task of a killed worker waits five minutes for it to return.
+            "scheduled_rebalance_max_delay_ms": 0,
+            **{f"{kind}_storage_topic": f"_{name}-{kind}" for kind in ("config", "offset", "status")},
+        }
+        source = connect.source(topic, lines.name) | {
+            "exactly_once_support": "required",
+            "transaction_boundary": "interval",
+            "transaction_boundary_interval_ms": "3000",
+        }
+        file = connect.properties(directory / "worker", **settings)
+        command = jvm.command(f"{connect.WORKERS}.ConnectDistributed", file)
+        with contextlib.closing(Application(directory, lambda: command)) as application:
+            expect(lambda: connect.address(application.output), application.output)
+            body = {"name": name, "config": {key.replace("_", "."): value for key, value in source.items()}}
+            expect(lambda: connect.posted(connect.address(application.output), body), application.output)
+            survives_kills(machine, application, lambda word, count: print(word, count, file=lines), topic)
+
+
+@contextlib.contextmanager
+def every_client(machine: Machine, timeout_ms: int) -> Iterator[list[tuple]]:
+    """Each client of the matrix with a topic, and a producer that has written "first" to it in an open transaction."""
+    with contextlib.ExitStack() as stack:
+        opened = []
+        for name in matrix.CLIENTS:
+            client, topic = matrix.load(name).Client(machine.node), machine.node.create_stream()
+            stack.callback(getattr(client, "close", lambda: None))
+            producer = stack.enter_context(contextlib.closing(client.transactional(fresh("id"), timeout_ms)))
+            write(producer, [topic], "first")
+            opened.append((name, client, topic, producer))
+        yield opened
+
+
+@check
+def every_client_commits_a_transaction_that_was_open_during_a_power_cut(machine: Machine) -> None:
+    with every_client(machine, 300_000) as opened:
+        machine.cut_power()
+        for name, client, topic, producer in opened:
+            try:
+                producer.end(True)
+            except Exception as error:
+                print("ERR", name, error, flush=True)
+                try:
+                    producer.end(True)
+                except Exception as error:
+                    print("ERR2", name, error, flush=True)
+                    continue
+            client.expect_committed(topic, ["first"])
+
+
+@check
+def every_client_is_fenced_after_its_timeout(machine: Machine) -> None:
+    with every_client(machine, 5000) as opened:
+        for name, client, topic, producer in opened:
+            with client.producer(fresh("id")) as other:
+                write(other, [topic], "second")
+                other.end(True)
+            # A reader gets this far only once the timeout has aborted the first transaction.
+            confluent.Client(machine.node).expect_committed(topic, ["second"])
+            error = error_of(lambda producer=producer: producer.end(True))
+            assert FENCED.search(error), (name, error)
+
+
+if __name__ == "__main__":
+    harness.SECONDS_PER_CHECK = 1200
+    raise SystemExit(harness.main(lambda: restartable.start(3)))
