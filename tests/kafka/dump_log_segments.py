@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Lets Kafka's own DumpLogSegments read segments that our journal wrote, and compares every batch and record: of a log
-as it was written, and of one that was compacted.
+as it was written, and of one that was compacted. It also reads the log of a broker that served transactions.
 
     python tests/kafka/dump_log_segments.py DIRECTORY_OF_OUR_PROGRAMS
 
@@ -17,6 +17,11 @@ import sys
 import tempfile
 
 import jvm
+import restartable
+import robot
+from clients.rows import until
+from protocol import Partition
+from transactional import ABORT, COMMIT, Producer
 
 BATCH = re.compile(
     r"^baseOffset: (?P<base>\d+) lastOffset: (?P<last>\d+) count: (?P<count>\d+) .*?partitionLeaderEpoch: (?P<epoch>\d+)"
@@ -147,12 +152,31 @@ def check(*how):
     )
 
 
+def check_transactions():
+    with restartable.start(1) as machine, robot.Wire(machine.node) as wire:
+        log, producer = Partition(wire, machine.node.create_stream()), Producer(wire, "dumped")
+        until(lambda: producer.init() == 0)
+        for sequence, outcome in enumerate((COMMIT, ABORT)):
+            assert producer.add(log.topic, 0) == [0]
+            assert producer.produce(log, sequence, b"value")["error"] == 0
+            assert producer.end(outcome) == 0
+        until(lambda: log.fetch(0, isolation=1)["stable"] == 6)
+        lines = dump(machine.log_directory(log.topic).glob("*.log"), "--deep-iteration", "--print-data-log")
+    header = rf"producerId: {producer.id} producerEpoch: 0 .* isTransactional: true isControl: (\w+) .* isvalid: true"
+    expect("control flags", re.findall(header, "\n".join(lines)), ["true", "false", "true"] * 2)
+    records = [re.search(r"\] (\w+: \w+)", line)[1] for line in lines if line.startswith("|")]
+    data = ["controlType: UNKNOWN", "payload: value"]
+    expect("records", records, [*data, "endTxnMarker: COMMIT", *data, "endTxnMarker: ABORT"])
+    print("ok: Kafka read a committed and an aborted transaction")
+
+
 def main():
     if not jvm.is_there():
         print("SKIPPED: $FELIX_KAFKA_CLIENTS has no java/: see tests/kafka/install")
         return
     check()
     check("compacted")
+    check_transactions()
 
 
 if __name__ == "__main__":

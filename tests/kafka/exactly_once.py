@@ -34,8 +34,8 @@ from restartable import Machine
 from clients import confluent
 
 PARTITIONS, WORDS = 3, 20
-# A worker logs its address only at this level.
-LOGGING = ["org.apache.kafka.connect.runtime.rest=info", "org.apache.flink=warn", "org.apache.kafka.streams=warn"]
+# The first gives a Connect worker's address, and the others explain a failure.
+LOGGING = ["kafka.connect.runtime.rest=info", "flink.runtime.taskmanager=warn", "kafka.streams=warn"]
 
 
 class Application:
@@ -47,7 +47,7 @@ class Application:
 
     def start(self) -> None:
         java, *arguments = self.command()
-        levels = [f"-Dorg.slf4j.simpleLogger.log.{one}" for one in LOGGING]
+        levels = [f"-Dorg.slf4j.simpleLogger.log.org.apache.{one}" for one in LOGGING]
         with self.output.open("ab") as file:
             self.process = subprocess.Popen([java, *levels, *arguments], stdout=file, stderr=file)
 
@@ -60,7 +60,9 @@ class Results:
     """Counts the values in a topic."""
 
     def __init__(self, node: Node, topic: str, isolation: str) -> None:
-        self.consumer = confluent.Client(node).consumer(isolation_level=isolation, enable_partition_eof=True)
+        client = confluent.Client(node)
+        client.base["log_level"] = 0
+        self.consumer = client.consumer(isolation_level=isolation, enable_partition_eof=True)
         self.consumer.assign([TopicPartition(topic, index, 0) for index in range(PARTITIONS)])
         self.counts: collections.Counter[str] = collections.Counter()
         self.ends = dict.fromkeys(range(PARTITIONS), 0)
@@ -232,33 +234,33 @@ def connect_copies_a_file_exactly_once(machine: Machine) -> None:
 
 @contextlib.contextmanager
 def every_client(machine: Machine, timeout_ms: int) -> Iterator[list[tuple]]:
-    """Each client of the matrix with a topic, and a producer that has written "first" to it in an open transaction."""
+    """Each client of the matrix with a topic, and a producer of that name with "first" in an open transaction."""
     with contextlib.ExitStack() as stack:
         opened = []
         for name in matrix.CLIENTS:
             client, topic = matrix.load(name).Client(machine.node), machine.node.create_stream()
             stack.callback(getattr(client, "close", lambda: None))
-            producer = stack.enter_context(contextlib.closing(client.transactional(fresh("id"), timeout_ms)))
+            producer = stack.enter_context(contextlib.closing(client.transactional(topic, timeout_ms)))
             write(producer, [topic], "first")
             opened.append((name, client, topic, producer))
         yield opened
 
 
 @check
-def every_client_commits_a_transaction_that_was_open_during_a_power_cut(machine: Machine) -> None:
+def every_client_ends_a_transaction_that_was_open_during_a_power_cut(machine: Machine) -> None:
     with every_client(machine, 300_000) as opened:
         machine.cut_power()
         for name, client, topic, producer in opened:
-            try:
+            if name == "kafkajs":
+                # It does not retry the first EndTxn on a new connection, as docs/kafka.md says.
+                assert "coordinator is loading" in error_of(lambda producer=producer: producer.end(True))
+                with client.producer(topic) as successor:
+                    write(successor, [topic], "second")
+                    successor.end(True)
+                client.expect_committed(topic, ["second"])
+            else:
                 producer.end(True)
-            except Exception as error:
-                print("ERR", name, error, flush=True)
-                try:
-                    producer.end(True)
-                except Exception as error:
-                    print("ERR2", name, error, flush=True)
-                    continue
-            client.expect_committed(topic, ["first"])
+                client.expect_committed(topic, ["first"])
 
 
 @check

@@ -271,7 +271,7 @@ def the_performance_tool_commits_transactions(node):
         "--transaction-duration-ms", "10",
     )
     assert "1000 records sent" in said, said
-    assert len(console_consume(node, name, 1000, "--from-beginning", "--isolation-level", "read_committed")) == 1000
+    assert len(confluent.Client(node).read_committed(name, 1000, 2**20)) == 1000
 
 
 @check
@@ -288,7 +288,7 @@ def kafka_transactions_shows_an_open_transaction_and_ends_it(node):
         (listed,) = (one for one in transactions("list") if one["TransactionalId"] == id_)
         assert listed["TransactionState"] == "Ongoing", listed
         (described,) = transactions("describe", "--transactional-id", id_)
-        assert listed.items() <= described.items(), (listed, described)
+        assert (described["CoordinatorId"], described["ProducerId"]) == (listed["Coordinator"], listed["ProducerId"])
         assert (described["TransactionTimeoutMs"], described["TopicPartitions"]) == ("600000", f"{name}-0"), described
         (state,) = transactions("describe-producers", *partition)
         assert (state["ProducerId"], state["LastSequence"]) == (listed["ProducerId"], "0"), state

@@ -118,8 +118,7 @@ class ApacheKafka(apache.Broker):
 
 @contextlib.contextmanager
 def on_apache_kafka(modules):
-    settings = {f"transaction.state.log.{name}": 1 for name in ("replication.factor", "min.isr", "num.partitions")}
-    with apache.start(**settings) as broker:
+    with apache.start() as broker:
         yield [module.Client(ApacheKafka(broker.kafka_bootstrap)) for module in modules]
 
 

@@ -65,7 +65,7 @@ class Transactional:
 
     def send(self, topic: str, value: str) -> None:
         if self.process is None:
-            command = ["kcat", "-b", self.node.kafka_bootstrap, "-m", "30", "-P", "-t", topic, *self.options]
+            command = ["kcat", "-b", self.node.kafka_bootstrap, "-m", "30", "-E", "-P", "-t", topic, *self.options]
             self.errors = tempfile.TemporaryFile("a+b")
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=self.errors, bufsize=0)
         before = rows.count(self.node, topic)

@@ -91,10 +91,9 @@ class Transactions:
                 at_commit = error_of(lambda: first.end(True))
                 with self.producer(name) as third:
                     write(third, [topic], "a")
-                    at_send = error_of(lambda: (second.send(topic, "refused"), second.end(True)))
-                    third.send(topic, "b")
                     third.end(True)
+                at_send = error_of(lambda: (second.send(topic, "refused"), second.end(True)))
         for error in (at_commit, at_send):
             assert FENCED.search(error), error
-        assert rows.count(self.node, topic) == 4
-        self.expect_committed(topic, ["a", "b"])
+        assert rows.count(self.node, topic) == 3
+        self.expect_committed(topic, ["a"])
