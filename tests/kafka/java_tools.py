@@ -309,7 +309,9 @@ def consoles_for_kafka_are_answered_or_told_that_something_is_not_served(node):
         found = client.ask("survey", topic=name, group=group)
     refused = {question: error for question, error in found.items() if error != "ok"}
     # The page of docs/kafka.md says so.
-    not_served = ("describeClientQuotas", "describeMetadataQuorum", "describeUserScramCredentials", "listConfigResources")
+    not_served = (
+        "describeClientQuotas", "describeMetadataQuorum", "describeUserScramCredentials", "listConfigResources",
+    )
     assert refused == dict.fromkeys(not_served, "UnsupportedVersionException"), refused
     client.close()
 

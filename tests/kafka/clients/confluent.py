@@ -24,12 +24,11 @@ class Transactional:
         self.producer.begin_transaction()
 
     def send(self, topic: str, value: str) -> None:
-        errors = []
-        self.producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
+        # A failed record fails the commit. A delivery callback could turn a fatal error into a SystemError.
+        self.producer.produce(topic, value)
         # Otherwise librdkafka looks up a new topic only at its next scan, up to a second later.
         self.producer.list_topics(topic, rows.PATIENCE)
-        self.producer.flush(rows.PATIENCE)
-        assert errors == [None], errors
+        assert self.producer.flush(rows.PATIENCE) == 0
 
     def end(self, commit: bool) -> None:
         (self.producer.commit_transaction if commit else self.producer.abort_transaction)(rows.PATIENCE)

@@ -29,7 +29,8 @@ final class Transactional {
     }
 
     static Object copy(JsonNode ask) throws Exception {
-        Map<String, Object> settings = Map.of("group.id", Driver.text(ask, "group"), "isolation.level", "read_committed");
+        Map<String, Object> settings =
+            Map.of("group.id", Driver.text(ask, "group"), "isolation.level", "read_committed");
         try (var producer = producer(ask); var consumer = Driver.consumer(ask.get("at"), settings)) {
             consumer.subscribe(List.of(Driver.text(ask, "topic")));
             producer.beginTransaction();

@@ -130,7 +130,8 @@ async function read({ at, topic, partition, offset, count, max_bytes }) {
 }
 
 async function transactional({ at, name, timeout_ms }) {
-  const producer = client(at).producer({ transactionalId: name, transactionTimeout: timeout_ms, maxInFlightRequests: 1 });
+  const settings = { transactionalId: name, transactionTimeout: timeout_ms, maxInFlightRequests: 1 };
+  const producer = client(at).producer(settings);
   await producer.connect();
   return producer;
 }
