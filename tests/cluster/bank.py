@@ -1,0 +1,221 @@
+"""Runs a bank on transactions while brokers and clients are killed, paused and cut off, and shards move.
+
+A transfer is a job. Native tellers finish it, change two accounts, count it, and publish a debit and a credit, in one
+transaction. Kafka programs copy each debit with its offset. The checker then reads every recorded history.
+
+Usage: bank.py PROGRAMS [--faults N] [--seed N] [--kinds KIND...]. Network faults need root.
+"""
+
+import argparse
+import contextlib
+import itertools
+import json
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import confluent_kafka as kafka
+from brokers import NETWORK_FAULTS, PATIENCE_SECONDS, Cluster, pause, until
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "clients"))
+
+import packages  # noqa: E402
+
+KINDS = ["kill", "kill-client", "move", "pause", "partition", "pause-client", "isolate", "block-peers"]
+STREAMS = ["debits", "credits", "copies"]
+ACCOUNTS = [f"account-{number}" for number in range(40)]
+WORKERS = ["teller-1", "teller-2", "copier-1", "copier-2"]
+# The most transfers that are ordered and not yet seen. It keeps the tellers busy without a growing queue.
+BACKLOG = 40
+Row = list[Any]
+
+
+class Bank:
+    def __init__(self, cluster: Cluster, programs: Path, choices: random.Random) -> None:
+        self.cluster, self.choices = cluster, choices
+        cluster.run("cache", "create", "accounts", "--shards", "4", "--replication", "3")
+        for stream in ("transfers", *STREAMS):
+            cluster.run("stream", "create", stream, "--shards", "2", "--replication", "3")
+        cluster.run("group", "policy", "transfers", "tellers", "--attempts", "10000", "--backoff-max", "1s")
+        wheel = packages.wheel_of_library(programs / "libfelix_python.so", cluster.home)
+        shutil.unpack_archive(wheel, cluster.home / "python", "zip")
+        cluster.environment["PYTHONPATH"] = str(cluster.home / "python")
+        self.runs: list[str] = []
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        for name in (*WORKERS, "auditor", "kafka-reader"):
+            self.start(name)
+        self.processes["subscriber"] = cluster.spawn("subscriber", ["sub", "copies", "--from", "earliest"])
+        self.transfers: list[Row] = []
+        self.closing = threading.Event()
+        self.orders = threading.Thread(target=self.order, daemon=True)
+        self.orders.start()
+
+    def start(self, name: str) -> None:
+        """Each run of a worker writes a history of its own."""
+        run = f"{name}.{len(self.runs)}" if name in WORKERS else name
+        self.runs.append(run)
+        script = str(Path(__file__).with_name("bank_clients.py"))
+        arguments = [script, name.rstrip("-12"), self.cluster.ready["kafka_bootstrap"], name]
+        self.processes[name] = self.cluster.spawn(run, arguments, program=sys.executable)
+
+    def history(self, run: str) -> list[Row]:
+        return [json.loads(line) for line in self.cluster.output(run)]
+
+    def order(self) -> None:
+        settings = {"bootstrap.servers": self.cluster.ready["kafka_bootstrap"], "log_level": 2}
+        producer = kafka.Producer(settings | {"enable.idempotence": True, "topic.metadata.refresh.interval.ms": 2000})
+        choices = random.Random(0)
+        while not self.closing.wait(0.25):
+            for _ in range(min(5, BACKLOG + len(self.cluster.output("auditor")) - len(self.transfers))):
+                self.transfers.append([len(self.transfers), *choices.sample(ACCOUNTS, 2), choices.randint(1, 99)])
+                producer.produce("transfers", json.dumps(self.transfers[-1]), partition=len(self.transfers) % 2)
+        assert producer.flush(PATIENCE_SECONDS) == 0
+
+    def progress(self) -> dict[str, int]:
+        """Starts the copiers that have exited. No other client may give up."""
+        for name, process in self.processes.items():
+            if process.poll() is not None:
+                assert name.startswith("copier"), f"{name} gave up"
+                self.start(name)
+        return {name: len(self.cluster.output(name)) for name in ("auditor", "subscriber", "kafka-reader")}
+
+    def goes_on(self, readers: list[str]) -> None:
+        before = self.progress()
+        until(lambda: [name for name in readers if self.progress()[name] < before[name] + 3], "the bank to go on")
+
+    @contextlib.contextmanager
+    def fault(self, kind: str) -> Iterator[None]:
+        broker, worker = self.choices.choice(list(self.cluster.nodes)), self.choices.choice(WORKERS)
+        process = self.processes[worker]
+        if kind == "kill-client":
+            process.kill()
+            process.wait()
+            yield
+            self.start(worker)
+        elif kind == "pause-client":
+            if process.poll() is None:
+                pause(process)
+            yield
+            # The other workers take over its jobs and partitions, so it returns as a zombie.
+            self.goes_on(["auditor", "subscriber"])
+            process.send_signal(signal.SIGCONT)
+        elif kind == "move":
+            self.move()
+            yield
+        else:
+            with self.cluster.fault(kind, broker):
+                yield
+
+    def move(self) -> None:
+        shards = [["accounts", "--cache"], ["transfers"], *([stream] for stream in STREAMS)]
+        shard = [*self.choices.choice(shards), "--shard", str(self.choices.randrange(2))]
+        leader = json.loads(self.cluster.run("shard", "info", *shard, "--json"))["leader"]
+        to = self.choices.choice([name for name in self.cluster.nodes if name != leader])
+
+        def is_refused() -> bool:
+            """A broker that has just returned is not ready to lead at once."""
+            command = [self.cluster.felixctl, "shard", "move", *shard, "--to", to, "--wait", "--timeout", "60s"]
+            return subprocess.run(command, env=self.cluster.environment, capture_output=True).returncode != 0
+
+        until(is_refused, f"{shard} to move")
+
+    def close(self) -> None:
+        self.closing.set()
+        self.orders.join()
+        count = len(self.transfers)
+        expected = {"auditor": count, "subscriber": 2 * count, "kafka-reader": 4 * count}
+        until(lambda: {name: expected[name] - seen for name, seen in self.progress().items() if seen < expected[name]}, "all work")
+
+
+def each_transfer_is_stored_once_and_whole(transfers: list[Row], stored: dict[str, list[Row]]) -> None:
+    numbers = list(range(len(transfers)))
+    debits, credits = sorted(stored["debits"]), sorted(stored["credits"])
+    assert [debit[0] for debit in debits] == numbers, "a debit is lost or repeated"
+    assert [debit[:2] for debit in debits] == [credit[:2] for credit in credits], "a transfer is torn"
+    assert [(debit[2], credit[2]) for debit, credit in zip(debits, credits, strict=True)] == [(t[1], t[2]) for t in transfers]
+
+
+def each_balance_follows_from_the_one_before(cluster: Cluster, transfers: list[Row], stored: dict[str, list[Row]]) -> None:
+    accounts = {account: [0, 0] for account in ACCOUNTS}
+    entries = [(entry, sign) for stream, sign in (("debits", -1), ("credits", 1)) for entry in stored[stream]]
+    for (number, _, account, *after), sign in sorted(entries, key=lambda it: it[0][4]):
+        balance, changes = accounts[account]
+        assert after == [balance + sign * transfers[number][3], changes + 1], f"transfer {number} broke {account}"
+        accounts[account] = after
+    used = {account: entry for account, entry in accounts.items() if entry[1]}
+    assert {account: json.loads(cluster.run("cache", "get", "accounts", account)) for account in used} == used
+    assert sum(balance for balance, _ in accounts.values()) == 0
+    assert int(cluster.run("counter", "get", "accounts", "transfers")) == len(transfers)
+
+
+def each_debit_is_copied_once_by_a_run_that_committed(bank: Bank, copies: list[Row]) -> None:
+    pairs = Counter(map(tuple, copies))
+    assert sorted(number for number, _ in pairs) == list(range(len(bank.transfers))), "a copy is lost or repeated"
+    assert set(pairs.values()) == {2}, "a copy is torn"
+    outcomes = [outcome for run in bank.runs if run.startswith("copier") for outcome in bank.history(run)]
+    runs = {run for _, run in pairs}
+    assert not [run for outcome, run in outcomes if (run in runs) != (outcome == "committed")], "an answer was wrong"
+
+
+def every_reader_saw_what_is_stored(bank: Bank, stored: dict[str, list[Row]]) -> None:
+    assert sorted(bank.history("subscriber")) == sorted(stored["copies"])
+    assert sorted(bank.history("kafka-reader")) == sorted([name, row] for name in STREAMS for row in stored[name])
+    audits = bank.history("auditor")
+    assert sorted(debit for debit, _ in audits) == sorted(stored["debits"])
+    assert not [debit for debit, account in audits if account[1] < debit[4]], "a debit was seen before its balance"
+
+
+def nothing_is_left_open(cluster: Cluster) -> None:
+    def items(*command: str) -> list[Any]:
+        return list(json.loads(cluster.run(*command, "--json"))["items"])
+
+    until(lambda: [it for name in STREAMS for it in items("transaction", "ls", "--stream", name)], "the last markers")
+    until(lambda: [it for it in items("group", "ls", "transfers") if it["lag"] or it["dead_letters"]], "the last jobs")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path)
+    parser.add_argument("--faults", type=int, default=3)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
+    options = parser.parse_args()
+    home, programs = Path(tempfile.mkdtemp(prefix="felix-bank-")), options.programs.resolve()
+    print(f"seed {options.seed}; after a failure, logs and data stay in {home}", flush=True)
+    with contextlib.ExitStack() as cleanup:
+        cluster, kinds, choices = Cluster(programs, home, cleanup), options.kinds, random.Random(options.seed)
+        if not cluster.private_network:
+            print(f"SKIPPED: the faults {NETWORK_FAULTS} need root")
+            kinds = [kind for kind in kinds if kind not in NETWORK_FAULTS]
+        bank = Bank(cluster, programs, choices)
+        bank.goes_on(["auditor", "subscriber"])
+        for number, kind in zip(range(options.faults), itertools.cycle(kinds), strict=False):
+            print(f"{time.strftime('%T')} fault {number + 1}/{options.faults}: {kind}", flush=True)
+            with bank.fault(kind):
+                # The length of the fault, which ends before, during or after the failover.
+                time.sleep(choices.uniform(0.2, 3))
+            bank.goes_on(["auditor"])
+            assert all(broker.poll() is None for broker in cluster.brokers.values()), "a broker crashed"
+        bank.close()
+        nothing_is_left_open(cluster)
+        stored = {name: [json.loads(line) for line in cluster.run("read", name).splitlines()] for name in STREAMS}
+        each_transfer_is_stored_once_and_whole(bank.transfers, stored)
+        each_balance_follows_from_the_one_before(cluster, bank.transfers, stored)
+        each_debit_is_copied_once_by_a_run_that_committed(bank, stored["copies"])
+        every_reader_saw_what_is_stored(bank, stored)
+    shutil.rmtree(home)
+    print(f"{options.faults} faults, {len(bank.transfers)} transfers")
+    print("5 passed, 0 failed")
+
+
+if __name__ == "__main__":
+    main()
