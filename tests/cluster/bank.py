@@ -45,7 +45,7 @@ class Bank:
         cluster.run("cache", "create", "accounts", "--shards", "4", "--replication", "3")
         for stream in ("transfers", *STREAMS):
             cluster.run("stream", "create", stream, "--shards", "2", "--replication", "3")
-        cluster.run("group", "policy", "transfers", "tellers", "--attempts", "10000", "--backoff-max", "1s")
+        cluster.run("group", "policy", "transfers", "tellers", "--attempts", "10000", "--backoff", "1s", "--backoff-max", "1s")
         wheel = packages.wheel_of_library(programs / "libfelix_python.so", cluster.home)
         shutil.unpack_archive(wheel, cluster.home / "python", "zip")
         cluster.environment["PYTHONPATH"] = str(cluster.home / "python")
