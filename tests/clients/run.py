@@ -67,7 +67,7 @@ def the_workers_of_the_transactions_guide_apply_each_job_once(dev, python, proje
                 worker.terminate()
         assert worker.returncode == 0, command
     eventually(lambda: len(dev.records("statements")) >= 6)
-    statements = [record["payload"] for record in dev.records("statements")]
+    statements = [record["value"] for record in dev.records("statements")]
     assert statements == [f"ann {balance}" for balance in (20, 42, 62, 84, 104, 126)], statements
 
 
