@@ -4,7 +4,9 @@ As root, with curl, kcat and SeaweedFS's weed: python3 tests/operations/backup.p
 """
 
 import base64
+import collections
 import contextlib
+import itertools
 import json
 import random
 import shutil
@@ -15,6 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from hosts import GATEWAY, main, until
 
+# The records of one transaction.
+PARTS = 12
 S3 = {
     "AWS_ENDPOINT": f"http://{GATEWAY}:8333",
     "AWS_ALLOW_HTTP": "true",
@@ -62,12 +66,53 @@ def load(host):
         thread.join()
 
 
+def kcat_line(host, words, client):
+    token = client.run("felixctl token show").strip()
+    sasl = f"-X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password={token}"
+    return f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={client.dir}/ca.pem {words}"
+
+
 def kcat(host, words, client=None):
     """Calls the Kafka listener of `host`, from that machine unless `client` names another."""
     client = client or host
-    token = client.run("felixctl token show").strip()
-    sasl = f"-X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password={token}"
-    return client.run(f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={client.dir}/ca.pem {words}").split()
+    return client.run(kcat_line(host, words, client)).split()
+
+
+@contextlib.contextmanager
+def transactions(host):
+    """Commits transactions across shards all the time, and leaves one open. Yields the numbers of the committed ones."""
+    host.run("felixctl stream create transfers --shards 3")
+    produce = kcat_line(host, "-P -t transfers -K : -X transaction.timeout.ms=3600000 -X transactional.id", host)
+    committed, stop = [], threading.Event()
+
+    def commit():
+        for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+            records = "".join(f"{part}:{number}\n" for part in range(PARTS))
+            if host.attempt(f"{produce}=busy", records).returncode == 0:
+                committed.append(str(number))
+
+    thread = threading.Thread(target=commit)
+    with subprocess.Popen(host.command(f"{produce}=open"), stdin=subprocess.PIPE, text=True) as unfinished:
+        try:
+            # kcat reads its input in blocks.
+            unfinished.stdin.write("key:open\n" * 1000)
+            unfinished.stdin.flush()
+            until("its records", lambda: kcat(host, "-C -t transfers -e -X isolation.level=read_uncommitted"))
+            thread.start()
+            until("some transactions", lambda: committed)
+            yield committed
+        finally:
+            stop.set()
+            unfinished.kill()
+    thread.join()
+
+
+def check_transactions(host, committed):
+    def read_all():
+        found = collections.Counter(host.attempt("felixctl read transfers").stdout.split())
+        return set(committed) <= set(found) and set(found.values()) == {PARTS} and found
+
+    assert "open" not in until("whole transactions", read_all)
 
 
 def fill(host):
@@ -122,8 +167,8 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     one, two, three = network.cluster("one", "two", "three")
     fill(one)
     place = network.scratch / "backup"
-    with load(two) as acknowledged:
-        before = list(acknowledged)
+    with load(two) as acknowledged, transactions(two) as committed:
+        before, committed_before = list(acknowledged), list(committed)
         # Its shards need new leaders while the backup runs.
         three.lose()
         until("the control plane", lambda: one.attempt("felixctl token show --controlplane").returncode == 0)
@@ -157,6 +202,7 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     four.run(f"felixctl cluster restore {place}")
     network.cluster("four")
     check(four, before)
+    check_transactions(four, committed_before)
     # Streams that had three copies get them again.
     for name in ("five", "six"):
         network.add(name).start().run(four.run("felixctl cluster invite"))

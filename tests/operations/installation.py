@@ -34,6 +34,7 @@ HOST_ROUTES = [
     ("/v1/certificates", None, VIEW),
     ("/v1/certificates", {"change": "cancel_rotation"}, {"admin"}),
     ("/v1/authority-key", "", {"admin"}),
+    ("/v1/backup/step", {"backup": 1, "step": "release"}, {"backup", "admin"}),
     ("/v1/backup/shard", SHARD, {"backup", "admin"}),
     ("/v1/backup/ledger", {}, {"backup", "admin"}),
 ]

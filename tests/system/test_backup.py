@@ -10,8 +10,10 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import confluent_kafka as kafka
 import pytest
 from brokers import PATIENCE_SECONDS, until
+from open_transactions import begin, producer_of
 from protocol import Member, Partition, batch
 from robot import Wire
 from system import private_mounts
@@ -218,7 +220,29 @@ def test_a_backup_that_was_written_wrongly_is_not_reported_as_good(node):
     assert not (node.backup / "backup.json").exists()
 
 
-def test_no_position_in_a_backup_under_load_lies_beyond_the_records(node):
+def test_a_restore_aborts_the_open_transaction_with_its_offsets(node):
+    producer = producer_of(node.ready.kafka_bootstrap, "flink")
+    reader = kafka.Consumer({"bootstrap.servers": node.ready.kafka_bootstrap, "group.id": "job"})
+    for offset, value in enumerate(["committed", "open"], 1):
+        begin(producer, "orders", [("key", value)])
+        position = kafka.TopicPartition("orders", 0, offset)
+        producer.send_offsets_to_transaction([position], reader.consumer_group_metadata(), PATIENCE_SECONDS)
+        if value == "open":
+            node.run("pub orders later")
+            node.run(f"backup {node.backup}")
+        producer.commit_transaction(PATIENCE_SECONDS)
+    reader.close()
+    node.restart_from_backup()
+
+    until(lambda: "later" not in node.run("read orders"), "the abort")
+    assert node.run("read orders").split() == ["committed", "later"]
+    assert node.topic("orders").committed("job")["offset"] == 1
+
+
+@pytest.mark.parametrize("uses_transactions", [False, True])
+def test_no_position_in_a_backup_under_load_lies_beyond_the_records(node, uses_transactions):
+    if uses_transactions:
+        producer_of(node.ready.kafka_bootstrap, "idle")
     names = [f"topic-{number}" for number in range(6)]
     stop, rounds = threading.Event(), dict.fromkeys(names, 0)
 

@@ -1,7 +1,9 @@
 //! Copies each shard from its leader, and then the ledger.
 //!
-//! The order keeps the copy consistent. Kafka's group positions come first, so none is past the end of its copied
-//! topic. The ledger comes last, so it knows every stream that was copied. Then everything is read back and checked.
+//! The order keeps the copy consistent; see [`Turn`]. A cluster that uses transactions needs more, which `ends.rs` does.
+//! The ledger comes last, so it knows every stream that was copied. Then everything is read back and checked.
+
+mod ends;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,10 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use felix_controlplane_client::{Api, CallFailed, TokenSource};
+use felix_meta::backup::{ShardEnd, Turn};
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
-use felix_model::{ShardIndex, StreamId};
+use felix_model::ShardIndex;
 use felix_process::tls;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::ObjectStoreExt as _;
 use object_store::buffered::BufWriter;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -24,6 +28,8 @@ use crate::store::Store;
 use crate::{Failure, restore};
 
 const SHARDS_AT_ONCE: usize = 4;
+/// How often the shards are copied before the backup fails.
+const ATTEMPTS: u32 = 3;
 /// How long a shard may keep failing, as it does while its leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
@@ -50,17 +56,7 @@ pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure
         ));
     }
     let store = &Store::create(to).await?;
-    let groups = ResourceId::Stream(StreamId::kafka_groups());
-    let mut parts = cluster
-        .copy_shards(&catalogue, |it| *it == groups, store)
-        .await?;
-    // Read again, because the positions may name streams that were created meanwhile.
-    let catalogue = cluster.catalogue().await?;
-    parts.extend(
-        cluster
-            .copy_shards(&catalogue, |it| *it != groups, store)
-            .await?,
-    );
+    let mut parts = cluster.copy_all(store).await?;
     parts.push(cluster.copy_ledger(store).await?);
     let manifest = Manifest::new(began_ms, parts);
     // The backup's disk is more likely to have free space than the temporary directory.
@@ -107,17 +103,52 @@ impl Cluster {
         })
     }
 
-    /// Copies the durable shards of the `wanted` streams and caches.
+    /// Copies every durable shard, and starts over if the copies do not fit together.
+    async fn copy_all(&self, store: &Store) -> Result<Vec<Part>, Failure> {
+        let mut attempts = 0;
+        loop {
+            let copied = match self.uses_transactions().await? {
+                true => self.copy_at_one_moment(store).await,
+                false => self.copy_in_order(store).await,
+            };
+            attempts += 1;
+            match copied {
+                Err(Failure::StartOver(why)) if attempts < ATTEMPTS => {
+                    eprintln!("starting over: {why}");
+                    let mut objects = store.objects.list(None);
+                    while let Some(object) = objects.try_next().await? {
+                        store.objects.delete(&object.location).await?;
+                    }
+                }
+                copied => return copied,
+            }
+        }
+    }
+
+    /// Copies each shard up to its current end.
+    async fn copy_in_order(&self, store: &Store) -> Result<Vec<Part>, Failure> {
+        let mut parts = Vec::new();
+        for turn in Turn::ALL {
+            // Read again, because the positions may name streams that were created meanwhile.
+            let catalogue = self.catalogue().await?;
+            let shards = durable_shards(&catalogue).filter(|it| Turn::of(&it.0) == turn);
+            let shards = shards.map(|shard| (shard, None)).collect();
+            parts.extend(self.copy_shards(&catalogue, shards, store).await?);
+        }
+        Ok(parts)
+    }
+
+    /// Copies shards, each up to its noted end if it has one.
     async fn copy_shards(
         &self,
         catalogue: &Catalogue,
-        wanted: impl Fn(&ResourceId) -> bool,
+        shards: Vec<(Shard, Option<ShardEnd>)>,
         store: &Store,
     ) -> Result<Vec<Part>, Failure> {
-        let shards = durable_shards(catalogue).filter(|(resource, _)| wanted(resource));
-        let copies = futures_util::stream::iter(shards).map(|shard| async move {
+        let copies = futures_util::stream::iter(shards).map(|(shard, until)| async move {
             let number = self.next_part.fetch_add(1, Ordering::Relaxed);
-            self.copy_shard(catalogue, &shard, store, &format!("shard-{number:06}.tar"))
+            let object = format!("shard-{number:06}.tar");
+            self.copy_shard(catalogue, (&shard, until), store, &object)
                 .await
         });
         let copied: Vec<Option<Part>> = copies
@@ -131,12 +162,16 @@ impl Cluster {
     async fn copy_shard(
         &self,
         first: &Catalogue,
-        (resource, index): &Shard,
+        ((resource, index), until): (&Shard, Option<ShardEnd>),
         store: &Store,
         object: &str,
     ) -> Result<Option<Part>, Failure> {
         let holds = format!("{resource}/{index}");
-        let body = json!({ "resource": resource, "shard": index });
+        // An older host refuses a field that it does not know.
+        let body = match until {
+            Some(until) => json!({ "resource": resource, "shard": index, "until": until }),
+            None => json!({ "resource": resource, "shard": index }),
+        };
         let (mut newer, mut deadline) = (None, None);
         loop {
             let cluster = newer.as_ref().unwrap_or(first).cluster();
@@ -151,6 +186,9 @@ impl Cluster {
             let why = match self.download(leader, "shard", &body, store, object).await {
                 Ok(part) => return Ok(Some(Part { holds, ..part })),
                 Err(Failure::Unavailable(why)) => why,
+                Err(Failure::StartOver(why)) => {
+                    return Err(Failure::StartOver(format!("{holds}: {why}")));
+                }
                 Err(failure) => return Err(failure),
             };
             if *deadline.get_or_insert_with(|| Instant::now() + RETRY_TIME) < Instant::now() {
@@ -185,6 +223,21 @@ impl Cluster {
         Err(failure)
     }
 
+    async fn request(
+        &self,
+        to: &BrokerRecord,
+        kind: &str,
+        body: &Value,
+    ) -> Result<reqwest::RequestBuilder, Failure> {
+        let spec = &to.spec;
+        let url = felix_meta::installation::host_url(&spec.client_addr, spec.kafka_addr.as_deref());
+        let url = url.ok_or_else(|| {
+            Failure::Unavailable(format!("{} does not run in felix-host", spec.node_id))
+        })?;
+        let request = self.http.post(format!("{url}/v1/backup/{kind}"));
+        Ok(request.bearer_auth(self.token().await?).json(body))
+    }
+
     async fn download(
         &self,
         from: &BrokerRecord,
@@ -193,21 +246,7 @@ impl Cluster {
         store: &Store,
         object: &str,
     ) -> Result<Part, Failure> {
-        let spec = &from.spec;
-        let url = felix_meta::installation::host_url(&spec.client_addr, spec.kafka_addr.as_deref());
-        let url = url.ok_or_else(|| {
-            Failure::Unavailable(format!("{} does not run in felix-host", spec.node_id))
-        })?;
-        let request = self.http.post(format!("{url}/v1/backup/{kind}"));
-        let mut response = request
-            .bearer_auth(self.token().await?)
-            .json(body)
-            .send()
-            .await
-            .map_err(unavailable)?;
-        if !response.status().is_success() {
-            return Err(refusal(response).await);
-        }
+        let mut response = send(self.request(from, kind, body).await?).await?;
         let size = response
             .headers()
             .get("x-felix-log-bytes")
@@ -312,6 +351,14 @@ fn durable_shards(catalogue: &Catalogue) -> impl Iterator<Item = Shard> {
     })
 }
 
+async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Failure> {
+    let response = request.send().await.map_err(unavailable)?;
+    match response.status().is_success() {
+        true => Ok(response),
+        false => Err(refusal(response).await),
+    }
+}
+
 async fn refusal(response: reqwest::Response) -> Failure {
     let status = response.status();
     let body: Value = response.json().await.unwrap_or_default();
@@ -321,6 +368,7 @@ async fn refusal(response: reqwest::Response) -> Failure {
         .map_or_else(|| status.to_string(), str::to_owned);
     match status.as_u16() {
         403 => Failure::Refused(message),
+        409 if body.get("code") == Some(&json!("start_over")) => Failure::StartOver(message),
         _ => Failure::Unavailable(message),
     }
 }

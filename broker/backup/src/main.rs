@@ -64,6 +64,9 @@ enum Failure {
     Refused(String),
     #[error("{0} (unavailable)")]
     Unavailable(String),
+    /// The shards that were copied so far do not fit the rest.
+    #[error("the backup is incomplete, and starting over did not help: {0} (unavailable)")]
+    StartOver(String),
     #[error("{0} (not_empty)")]
     NotEmpty(String),
     #[error("{0}; nothing was restored (damaged_backup)")]
@@ -83,7 +86,7 @@ impl Failure {
             Self::Damaged(_) | Self::CheckFailed(_) | Self::Store(_) | Self::Io(_) => 1,
             Self::Invalid(_) => 2,
             Self::Refused(_) => 4,
-            Self::Unavailable(_) => 5,
+            Self::Unavailable(_) | Self::StartOver(_) => 5,
             Self::NotEmpty(_) => 7,
         })
     }

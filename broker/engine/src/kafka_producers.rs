@@ -31,11 +31,11 @@ pub struct KafkaProduced {
 }
 
 impl KafkaProduced {
-    /// Reads them from a header. `None` unless an idempotent Kafka producer sent the batch.
+    /// Reads them from a header. `None` unless an idempotent Kafka producer sent the batch, or it is the stub of such
+    /// a batch.
     pub fn of(header: &BatchHeader) -> Option<Self> {
         let producer = header.producer().filter(|_| !header.is_internal())?;
-        let is_data = !header.is_control() && header.base_sequence >= 0;
-        is_data.then(|| Self {
+        (header.base_sequence >= 0).then(|| Self {
             producer,
             epoch: header.producer_epoch,
             first: header.base_sequence,

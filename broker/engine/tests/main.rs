@@ -18,3 +18,4 @@ mod random;
 mod script;
 mod scripts;
 mod state;
+mod transaction_pause;

@@ -1,5 +1,7 @@
 //! Decides when a log is worth compacting, and implements the rule for streams: keep each key's newest record.
 
+mod transactions;
+
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use std::ops::ControlFlow;
@@ -7,6 +9,7 @@ use std::ops::ControlFlow;
 use felix_model::forms::schedule_id;
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records, TimeMs};
 
+pub use self::transactions::{Decisions, Emptied, WithTransactions};
 use crate::limits;
 use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
 use crate::reader::{LogReader, ReadRefused};
@@ -17,6 +20,21 @@ use crate::reader::{LogReader, ReadRefused};
 pub fn is_due(log: &LogReader) -> bool {
     let dirty = log.dirty_bytes();
     dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
+}
+
+/// Like [`is_due`], for a log with transactions. The bytes from its stable mark on cannot be compacted, and the
+/// segment that holds that mark is partly compacted.
+#[must_use]
+pub fn is_due_below(log: &LogReader, stable: Offset) -> bool {
+    let dirty = dirty_bytes_below(log, stable);
+    dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
+}
+
+/// About how many uncompacted bytes lie below an offset.
+#[must_use]
+pub fn dirty_bytes_below(log: &LogReader, offset: Offset) -> u64 {
+    let clean = log.bytes_below(log.cleaned_to());
+    log.bytes_below(offset).saturating_sub(clean)
 }
 
 /// Bytes read at a time while the keys are gathered.
@@ -89,6 +107,17 @@ impl NewestByKey {
         options: CompactOptions,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Self, ReadRefused> {
+        Self::gather_committed(keys_max, log, options, &|_| false, pause)
+    }
+
+    /// Like [`NewestByKey::gather_at_most`], but skips aborted batches, because their records replace nothing.
+    pub fn gather_committed(
+        keys_max: usize,
+        log: &LogReader,
+        options: CompactOptions,
+        is_aborted: &dyn Fn(&BatchHeader) -> bool,
+        pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<Self, ReadRefused> {
         let below = options.below;
         let mut pace = Pace::new(options.bytes_per_second, pause);
         let mut keys = Self {
@@ -113,7 +142,7 @@ impl NewestByKey {
             for batch in &page.batches {
                 bytes += batch.len() as u64;
                 let records = Records::new(batch);
-                let noted = records.and_then(|records| keys.note(records, keys_max));
+                let noted = records.and_then(|records| keys.note(records, keys_max, is_aborted));
                 match noted.map_err(|refused| unreadable(log, keys.covered, &refused))? {
                     ControlFlow::Continue(next) => keys.covered = next,
                     ControlFlow::Break(()) => return Ok(keys),
@@ -135,9 +164,10 @@ impl NewestByKey {
         &mut self,
         records: Records,
         keys_max: usize,
+        is_aborted: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<ControlFlow<(), Offset>, BatchRefused> {
         let header = *records.header();
-        if header.is_control() {
+        if header.is_control() || is_aborted(&header) {
             return Ok(ControlFlow::Continue(header.next_offset()));
         }
         for record in records {

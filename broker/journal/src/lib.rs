@@ -32,9 +32,9 @@ pub use journal::{
     disk_with_ballast,
 };
 pub use log::{
-    AppendFailed, CompactFailed, CompactJob, CompactOptions, Compacted, Damage, DamageKind, Keep,
-    Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob, RetentionPolicy,
-    RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused, is_worth_freeing,
+    AppendFailed, BatchFate, CompactFailed, CompactJob, CompactOptions, Compacted, Damage,
+    DamageKind, Keep, Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob,
+    RetentionPolicy, RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused, is_worth_freeing,
 };
 pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint};
 

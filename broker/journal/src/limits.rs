@@ -67,6 +67,13 @@ pub const COMPACT_KEYS_MAX: usize = 1_800_000;
 /// How long compaction keeps a tombstone. A reader that reads the whole log within a day sees every deletion.
 pub const DELETION_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// How long compaction keeps a transaction's `Begin` and marker once its records are gone. A client that has read the
+/// records needs the marker to judge them.
+pub const MARKER_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The most runs of emptied transactions that one compaction notes. They take about 5 MiB.
+pub const EMPTIED_RUNS_MAX: usize = 128 * 1024;
+
 /// How long compaction keeps an idempotent producer's earlier batches whole, so that a retry after a restart is
 /// recognised. The producer's last batch always stays.
 pub const PRODUCER_GRACE_MS: u64 = 10 * 60 * 1000;

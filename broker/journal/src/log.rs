@@ -36,7 +36,9 @@ mod sync;
 mod trim;
 
 pub use chores::{PrepareJob, SealJob};
-pub use compact::{CompactFailed, CompactJob, CompactOptions, Compacted, Keep, RollFailed};
+pub use compact::{
+    BatchFate, CompactFailed, CompactJob, CompactOptions, Compacted, Keep, RollFailed,
+};
 pub use files::OpenFiles;
 pub use outcome::{
     AppendFailed, Damage, DamageKind, LogOptions, OpenRefused, Recovered, SyncFailed,

@@ -6,6 +6,7 @@ mod compaction;
 mod compaction_crash;
 mod compaction_live;
 mod compaction_tools;
+mod compaction_transactions;
 mod crash;
 mod damage;
 mod fixtures;

@@ -35,7 +35,7 @@ pub const WRITES_BYTES_MAX: usize = 1024 * 1024;
 const ABORT: u8 = 0;
 const COMMIT: u8 = 1;
 const BEGIN: u8 = 101;
-/// Stands in for an aborted batch in a reply. It is never stored.
+/// Stands in for an aborted batch: in a reply, or as a stub in a compacted log.
 const PLACEHOLDER: i16 = 102;
 
 const HEADER: &[u8] = b"felix";
@@ -228,6 +228,31 @@ pub fn placeholder(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
         replace_header(&mut batch, &header);
     }
     Ok(batch)
+}
+
+/// A [`placeholder`] that keeps the aborted batch's producer and sequences. Compaction leaves one for a producer's last
+/// batch, so that a replay still finds the producer's next sequence.
+///
+/// # Errors
+/// If the batch cannot be built.
+pub fn stub(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
+    let mut batch = placeholder(aborted)?;
+    if let Ok(own) = BatchHeader::parse(&batch) {
+        let header = BatchHeader {
+            producer_id: aborted.producer_id,
+            producer_epoch: aborted.producer_epoch,
+            base_sequence: aborted.base_sequence,
+            ..own
+        };
+        replace_header(&mut batch, &header);
+    }
+    Ok(batch)
+}
+
+/// Whether [`stub`] made a batch. No other control batch has a sequence.
+#[must_use]
+pub fn is_stub(header: &BatchHeader) -> bool {
+    header.is_control() && header.base_sequence >= 0
 }
 
 fn replace_header(batch: &mut [u8], header: &BatchHeader) {

@@ -6,6 +6,7 @@ use std::io;
 use bytes::Bytes;
 use felix_engine::replica::{MemberId, Phase};
 use felix_journal::{LogReader, ReadRefused};
+use felix_model::transaction::is_stub;
 use felix_model::{BatchHeader, Generation, Offset};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -76,7 +77,7 @@ fn read_page(log: &LogReader, from: Offset) -> Result<Checksums, ReadRefused> {
         .iter()
         .filter_map(|batch| BatchHeader::parse(batch).ok())
         // Replicas compact at different times.
-        .filter(|header| header.records() == header.offsets())
+        .filter(|header| header.records() == header.offsets() && !is_stub(header))
         .map(|header| {
             let generation = header.generation().unwrap_or_default();
             (header.base(), (generation, header.crc))

@@ -11,6 +11,7 @@
 //! the bodies that only the API and its clients use.
 
 pub mod audit;
+pub mod backup;
 mod catalogue;
 mod certificates;
 mod change;

@@ -172,7 +172,11 @@ fn a_new_disk_or_key_joins_as_a_new_replica() {
 fn promotion_keeps_the_survivors_and_is_refused_while_all_replicas_live() {
     let mut world = World::new(3);
     world.create("s", 1, 3).unwrap();
-    let promote = Command::Cluster(ClusterCommand::Promote(resource("s"), ShardIndex(0)));
+    let promote = Command::Cluster(ClusterCommand::Promote(
+        resource("s"),
+        ShardIndex(0),
+        TimeMs(7),
+    ));
     assert_eq!(world.run(&promote), Err(Conflict::NothingLost.into()));
     world.down(1);
     world.down(2);
@@ -180,6 +184,7 @@ fn promotion_keeps_the_survivors_and_is_refused_while_all_replicas_live() {
     let expected = Assignment {
         loss_generation: Some(Generation(3)),
         losses: 1,
+        loss_at_ms: Some(TimeMs(7)),
         ..assignment(3, 3, &[3], &[])
     };
     assert_eq!(world.shards("s"), [expected]);

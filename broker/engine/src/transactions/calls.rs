@@ -85,6 +85,17 @@ pub enum Input {
         /// Its result.
         delivery: Delivery,
     },
+    /// Makes decisions wait for a backup, for at most [`PAUSE_MS_MAX`](super::PAUSE_MS_MAX). Other calls go on. It does
+    /// nothing during another pause.
+    Pause {
+        /// Identifies the backup.
+        backup: u64,
+    },
+    /// Ends that backup's pause.
+    Resume {
+        /// Identifies the backup.
+        backup: u64,
+    },
     /// The time given by [`Coordinator::next_timeout`](super::Coordinator::next_timeout) has passed.
     Timeout,
     /// Stops the coordinator. Every call is then answered with [`Refused::NotCoordinator`].

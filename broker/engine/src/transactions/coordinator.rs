@@ -9,7 +9,8 @@ use felix_model::{ShardIndex, TimeMs};
 
 use super::calls::{Answer, Call, Effect, Input, Options, Refused};
 use super::entry::{Context, Entry};
-use super::record::{Record, TransactionalId};
+use super::pause::Pause;
+use super::record::{Record, State, TransactionalId};
 
 /// How many of a tenant's oldest ids are searched for an unused one.
 const EVICTION_SEARCH_MAX: usize = 1024;
@@ -27,6 +28,7 @@ pub struct Coordinator {
     by_age: BTreeMap<Arc<str>, BTreeSet<(TimeMs, Arc<str>)>>,
     /// The ids whose transaction is open, or still needs markers.
     unfinished: BTreeSet<TransactionalId>,
+    pause: Option<Pause>,
     is_closed: bool,
 }
 
@@ -47,6 +49,7 @@ impl Coordinator {
             timers: BTreeSet::new(),
             by_age: BTreeMap::new(),
             unfinished: BTreeSet::new(),
+            pause: None,
             is_closed: false,
         };
         for (id, record) in records {
@@ -78,13 +81,19 @@ impl Coordinator {
                 let id = message.id.clone();
                 self.update(now, &id, effects, |it, cx| it.sent(message, delivery, cx));
             }
+            Input::Pause { backup } => {
+                self.pause.get_or_insert_with(|| Pause::new(backup, now));
+            }
+            Input::Resume { backup } => self.resume_if(|pause| pause.backup == backup, effects),
             Input::Timeout => {
+                self.resume_if(|pause| pause.until <= now, effects);
                 while let Some((_, id)) = self.timers.first().filter(|it| it.0 <= now).cloned() {
                     self.update(now, &id, effects, |_, _| {});
                 }
             }
             Input::Close => {
                 self.is_closed = true;
+                self.pause = None;
                 self.timers.clear();
                 self.entries.values_mut().for_each(|it| it.close(effects));
             }
@@ -93,7 +102,28 @@ impl Coordinator {
 
     /// When to pass in the next [`Input::Timeout`].
     pub fn next_timeout(&self) -> Option<TimeMs> {
-        self.timers.first().map(|(due, _)| *due)
+        let due = self.timers.first().map(|(due, _)| *due);
+        let pause = self.pause.as_ref().map(|pause| pause.until);
+        due.into_iter().chain(pause).min()
+    }
+
+    /// Whether every marker is committed and no decision is in flight. `None` unless this backup's pause lasts. Once it
+    /// is quiet, it stays so until the pause ends.
+    pub fn is_quiet(&self, backup: u64) -> Option<bool> {
+        let pause = self.pause.as_ref().filter(|it| it.backup == backup)?;
+        let is_quiet = |id| {
+            let entry = self.entries.get(id);
+            entry.is_none_or(|it| {
+                it.state() == State::Open && (!it.is_deciding() || pause.holds(id))
+            })
+        };
+        Some(self.unfinished.iter().all(is_quiet))
+    }
+
+    fn resume_if(&mut self, is_over: impl FnOnce(&mut Pause) -> bool, effects: &mut Vec<Effect>) {
+        if let Some(pause) = self.pause.take_if(is_over) {
+            pause.end(effects);
+        }
     }
 
     /// Whether it has stopped.
@@ -167,6 +197,7 @@ impl Coordinator {
         if let Some(due) = entry.due.take() {
             self.timers.remove(&(due, id.clone()));
         }
+        let first_effect = effects.len();
         let mut context = Context {
             now,
             id,
@@ -177,6 +208,9 @@ impl Coordinator {
         };
         change(entry, &mut context);
         entry.advance(&mut context);
+        if let Some(pause) = &mut self.pause {
+            pause.hold(effects, first_effect);
+        }
 
         entry.due = (entry.next_timeout(&self.options)).map(|due| due.max(now.plus(1)));
         self.timers.extend(entry.due.map(|due| (due, id.clone())));

@@ -90,6 +90,12 @@ impl Entry {
             && !self.state().is_unfinished()
     }
 
+    /// Whether a decision is being written.
+    pub(super) fn is_deciding(&self) -> bool {
+        let writing = self.writing.as_deref().and_then(Option::as_ref);
+        writing.is_some_and(|record| record.decision().is_some())
+    }
+
     fn transaction(&self) -> Option<&Transaction> {
         self.record()?.transaction.as_ref()
     }

@@ -10,6 +10,7 @@ mod calls;
 mod coordinator;
 mod entry;
 mod gate;
+mod pause;
 mod plan;
 mod record;
 mod table;
@@ -20,6 +21,7 @@ pub use self::calls::{
 };
 pub use self::coordinator::Coordinator;
 pub use self::gate::{Begun, Gate, Ruling, Writer};
+pub use self::pause::PAUSE_MS_MAX;
 pub use self::record::{
     BadRecord, Participant, ParticipantKind, Record, State, Transaction, TransactionalId,
 };

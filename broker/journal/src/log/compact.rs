@@ -15,6 +15,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use felix_model::{BatchHeader, Offset, Record};
 
 use super::manifest::Manifest;
@@ -41,11 +42,27 @@ pub trait Keep {
     /// kept.
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>);
 
+    /// Judges a control batch or a transaction's batch as a whole. It is called before [`Keep::keep`].
+    fn judge(&mut self, _header: &BatchHeader, _batch: &Bytes) -> BatchFate {
+        BatchFate::ByRecord
+    }
+
     /// Returns an offset above every tombstone that was dropped while it was its key's newest record. Below this
     /// offset, the log may no longer show that a key was deleted.
     fn deletions_below(&self) -> Offset {
         Offset::ZERO
     }
+}
+
+/// The answer of [`Keep::judge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchFate {
+    /// [`Keep::keep`] decides. A control batch stays.
+    ByRecord,
+    /// It is dropped.
+    Dropped,
+    /// It is replaced by its [stub](felix_model::transaction::stub).
+    Stub,
 }
 
 /// How far to compact, and how fast.
@@ -72,6 +89,8 @@ pub struct Compacted {
     pub records_dropped: u64,
     /// The log is now compacted below this offset (exclusive).
     pub cleaned_to: Offset,
+    /// It was not stopped, so everything that its rule dropped is gone.
+    pub is_complete: bool,
 }
 
 /// Why a compaction failed. Segments that it committed earlier stay compacted.
@@ -412,6 +431,7 @@ impl Run<'_> {
     fn finish(mut self, ended: Result<(), Ended>) -> Result<Compacted, CompactFailed> {
         let shared = &self.job.shared;
         self.done.records_dropped = self.sifter.dropped();
+        self.done.is_complete = ended.is_ok();
         match ended {
             Ok(()) | Err(Ended::Stopped) => {}
             Err(Ended::Failed(failed)) => {

@@ -3,13 +3,16 @@
 //! ```text
 //! below u64 | tombstone floor u64 | per run of survivors: offsets skipped, offsets kept      (big-endian; LEB128)
 //! ```
+//!
+//! A run that keeps no offsets stands for the stub that ends there.
 
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
+use felix_model::transaction::is_stub;
 use felix_model::{BatchHeader, Offset, Record, Records};
 
-use crate::log::Keep;
+use crate::log::{BatchFate, Keep};
 use crate::reader::{LogReader, ReadRefused};
 
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -97,6 +100,18 @@ impl Keep for Survivors {
         stay.extend(records.iter().map(|record| self.contains(record.offset.0)));
     }
 
+    fn judge(&mut self, header: &BatchHeader, _batch: &Bytes) -> BatchFate {
+        if !header.is_transactional() && !is_stub(header) || self.contains(header.base().0) {
+            return BatchFate::ByRecord;
+        }
+        let has_stub = self.run.is_empty() && self.run.end == header.next_offset().0;
+        match (header.is_control(), has_stub) {
+            (false, true) => BatchFate::Stub,
+            (true, false) => BatchFate::Dropped,
+            (false, false) | (true, true) => BatchFate::ByRecord,
+        }
+    }
+
     fn deletions_below(&self) -> Offset {
         self.tombstone_floor
     }
@@ -115,6 +130,10 @@ impl Runs {
         let Ok(header) = BatchHeader::parse(batch) else {
             return;
         };
+        if is_stub(&header) {
+            self.add(header.next_offset().0..header.next_offset().0);
+            return self.close();
+        }
         let records = || Records::new(batch)?.collect::<Result<Vec<_>, _>>();
         match (header.records() < header.offsets()).then(records) {
             Some(Ok(records)) => records

@@ -33,6 +33,11 @@ impl CommitWait {
         }
     }
 
+    /// The end of the last write, whether it is committed or not.
+    pub(super) fn written(&self) -> Offset {
+        Offset(self.written.load(Ordering::Acquire)).max(self.state.lock().committed)
+    }
+
     /// Records that this broker no longer leads the log.
     pub(super) fn end(&self) {
         self.state.lock().ended = true;

@@ -19,11 +19,12 @@ use felix_journal::{
 use felix_model::{BatchHeader, Generation, Offset, TimeMs};
 use felix_replication::{Leader, LogId, Storage};
 use felix_wire::error::Failure;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLockReadGuard};
 use tokio_util::task::TaskTracker;
 
 use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey};
 use super::commit_wait::CommitWait;
+use super::holds::Holds;
 use super::leadership::Leadership;
 use super::losses::Losses;
 pub(crate) use super::open_failed::RecoveryError;
@@ -45,6 +46,7 @@ pub(crate) struct Store {
     pub(crate) root: PathBuf,
     /// Set at start on a member of a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
+    pub(crate) holds: Arc<Holds>,
     pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
@@ -129,6 +131,7 @@ impl Store {
             disk,
             root: root.to_owned(),
             cluster: OnceLock::new(),
+            holds: Arc::default(),
             corrupt: Mutex::default(),
             metrics,
         })
@@ -147,6 +150,7 @@ impl Store {
             confirmations: super::tracker(),
             failed: AtomicBool::new(false),
             on_failure: Box::new(on_failure),
+            holds: Arc::clone(&self.holds),
             metrics: Arc::clone(&self.metrics),
         });
 
@@ -294,6 +298,12 @@ impl Log {
         Ok(self.handle.flush()?.min(committed))
     }
 
+    /// An end that covers every acknowledged write. It may cover some that are not committed yet.
+    pub(crate) fn written_end(&self) -> Offset {
+        let quorum = self.progress.quorum.as_ref();
+        quorum.map_or_else(|| self.reader().written_end(), CommitWait::written)
+    }
+
     /// Waits until a majority holds every earlier write, or leadership has ended. A single copy does not wait.
     /// Blocking.
     pub(crate) fn wait_for_majority(&self) {
@@ -371,16 +381,38 @@ impl Log {
         self.handle.first_retained(policy, now, never_past)
     }
 
-    pub(crate) fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
-        self.handle.forget_before(offset)
+    /// Whether compaction and retention must wait for a backup. They do not on a full disk.
+    pub(crate) fn is_held(&self) -> bool {
+        self.progress.holds.is_held() && !self.space.is_any_full()
     }
 
+    /// Admits a job that removes records, unless it must wait for a backup.
+    fn begin_removal(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        if self.space.is_any_full() {
+            self.progress.holds.release_all();
+        }
+        self.progress.holds.enter()
+    }
+
+    /// Does nothing while the log is held.
+    pub(crate) fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
+        (self.begin_removal()).map_or(Ok(()), |_job| self.handle.forget_before(offset))
+    }
+
+    /// Stops early while the log is held.
     pub(crate) fn compact(
         &self,
         options: CompactOptions,
         keep: &mut dyn Keep,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
+        let Some(_job) = self.begin_removal() else {
+            return Ok(Compacted::default());
+        };
+        let pause = &mut |bytes| match self.progress.holds.is_held() {
+            true => ControlFlow::Break(()),
+            false => pause(bytes),
+        };
         self.handle.compact(options, keep, pause)
     }
 
@@ -413,6 +445,7 @@ struct Progress {
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
     on_failure: Box<dyn Fn() + Send + Sync>,
+    holds: Arc<Holds>,
     metrics: Arc<Metrics>,
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod driver;
 pub(crate) mod handle;
 mod handover;
 mod health;
+mod holds;
 pub(crate) mod leadership;
 mod lease;
 mod leftovers;

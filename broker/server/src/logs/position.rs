@@ -107,7 +107,7 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
 
 /// Checks whether the log still reaches `offset` as it did in `generation`. If it was truncated below `offset` since
 /// then, returns the offset of the cut. Blocking.
-pub(super) fn cut_below(
+pub(crate) fn cut_below(
     log: &LogReader,
     generation: Generation,
     offset: Offset,

@@ -1,26 +1,32 @@
 //! Runs the coordinators of transactions on the internal stream `_transactions`.
 
+pub(crate) mod upkeep;
+
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use felix_engine::transactions::{
     self as engine, Answer, Call, Coordinator, Delivery, Effect, Message, Options, Participant,
     Record, Refused, TransactionalId,
 };
 use felix_engine::{AppendRefused, Appended, Draft, Ticket};
+use felix_journal::LogReader;
+use felix_meta::Revision;
 use felix_model::batch::{BatchBuilder, BatchOptions};
 use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::transaction::{Outcome, Stamp};
-use felix_model::{Generation, Records, ShardIndex, StreamId};
+use felix_model::{Generation, Offset, Records, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::transactions::{CacheWrite, ClaimsOf};
 use slab::Slab;
 
 use super::attached::Attached;
 use super::driver::{Driver, Input, Io, StateMachine};
-use super::log::{Log, RecoveryError};
+use super::log::{self, Log, RecoveryError};
 use super::stream::Streams;
 use super::stream::shard::{self as stream, StreamActor};
 use super::timers::Due;
@@ -65,6 +71,8 @@ pub(crate) struct Coordinating {
     metrics: Arc<Metrics>,
     /// The calls that are not answered yet, by ticket.
     calls: Slab<(Done, BTreeMap<Participant, Writes>)>,
+    /// The catalogue revision whose accepted losses affect no open transaction.
+    losses_checked: Option<Revision>,
 }
 
 /// Work for the coordinator's driver, once its lock is released.
@@ -278,6 +286,7 @@ impl Transactions {
                 courier: courier(),
                 metrics: Arc::clone(&streams.metrics),
                 calls: Slab::new(),
+                losses_checked: None,
             };
             let coordinator = TransactionShard::start(machine, None, &streams.timers);
             coordinator.with(|_, io| {
@@ -291,6 +300,10 @@ impl Transactions {
 }
 
 fn draft(id: &TransactionalId, record: Option<&Record>) -> Result<Draft, RecoveryError> {
+    Ok(Draft::from_log(encode(id, record)?)?)
+}
+
+fn encode(id: &TransactionalId, record: Option<&Record>) -> Result<BytesMut, RecoveryError> {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     let value = record.map(Record::encode);
     batch.push(
@@ -299,14 +312,23 @@ fn draft(id: &TransactionalId, record: Option<&Record>) -> Result<Draft, Recover
         value.as_deref(),
         &[],
     )?;
-    Ok(Draft::from_log(batch.finish()?)?)
+    Ok(batch.finish()?)
 }
 
 /// Reads the newest record of each id, and the position of the log's end. Blocking.
 fn read(actor: &StreamActor) -> Result<(BTreeMap<TransactionalId, Record>, Stamp), RecoveryError> {
     let (log, marks) = (actor.log().ok_or("the shard has no log")?, actor.marks());
+    let newest = newest(&log.reader(), marks.start..marks.committed)?;
+    let (generation, end) = (actor.generation(), marks.committed);
+    Ok((newest, Stamp { generation, end }))
+}
+
+fn newest(
+    log: &LogReader,
+    range: Range<Offset>,
+) -> Result<BTreeMap<TransactionalId, Record>, RecoveryError> {
     let mut newest = BTreeMap::new();
-    log.replay(marks.start..marks.committed, |batch| {
+    log::replay(log, range, |batch| {
         let records = Records::new(batch)?;
         let generation = records.header().generation().unwrap_or_default();
         for record in records {
@@ -320,6 +342,5 @@ fn read(actor: &StreamActor) -> Result<(BTreeMap<TransactionalId, Record>, Stamp
         }
         Ok(())
     })?;
-    let (generation, end) = (actor.generation(), marks.committed);
-    Ok((newest, Stamp { generation, end }))
+    Ok(newest)
 }

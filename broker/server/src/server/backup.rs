@@ -3,18 +3,25 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_journal::{data_dir, durable};
+use felix_meta::backup::{BackupId, NOTING, RENEW_MS, ShardEnd, Step, Turn, confirmed};
 use felix_meta::{Catalogue, ResourceId};
-use felix_model::{ShardIndex, StreamId};
+use felix_model::{Incarnation, ShardIndex};
 use serde::Serialize;
 
+use super::backup_ends::{settle, take};
 use super::follow::{cache_spec, stream_spec};
-use super::shard_copy::{Copied, CopyFailed, copy_shard};
+use super::shard_copy::{Copied, CopyFailed, copy_shard, failed};
 use crate::config::Config;
 use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 use crate::operations::shared::Shared;
+
+/// How often a backup is attempted, and the pause in between. Transactions are decided during the pause.
+const ATTEMPTS: u32 = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The contents of a backup.
 #[derive(Debug, Serialize)]
@@ -40,6 +47,8 @@ pub(crate) enum BackupRefused {
         shard: ShardIndex,
         source: CopyFailed,
     },
+    #[error("the ends of the logs cannot be noted: {0}; try again")]
+    NotNoted(#[from] CopyFailed),
     #[error("{0}")]
     Directory(String),
     #[error("the copy was interrupted")]
@@ -51,10 +60,15 @@ impl BackupRefused {
         match self {
             Self::NoStore => "no_storage",
             Self::Clustered => "clustered",
-            Self::Copy { .. } => "copy_failed",
+            Self::Copy { .. } | Self::NotNoted(_) => "copy_failed",
             Self::Directory(_) => "bad_directory",
             Self::Interrupted => "interrupted",
         }
+    }
+
+    fn may_pass(&self) -> bool {
+        matches!(self, Self::NotNoted(_))
+            || matches!(self, Self::Copy { source, .. } if source.must_start_over())
     }
 }
 
@@ -64,13 +78,30 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
     if shared.shards.cluster().is_some() {
         return Err(BackupRefused::Clustered);
     }
-    let target = to.clone();
-    on_disk(shared, move |store| prepare(store, &target)).await?;
-    // Copy Kafka's positions before listing the streams, so that every position lies within a copied log.
-    let groups = ResourceId::Stream(StreamId::kafka_groups());
-    let mut shards = copy_all(shared, stream_spec, |it| *it == groups, &to).await?;
-    shards.extend(copy_all(shared, stream_spec, |it| *it != groups, &to).await?);
-    shards.extend(copy_all(shared, cache_spec, |_| true, &to).await?);
+    let mut attempts = 0;
+    let shards = loop {
+        let target = to.clone();
+        on_disk(shared, move |store| prepare(store, &target)).await?;
+        let backup = BackupId(getrandom::u64().map_err(|_| BackupRefused::Interrupted)?);
+        let used = take(shared, backup, Step::FindTransactions).await?;
+        let copied = if used.is_empty() {
+            copy_in_order(shared, &to).await
+        } else {
+            copy_at_one_moment(shared, backup, &to).await
+        };
+        attempts += 1;
+        match copied {
+            Err(refused) if refused.may_pass() && attempts < ATTEMPTS => {
+                tracing::warn!(%refused, "the backup starts over");
+                let target = to.clone();
+                let clear =
+                    move |store: &Store| durable::remove_contents(store.disk.as_ref(), &target);
+                on_disk(shared, move |store| clear(store).map_err(directory)).await?;
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            copied => break copied?,
+        }
+    };
     Ok(Report {
         version: 1,
         node_id: shared.config.node_id.clone(),
@@ -89,44 +120,156 @@ fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
     data_dir::copy_identity(disk, &store.root, to).map_err(directory)
 }
 
-/// Copies the `wanted` shards of one kind that are on disk and in the catalogue. `find` looks a name up.
-async fn copy_all<S: Spec>(
-    shared: &Shared,
-    find: fn(&Catalogue, &S::Id, &Config) -> Option<S>,
-    wanted: impl Fn(&ResourceId) -> bool,
-    to: &Path,
-) -> Result<Vec<Copied>, BackupRefused> {
+/// Copies each shard up to its current end. The copy of `_transactions` fails if a transaction may have been torn.
+async fn copy_in_order(shared: &Shared, to: &Path) -> Result<Vec<Copied>, BackupRefused> {
     let mut copies = Vec::new();
-    for log in on_disk(shared, |store| S::on_disk(store).map_err(directory)).await? {
-        let current = || {
-            let spec = find(&shared.names.catalogue(), &log.id, &shared.config)?;
-            (spec.incarnation() == log.incarnation && spec.sync().is_some()).then_some(spec)
-        };
-        let Some(spec) = current().filter(|spec| wanted(&spec.resource())) else {
-            continue;
-        };
-        let (resource, shard) = (spec.resource(), log.shard);
-        match copy_shard(shared, &resource, shard, to.to_owned()).await {
-            Ok(copied) => copies.extend(copied),
-            // The stream or cache was deleted during the copy, so the backup's catalogue will not have it either.
-            Err(_) if current().is_none() => {
-                let partial = spec.directory(to, shard);
-                on_disk(shared, move |store| {
-                    let shard = partial.parent().unwrap_or(&partial);
-                    durable::remove_tree(store.disk.as_ref(), shard).map_err(directory)
-                })
-                .await?;
-            }
-            Err(source) => {
-                return Err(BackupRefused::Copy {
-                    resource,
-                    shard,
-                    source,
-                });
+    // List the shards again for each turn, so that every Kafka position lies within a copied log.
+    for turn in Turn::ALL {
+        for shard in list(shared, to).await? {
+            if Turn::of(&shard.resource) == turn {
+                copies.extend(copy(shared, shard, None, to).await?);
             }
         }
     }
     Ok(copies)
+}
+
+/// Notes the ends of all shards while no transaction is decided, and copies up to there.
+async fn copy_at_one_moment(
+    shared: &Arc<Shared>,
+    backup: BackupId,
+    to: &Path,
+) -> Result<Vec<Copied>, BackupRefused> {
+    let copying = async {
+        let mut copies = Vec::new();
+        for (shard, end) in note_ends(shared, backup, to).await? {
+            copies.extend(copy(shared, shard, Some(end), to).await?);
+        }
+        Ok::<_, BackupRefused>(copies)
+    };
+    let mut copying = Box::pin(copying);
+    let copied = loop {
+        match tokio::time::timeout(Duration::from_millis(RENEW_MS), &mut copying).await {
+            Ok(copied) => break copied,
+            // The copy of a shard notices if the hold has ended.
+            Err(_) => drop(take(shared, backup, Step::Renew).await),
+        }
+    };
+    take(shared, backup, Step::Release).await?;
+    copied
+}
+
+async fn note_ends(
+    shared: &Arc<Shared>,
+    backup: BackupId,
+    to: &Path,
+) -> Result<Vec<(Listed, ShardEnd)>, BackupRefused> {
+    // Only open shards are noted.
+    for listed in list(shared, to).await? {
+        match settle(shared, backup, &listed.resource, listed.shard).await {
+            Err(source) if listed.exists(shared) => return Err(listed.refused(source)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    take(shared, backup, Step::Hold).await?;
+    let mut noted = Vec::new();
+    for step in NOTING {
+        noted.extend(take(shared, backup, step).await?);
+    }
+    let listed = list(shared, to).await?;
+    let mut ends = confirmed(noted, &take(shared, backup, Step::Confirm).await?);
+    let with_end = |it: Listed| {
+        let end = ends.remove(&(it.resource.clone(), it.incarnation, it.shard));
+        let missing = || {
+            failed(format!(
+                "shard {} of {} was not ready",
+                it.shard, it.resource
+            ))
+        };
+        let end = end.ok_or_else(missing)?;
+        Ok((it, end))
+    };
+    listed.into_iter().map(with_end).collect()
+}
+
+/// A durable shard that is on disk and in the catalogue.
+struct Listed {
+    resource: ResourceId,
+    incarnation: Incarnation,
+    shard: ShardIndex,
+    /// The directory of its data log in the backup.
+    target: PathBuf,
+}
+
+impl Listed {
+    fn exists(&self, shared: &Shared) -> bool {
+        let (catalogue, config) = (shared.names.catalogue(), &shared.config);
+        let current = match &self.resource {
+            ResourceId::Stream(id) => {
+                stream_spec(&catalogue, id, config).map(|it| it.incarnation())
+            }
+            ResourceId::Cache(id) => cache_spec(&catalogue, id, config).map(|it| it.incarnation()),
+        };
+        current == Some(self.incarnation)
+    }
+
+    fn refused(self, source: CopyFailed) -> BackupRefused {
+        BackupRefused::Copy {
+            resource: self.resource,
+            shard: self.shard,
+            source,
+        }
+    }
+}
+
+async fn list(shared: &Shared, to: &Path) -> Result<Vec<Listed>, BackupRefused> {
+    let mut listed = list_kind(shared, stream_spec, to).await?;
+    listed.extend(list_kind(shared, cache_spec, to).await?);
+    Ok(listed)
+}
+
+/// Lists the shards of one kind. `find` looks a name up.
+async fn list_kind<S: Spec>(
+    shared: &Shared,
+    find: fn(&Catalogue, &S::Id, &Config) -> Option<S>,
+    to: &Path,
+) -> Result<Vec<Listed>, BackupRefused> {
+    let logs = on_disk(shared, |store| S::on_disk(store).map_err(directory)).await?;
+    let catalogue = shared.names.catalogue();
+    let listed = logs.into_iter().filter_map(|log| {
+        let spec = find(&catalogue, &log.id, &shared.config)?;
+        (spec.incarnation() == log.incarnation && spec.sync().is_some()).then(|| Listed {
+            resource: spec.resource(),
+            incarnation: log.incarnation,
+            shard: log.shard,
+            target: spec.directory(to, log.shard),
+        })
+    });
+    Ok(listed.collect())
+}
+
+async fn copy(
+    shared: &Shared,
+    listed: Listed,
+    end: Option<ShardEnd>,
+    to: &Path,
+) -> Result<Option<Copied>, BackupRefused> {
+    if !listed.exists(shared) {
+        return Ok(None);
+    }
+    match copy_shard(shared, (&listed.resource, listed.shard), end, to.to_owned()).await {
+        Ok(copied) => Ok(copied),
+        Err(source) if listed.exists(shared) => Err(listed.refused(source)),
+        // The stream or cache was deleted during the copy, so the backup's catalogue will not have it either.
+        Err(_) => {
+            on_disk(shared, move |store| {
+                let shard = listed.target.parent().unwrap_or(&listed.target);
+                durable::remove_tree(store.disk.as_ref(), shard).map_err(directory)
+            })
+            .await?;
+            Ok(None)
+        }
+    }
 }
 
 /// Runs blocking work on the data directory.

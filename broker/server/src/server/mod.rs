@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod backup_ends;
 mod file_limit;
 mod follow;
 mod isolation;

@@ -1,22 +1,28 @@
 //! Copies one shard that this broker leads, for the backup of a node or a cluster.
 
+use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use felix_journal::data_dir::group_log_beside;
 use felix_journal::{backup, durable};
 use felix_meta::ResourceId;
-use felix_model::ShardIndex;
+use felix_meta::backup::{LogEnd, ShardEnd};
+use felix_model::{CacheId, Offset, ShardIndex, StreamId};
 use serde::Serialize;
 
+use super::backup_ends::is_used;
 use super::follow::{cache_spec, stream_spec};
+use crate::logs::cache::CacheSpec;
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, Store};
+use crate::logs::position::cut_below;
 use crate::logs::registry::{Registry, Served};
 use crate::logs::spec::Spec;
 use crate::logs::stream::StreamSpec;
-use crate::logs::stream::log_start::copy_start;
+use crate::logs::stream::log_start::{copy_earlier_start, copy_start};
 use crate::logs::stream::marker::Marker;
+use crate::logs::transactions::upkeep::abort_in_copy;
 use crate::operations::shared::Shared;
 
 /// The copy of a shard's data log.
@@ -33,12 +39,23 @@ pub(super) struct Copied {
 
 /// Why a shard was not copied. Its leader may have changed, so look it up before trying again.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CopyFailed(String);
+#[error("{message}")]
+pub struct CopyFailed {
+    message: String,
+    must_start_over: bool,
+}
+
+impl CopyFailed {
+    /// Whether no later attempt at this shard fits the shards that the backup has copied already.
+    #[must_use]
+    pub fn must_start_over(&self) -> bool {
+        self.must_start_over
+    }
+}
 
 /// Copies shards of a running broker.
 #[derive(Clone, Debug)]
-pub struct ShardCopier(Arc<Shared>);
+pub struct ShardCopier(pub(super) Arc<Shared>);
 
 impl super::Running {
     /// Copies this broker's shards while it serves them.
@@ -60,117 +77,224 @@ impl ShardCopier {
         shard: ShardIndex,
         to: PathBuf,
     ) -> Result<u64, CopyFailed> {
-        let copied = copy_shard(&self.0, resource, shard, to).await?;
+        let copied = copy_shard(&self.0, (resource, shard), None, to).await?;
+        Ok(copied.map_or(0, |copied| copied.bytes))
+    }
+
+    /// Like [`Self::copy`], up to an end that [`Self::step`] has noted on any broker.
+    ///
+    /// # Errors
+    /// Also when the shard has changed below that end; see [`CopyFailed::must_start_over`].
+    pub async fn copy_until(&self, end: ShardEnd, to: PathBuf) -> Result<u64, CopyFailed> {
+        let (resource, shard) = (end.resource.clone(), end.shard);
+        let copied = copy_shard(&self.0, (&resource, shard), Some(end), to).await?;
         Ok(copied.map_or(0, |copied| copied.bytes))
     }
 }
 
-/// Copies a shard below `to`. `None` for a shard in memory.
+/// Copies a shard below `to`, up to its `noted` end or else its current one. `None` for a shard in memory, and for one
+/// that was created again after its end was noted.
 pub(super) async fn copy_shard(
     shared: &Shared,
-    resource: &ResourceId,
-    shard: ShardIndex,
+    (resource, shard): (&ResourceId, ShardIndex),
+    noted: Option<ShardEnd>,
     to: PathBuf,
 ) -> Result<Option<Copied>, CopyFailed> {
-    let store = shared.shards.store.clone();
-    let store = store.ok_or_else(|| failed("this broker has no data directory"))?;
-    let catalogue = shared.names.catalogue();
+    let job = Job {
+        store: store(shared)?,
+        shard,
+        noted,
+        to,
+    };
     let copying = match resource {
         ResourceId::Stream(id) => {
-            let (handle, _, actor) = lead(
-                &shared.shards,
-                stream_spec(&catalogue, id, &shared.config),
-                shard,
-            )
-            .await?;
-            let (spec, Some(log)) = (handle.spec(), actor.log()) else {
+            let (served, groups) = open_stream(shared, id, shard).await?;
+            let (spec, log) = (served.0.spec(), served.2.log());
+            let Some(log) = job.wanted(&*spec, log)? else {
                 return Ok(None);
             };
-            // A new leader may still be fetching the group log, and a damaged one is on disk but not open.
-            let files = store
-                .disk
-                .list(&group_log_beside(&spec.directory(&store.root, shard)));
-            let is_on_disk = files.map_or_else(
-                |error| error.kind() != std::io::ErrorKind::NotFound,
-                |files| !files.is_empty(),
-            );
-            let mut groups = None;
-            if (is_on_disk || log.role() != Role::Alone) && !id.is_internal() {
-                let opening = shared.shards.open_groups(&handle, shard);
-                groups = Some(opening.await.map_err(failed)?.own_log());
-            }
             tokio::task::spawn_blocking(move || {
-                copy_stream(&store, &spec, shard, &log, groups.as_ref(), &to)
+                let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
+                // Every other shard was copied before this one, so no transaction has touched those copies.
+                if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
+                    return Err(start_over(
+                        "transactions are in use, so every end must be noted first; an older felix-backup cannot do that",
+                    ));
+                }
+                Ok(copied)
             })
         }
         ResourceId::Cache(id) => {
-            let (handle, _, actor) = lead(
-                &shared.caches,
-                cache_spec(&catalogue, id, &shared.config),
-                shard,
-            )
-            .await?;
-            let (spec, Some(log)) = (handle.spec(), actor.log()) else {
+            let (handle, _, actor) = open_cache(shared, id, shard).await?;
+            let spec = handle.spec();
+            let Some(log) = job.wanted(&*spec, actor.log())? else {
                 return Ok(None);
             };
             // Copy only the log. The cache's index is rebuilt when a broker first starts from the copy.
-            tokio::task::spawn_blocking(move || copy_data(&store, &*spec, shard, &log, &to))
+            tokio::task::spawn_blocking(move || job.copy_data(&*spec, &log))
         }
     };
     copying.await.map_err(failed)?.map(Some)
 }
 
-/// Copies a shard of a stream, with its groups. Blocking.
-fn copy_stream(
-    store: &Store,
-    spec: &StreamSpec,
+/// The copying of one shard. Its methods block.
+struct Job {
+    store: Arc<Store>,
     shard: ShardIndex,
-    log: &Log,
-    groups: Option<&Log>,
-    to: &Path,
-) -> Result<Copied, CopyFailed> {
-    let disk = store.disk.as_ref();
-    let (origin, target) = (
-        spec.directory(&store.root, shard),
-        spec.directory(to, shard),
-    );
-    // Copy the groups' positions before the records, so that no position points past the copied records.
-    durable::create_dirs(disk, &target).map_err(failed)?;
-    copy_start(disk, &origin, &target).map_err(failed)?;
-    if let Some(groups) = groups {
-        copy_log(store, groups, &group_log_beside(&target))?;
-    }
-    let copied = copy_data(store, spec, shard, log, to)?;
-    // Copy the marker files last. Each is written before the records that need it, so none can be missing from the
-    // copy.
-    for marker in Marker::ALL {
-        if marker.is_at(store, &origin) {
-            durable::create(disk, &marker.path(&target)).map_err(failed)?;
+    noted: Option<ShardEnd>,
+    to: PathBuf,
+}
+
+impl Job {
+    /// The shard's log, unless its stream or cache has replaced the noted one.
+    fn wanted(&self, spec: &impl Spec, log: Option<Log>) -> Result<Option<Log>, CopyFailed> {
+        let noted = self.noted.as_ref();
+        match noted.map(|noted| spec.incarnation().cmp(&noted.incarnation)) {
+            None | Some(Ordering::Equal) => Ok(log),
+            Some(Ordering::Greater) => Ok(None),
+            Some(Ordering::Less) => Err(failed("this broker's catalogue is out of date")),
         }
     }
-    Ok(copied)
+
+    /// Copies a shard of a stream, with its groups.
+    fn copy_stream(
+        &self,
+        spec: &StreamSpec,
+        log: &Log,
+        groups: Option<&Log>,
+    ) -> Result<Copied, CopyFailed> {
+        let (store, disk) = (&*self.store, self.store.disk.as_ref());
+        let (origin, target) = (
+            spec.directory(&store.root, self.shard),
+            spec.directory(&self.to, self.shard),
+        );
+        // Copy the groups' positions before the records, so that no position points past the copied records.
+        durable::create_dirs(disk, &target).map_err(failed)?;
+        match &self.noted {
+            Some(noted) => copy_earlier_start(disk, (&origin, &target), noted.start),
+            None => copy_start(disk, &origin, &target),
+        }
+        .map_err(failed)?;
+        if let Some(groups) = groups {
+            let to = group_log_beside(&target);
+            if let Some(noted) = &self.noted {
+                let copy = |end| self.copy_noted(groups, (noted, end), &to);
+                noted.groups.map(copy).transpose()?;
+            } else {
+                self.copy_current(groups, &to)?;
+            }
+        }
+        let copied = self.copy_data(spec, log)?;
+        // Copy the marker files last. Each is written before the records that need it, so none can be missing from the
+        // copy.
+        for marker in Marker::ALL {
+            if marker.is_at(store, &origin) {
+                durable::create(disk, &marker.path(&target)).map_err(failed)?;
+            }
+        }
+        Ok(copied)
+    }
+
+    fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<Copied, CopyFailed> {
+        let to = spec.directory(&self.to, self.shard);
+        let copied = match &self.noted {
+            None => self.copy_current(log, &to)?,
+            Some(noted) if noted.resource == ResourceId::Stream(StreamId::transactions()) => {
+                let copied = self.copy_noted(log, (noted, noted.data), &to)?;
+                abort_in_copy((&self.store.disk, &to), noted.generation, copied).map_err(failed)?
+            }
+            Some(noted) => self.copy_noted(log, (noted, noted.data), &to)?,
+        };
+        Ok(Copied {
+            stream: S::label(spec.id()),
+            incarnation: spec.incarnation().0,
+            shard: self.shard.0,
+            start: copied.start.0,
+            end: copied.end.0,
+            bytes: copied.bytes,
+        })
+    }
+
+    fn copy_current(&self, log: &Log, to: &Path) -> Result<backup::Copied, CopyFailed> {
+        let disk = self.store.disk.as_ref();
+        backup::copy_current(&log.reader(), disk, to, || log.flush()).map_err(failed)
+    }
+
+    /// Copies a log up to its noted end, and then checks that it had not changed below there.
+    fn copy_noted(
+        &self,
+        log: &Log,
+        (noted, until): (&ShardEnd, LogEnd),
+        to: &Path,
+    ) -> Result<backup::Copied, CopyFailed> {
+        let (reader, flushed) = (log.reader(), log.flush().map_err(failed)?);
+        let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
+        // A leader in between may not have been held.
+        let is_same_or_next = match log.role() {
+            Role::Alone => !noted.is_replicated,
+            Role::Leader(now) => {
+                noted.is_replicated && now.0 <= noted.generation.0.saturating_add(1)
+            }
+        };
+        // An interrupted compaction can drop records without advancing `cleaned_to`, unless it is the log's first.
+        let was_held = is_same_or_next && self.store.holds.renew(noted.backup);
+        let cleaned_to_max = if was_held {
+            until.cleaned_to
+        } else {
+            Offset::ZERO
+        };
+        if reader.cleaned_to() > cleaned_to_max || reader.start() > until.needed_from {
+            return Err(start_over(
+                "compaction or retention may have removed records before they were copied, because a broker restarted, leaders changed or a disk is full",
+            ));
+        }
+        let cut = || cut_below(&reader, noted.generation, until.end).map_err(failed);
+        if flushed < until.end || (noted.is_replicated && cut()?.is_some()) {
+            return Err(start_over("the shard lost records during the backup"));
+        }
+        copied.map_err(failed)
+    }
 }
 
-fn copy_data<S: Spec>(
-    store: &Store,
-    spec: &S,
+/// Opens a shard of a stream that this broker leads, and its group log if it may have one.
+pub(super) async fn open_stream(
+    shared: &Shared,
+    id: &StreamId,
     shard: ShardIndex,
-    log: &Log,
-    to: &Path,
-) -> Result<Copied, CopyFailed> {
-    let copied = copy_log(store, log, &spec.directory(to, shard))?;
-    Ok(Copied {
-        stream: S::label(spec.id()),
-        incarnation: spec.incarnation().0,
-        shard: shard.0,
-        start: copied.start.0,
-        end: copied.end.0,
-        bytes: copied.bytes,
-    })
+) -> Result<(Served<StreamSpec>, Option<Log>), CopyFailed> {
+    let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
+    let served = lead(&shared.shards, spec, shard).await?;
+    let (handle, store) = (&served.0, store(shared)?);
+    let Some(log) = served.2.log().filter(|_| !id.is_internal()) else {
+        return Ok((served, None));
+    };
+    // A new leader may still be fetching the group log, and a damaged one is on disk but not open.
+    let directory = group_log_beside(&handle.spec().directory(&store.root, shard));
+    let is_on_disk = store.disk.list(&directory).map_or_else(
+        |error| error.kind() != std::io::ErrorKind::NotFound,
+        |files| !files.is_empty(),
+    );
+    let mut groups = None;
+    if is_on_disk || log.role() != Role::Alone {
+        let opening = shared.shards.open_groups(handle, shard);
+        groups = Some(opening.await.map_err(failed)?.own_log());
+    }
+    Ok((served, groups))
 }
 
-fn copy_log(store: &Store, log: &Log, to: &Path) -> Result<backup::Copied, CopyFailed> {
-    backup::copy_current(&log.reader(), store.disk.as_ref(), to, || log.flush()).map_err(failed)
+/// Opens a shard of a cache that this broker leads.
+pub(super) async fn open_cache(
+    shared: &Shared,
+    id: &CacheId,
+    shard: ShardIndex,
+) -> Result<Served<CacheSpec>, CopyFailed> {
+    let spec = cache_spec(&shared.names.catalogue(), id, &shared.config);
+    lead(&shared.caches, spec, shard).await
+}
+
+fn store(shared: &Shared) -> Result<Arc<Store>, CopyFailed> {
+    let store = shared.shards.store.clone();
+    store.ok_or_else(|| failed("this broker has no data directory"))
 }
 
 /// Opens a shard, and checks that no other broker has taken it over.
@@ -187,6 +311,16 @@ async fn lead<S: Spec>(
     Ok((handle, shard, actor))
 }
 
-fn failed(error: impl std::fmt::Display) -> CopyFailed {
-    CopyFailed(error.to_string())
+pub(super) fn failed(error: impl std::fmt::Display) -> CopyFailed {
+    CopyFailed {
+        message: error.to_string(),
+        must_start_over: false,
+    }
+}
+
+fn start_over(why: &str) -> CopyFailed {
+    CopyFailed {
+        must_start_over: true,
+        ..failed(why)
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use felix_model::{CacheId, Generation, Incarnation, ShardIndex, StreamId};
+use felix_model::{CacheId, Generation, Incarnation, ShardIndex, StreamId, TimeMs};
 use serde::{Deserialize, Serialize};
 
 use super::{BrokerId, Move};
@@ -86,6 +86,9 @@ pub struct Assignment {
     /// How many times an operator has accepted such a loss.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub losses: u32,
+    /// When the latest one was accepted, if the cluster had enabled transactions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_at_ms: Option<TimeMs>,
     /// The move in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Move>,
@@ -106,6 +109,7 @@ impl Assignment {
             successor: None,
             loss_generation: None,
             losses: 0,
+            loss_at_ms: None,
             moving: None,
             mib: 0,
         }

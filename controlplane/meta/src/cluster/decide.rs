@@ -29,8 +29,8 @@ pub enum ClusterCommand {
     SetMode(NodeId, BrokerMode),
     /// Carry out a broker's requests.
     ChangeShards(BrokerId, Vec<ShardRequest>),
-    /// Give up the replicas of a shard that are not live, with any records that only they hold.
-    Promote(ResourceId, ShardIndex),
+    /// Give up the replicas of a shard that are not live, with any records that only they hold, at this time.
+    Promote(ResourceId, ShardIndex, TimeMs),
     /// Make the assignments that earlier events left open, and advance running moves.
     Repair,
     /// Make a broker the leader of a shard, copying the shard to it if needed.
@@ -200,7 +200,9 @@ impl Catalogue {
                 )?;
                 listing(cluster.grant_all(*broker, requests)?)
             }
-            ClusterCommand::Promote(resource, shard) => Some(cluster.promote(resource, *shard)?),
+            ClusterCommand::Promote(resource, shard, now) => {
+                Some(cluster.promote(resource, *shard, *now)?)
+            }
             ClusterCommand::Repair => listing(plan(cluster, self.demands(cluster))),
             ClusterCommand::Move(resource, shard, to) => {
                 listing(self.move_shard(resource, *shard, to)?)
@@ -375,7 +377,12 @@ impl Cluster {
         }))
     }
 
-    fn promote(&self, resource: &ResourceId, shard: ShardIndex) -> Result<Event, Refused> {
+    fn promote(
+        &self,
+        resource: &ResourceId,
+        shard: ShardIndex,
+        now: TimeMs,
+    ) -> Result<Event, Refused> {
         let old = self.find_shard(resource, shard)?;
         let (mut replicas, lost): (Vec<_>, Vec<_>) = old
             .replicas
@@ -407,6 +414,7 @@ impl Cluster {
             replicas,
             loss_generation: Some(generation),
             losses: old.losses.saturating_add(1),
+            loss_at_ms: (!self.awaits_finalize(super::TRANSACTIONS)).then_some(now),
             mib: old.mib,
             ..Assignment::alone(leader)
         };

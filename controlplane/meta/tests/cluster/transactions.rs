@@ -91,10 +91,11 @@ fn the_loss_of_a_shard_of_transactions_can_be_accepted() {
     let mut world = World::new(3);
     world.settle();
     (1..=2).for_each(|n| world.down(n));
-    let promote = ClusterCommand::Promote(transactions(), ShardIndex(15));
+    let promote = ClusterCommand::Promote(transactions(), ShardIndex(15), TimeMs(7));
     world.cluster(promote).unwrap();
     let shard = shards(&world).remove(15);
     assert_eq!((shard.replicas, shard.losses), (ids(&[3]), 1));
+    assert_eq!(shard.loss_at_ms, Some(TimeMs(7)));
 }
 
 /// A cluster whose brokers have every feature but transactions.

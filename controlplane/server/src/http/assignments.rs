@@ -176,7 +176,8 @@ pub(crate) async fn promote(
             "this can lose acknowledged records, so `accept_loss` must be true",
         ));
     }
-    submit(&app, ClusterCommand::Promote(resource, ShardIndex(shard))).await
+    let promote = ClusterCommand::Promote(resource, ShardIndex(shard), crate::clock::now());
+    submit(&app, promote).await
 }
 
 /// Executes a command, and wakes the placement task if anything changed.

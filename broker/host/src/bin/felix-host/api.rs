@@ -96,6 +96,7 @@ pub(crate) fn router(host: Arc<Host>) -> Router {
         .route("/v1/certificates", get(certificates).post(change))
         .route("/v1/authority-key", post(authority_key))
         .route_layer(axum::middleware::from_fn(limit_time))
+        .route("/v1/backup/step", post(archive::step))
         .route("/v1/backup/shard", post(archive::shard))
         .route("/v1/backup/ledger", post(archive::ledger))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))

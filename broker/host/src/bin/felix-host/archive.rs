@@ -1,4 +1,4 @@
-//! Sends a shard or the ledger to a backup, as a tar archive of a fresh copy.
+//! Sends a shard or the ledger to a backup, as a tar archive of a fresh copy, and passes on the backup's steps.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use felix_controlplane::HostOperation;
 use felix_meta::ResourceId;
+use felix_meta::backup::{BackupId, ShardEnd, Step};
 use felix_model::ShardIndex;
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -34,6 +35,29 @@ const STALL_TIME: Duration = Duration::from_secs(600);
 pub(crate) struct Shard {
     resource: ResourceId,
     shard: ShardIndex,
+    /// The end that the backup has noted. Without one, the shard is copied up to its current end.
+    until: Option<ShardEnd>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StepRequest {
+    backup: BackupId,
+    step: Step,
+}
+
+pub(crate) async fn step(
+    State(host): State<Arc<Host>>,
+    caller: Caller,
+    Json(StepRequest { backup, step }): Json<StepRequest>,
+) -> Result<Json<Vec<ShardEnd>>, Failure> {
+    let target = format!("the ends of the logs, step {step:?}");
+    caller
+        .authorize(&host, HostOperation::Download, &target)
+        .await?;
+    let ends = host.copier.step(backup, step).await;
+    ends.map(Json)
+        .map_err(|error| Failure::unavailable(error.to_string()))
 }
 
 pub(crate) async fn shard(
@@ -41,14 +65,24 @@ pub(crate) async fn shard(
     caller: Caller,
     Json(asked): Json<Shard>,
 ) -> Result<Response, Failure> {
+    let is_other = |end: &ShardEnd| (&end.resource, end.shard) != (&asked.resource, asked.shard);
+    if asked.until.as_ref().is_some_and(is_other) {
+        return Err(Failure::invalid("`until` names another shard"));
+    }
     let target = format!("shard {} of {}", asked.shard.0, asked.resource);
     caller
         .authorize(&host, HostOperation::Download, &target)
         .await?;
     let copier = host.copier.clone();
     archive(&host, move |to| async move {
-        let copied = copier.copy(&asked.resource, asked.shard, to).await;
-        copied.map_err(|error| Failure::unavailable(error.to_string()))
+        let copied = match asked.until {
+            Some(end) => copier.copy_until(end, to).await,
+            None => copier.copy(&asked.resource, asked.shard, to).await,
+        };
+        copied.map_err(|error| match error.must_start_over() {
+            true => Failure::conflict("start_over", error.to_string()),
+            false => Failure::unavailable(error.to_string()),
+        })
     })
     .await
 }

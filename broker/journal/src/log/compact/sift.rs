@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use felix_model::batch::thin;
+use felix_model::transaction::stub;
 use felix_model::{BatchHeader, Offset, Record, Records};
 
-use super::Keep;
+use super::{BatchFate, Keep};
 
 /// The result of filtering a batch.
 pub(super) enum Sifted {
     /// The batch is kept unchanged.
     Whole,
-    /// Some records were dropped. This is the batch of the remaining ones.
+    /// Some records were dropped. This is the batch of the remaining ones, or a stub.
     Thin(BatchHeader, Bytes),
     /// All records were dropped.
     Gone,
@@ -47,7 +48,14 @@ impl<'a> Sifter<'a> {
 
     /// Filters a batch that passed its checksum. A batch that cannot be decoded or re-encoded stays whole.
     pub(super) fn sift(&mut self, header: &BatchHeader, batch: &Bytes) -> Sifted {
-        if header.is_control() || header.next_offset() > self.below || !self.read(header, batch) {
+        if header.next_offset() > self.below {
+            return Sifted::Whole;
+        }
+        if let Some(sifted) = self.judge(header, batch) {
+            self.dropped += u64::from(header.records());
+            return sifted;
+        }
+        if header.is_control() || !self.read(header, batch) {
             return Sifted::Whole;
         }
         self.stay.clear();
@@ -65,6 +73,22 @@ impl<'a> Sifter<'a> {
             self.dropped += going as u64;
         }
         sifted
+    }
+
+    /// Returns the remains of a batch that the rule drops as a whole.
+    fn judge(&mut self, header: &BatchHeader, batch: &Bytes) -> Option<Sifted> {
+        if !header.is_control() && !header.is_transactional() {
+            return None;
+        }
+        let stubbed = || {
+            let stub = stub(header).ok()?.freeze();
+            Some(Sifted::Thin(BatchHeader::parse(&stub).ok()?, stub))
+        };
+        match self.keep.judge(header, batch) {
+            BatchFate::ByRecord => None,
+            BatchFate::Dropped => Some(Sifted::Gone),
+            BatchFate::Stub => Some(stubbed().unwrap_or(Sifted::Gone)),
+        }
     }
 
     fn read(&mut self, header: &BatchHeader, batch: &Bytes) -> bool {

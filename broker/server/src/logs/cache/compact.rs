@@ -46,7 +46,7 @@ impl Caches {
             dirty >= LOG_BYTES_MIN.max(live / 2)
                 && bytes >= LOG_BYTES_MIN.max(live.saturating_mul(WORTH_RATIO))
         };
-        if !is_worth {
+        if !is_worth || log.is_held() {
             return;
         }
         if let Err(why) = self.compact(handle, shard, actor, &log) {

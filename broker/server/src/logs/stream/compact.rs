@@ -3,7 +3,9 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use felix_journal::compact::{NewestByKey, Remembered, is_due};
+use felix_journal::compact::{
+    Decisions, NewestByKey, Remembered, WithTransactions, dirty_bytes_below, is_due, is_due_below,
+};
 use felix_journal::{
     CompactFailed, CompactOptions, Compacted, Keep, ReadRefused, RollFailed, limits,
 };
@@ -13,10 +15,14 @@ use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
 use super::shard::StreamActor;
 use super::sift::NeededByState;
-use super::{Kind, Streams};
-use crate::clock::now;
+use super::{Kind, StreamSpec, Streams};
+use crate::clock::{now, steady};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
+
+/// How long `_groups` keeps the control records of an emptied transaction. Only its own replay reads them, and that
+/// would otherwise grow by a day's transactions.
+const INTERNAL_MARKER_GRACE_MS: u64 = 60_000;
 
 /// Why a log was not compacted. It is tried again later.
 #[derive(Debug, thiserror::Error)]
@@ -45,15 +51,14 @@ impl Streams {
             let (spec, shard) = (handle.spec(), shard.0);
             let Some(log) = actor.log() else { continue };
             let name = (spec.id.clone(), shard);
-            let is_urgent =
-                log.space.is_any_full() && log.reader().dirty_bytes() > COMPACT_WHEN_FULL_BYTES;
             if self.is_stopping()
-                || !(is_urgent || is_due(&log.reader()))
+                || log.is_held()
+                || !is_worth(&actor, &log)
                 || self.failed_lately(&name)
             {
                 continue;
             }
-            match self.compact_stream(&actor, &log) {
+            match self.compact_stream((&spec, &actor), &log) {
                 Ok(done) => tracing::info!(
                     stream = %spec.id, shard, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
                     records = done.records_dropped, cleaned_to = done.cleaned_to.0, "compacted"
@@ -80,7 +85,7 @@ impl Streams {
 
     pub(super) fn compact_stream(
         &self,
-        actor: &StreamActor,
+        (spec, actor): (&StreamSpec, &StreamActor),
         log: &Log,
     ) -> Result<Compacted, NotCompacted> {
         log.roll()?;
@@ -89,7 +94,14 @@ impl Streams {
             below: actor.marks().stable.min(reader.closed_end()),
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
-        let gathered = NewestByKey::gather(&reader, options, &mut |_| self.go_on());
+        let has_transactions = actor.has_transactions();
+        let gathered = NewestByKey::gather_committed(
+            limits::COMPACT_KEYS_MAX,
+            &reader,
+            options,
+            &|batch| has_transactions && Decisions::is_aborted(actor, batch),
+            &mut |_| self.go_on(),
+        );
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
             .with_deletions_until(now(), limits::DELETION_GRACE_MS);
@@ -103,19 +115,38 @@ impl Streams {
                 removed: NeededByState::of(actor),
                 actor,
             };
-            return Ok(self.compact_log(log, options, &mut keep)?);
+            return Ok(self.compact_log((spec, actor), log, options, &mut keep)?);
         }
-        Ok(self.compact_log(log, options, &mut keep)?)
+        Ok(self.compact_log((spec, actor), log, options, &mut keep)?)
     }
 
-    /// Compacts one log with the rule `keep` and updates the metrics. Stops early when the broker stops. Blocking.
-    pub(crate) fn compact_log(
+    /// Compacts one log with the rule `keep` and the rules of transactions. `options.below` must not exceed the stable
+    /// mark. Stops early when the broker stops. Blocking.
+    pub(super) fn compact_log(
         &self,
+        (spec, actor): (&StreamSpec, &StreamActor),
         log: &Log,
         options: CompactOptions,
         keep: &mut dyn Keep,
     ) -> Result<Compacted, CompactFailed> {
-        let done = log.compact(options, keep, &mut |_| self.go_on())?;
+        let go_on = &mut |_| self.go_on();
+        let done = if actor.has_transactions() {
+            // Earlier passes removed these records, and the reads that began before them have ended.
+            actor.forget_aborted(log.reader().cleaned_to());
+            let grace_ms = match spec.id.is_internal() {
+                true => INTERNAL_MARKER_GRACE_MS,
+                false => limits::MARKER_GRACE_MS,
+            };
+            let last = remembered(actor.produced()).last;
+            let earlier = std::mem::take(&mut actor.lock().emptied);
+            let mut keep = WithTransactions::new(keep, actor, &last, earlier, (steady(), grace_ms));
+            let done = log.compact(options, &mut keep, go_on);
+            let emptied = keep.finish(done.as_ref().ok(), steady());
+            actor.lock().emptied = emptied;
+            done?
+        } else {
+            log.compact(options, keep, go_on)?
+        };
         self.metrics.compactions.increment(1);
         self.metrics.compaction_in.increment(done.bytes_before);
         self.metrics.compaction_out.increment(done.bytes_after);
@@ -129,6 +160,19 @@ impl Streams {
             ControlFlow::Continue(())
         }
     }
+}
+
+/// Whether a pass would free enough. An open transaction must not cause one pass after another.
+fn is_worth(actor: &StreamActor, log: &Log) -> bool {
+    let reader = log.reader();
+    let is_urgent = log.space.is_any_full() && reader.dirty_bytes() > COMPACT_WHEN_FULL_BYTES;
+    if !is_urgent && !is_due(&reader) {
+        return false;
+    }
+    let stable = actor.marks().stable;
+    !actor.has_transactions()
+        || is_due_below(&reader, stable)
+        || is_urgent && dirty_bytes_below(&reader, stable) > COMPACT_WHEN_FULL_BYTES
 }
 
 /// Compacts by key, and also drops superseded commits whose changes and idempotency keys are no longer needed.

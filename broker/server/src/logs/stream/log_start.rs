@@ -99,6 +99,19 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
+/// Stores an earlier start of the log in `from` beside a copy of that log. Blocking.
+pub(crate) fn copy_earlier_start(
+    disk: &dyn Disk,
+    (from, to): (&Path, &Path),
+    start: Offset,
+) -> Result<(), DiskError> {
+    if start == Offset::ZERO {
+        return Ok(());
+    }
+    let headers = trim_headers(disk, from, start).unwrap_or_default();
+    store(disk, to, start, &headers)
+}
+
 /// Raises the stored start, and never lowers it. Blocking.
 pub(super) fn store(
     disk: &dyn Disk,

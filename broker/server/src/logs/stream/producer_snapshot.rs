@@ -152,10 +152,26 @@ fn recover(
     if rebuild(log, *saved..options.end, &mut producers)? {
         Marker::Commits.set(store, directory)?;
     }
+    if has_removed_begin(log, &producers)? {
+        // Compaction ran during the replay or after the snapshot, so the marker may be gone too.
+        durable::unlink(disk, &path)?;
+        return recover(store, directory, log, options, saved);
+    }
     if !producers.is_empty() {
         Marker::Producers.set(store, directory)?;
     }
     Ok(producers)
+}
+
+/// Whether compaction has removed the `Begin` of a transaction that is open in the table.
+fn has_removed_begin(log: &LogReader, producers: &ProducerTable) -> Result<bool, RecoveryError> {
+    let open = producers.transactions.committed().iter();
+    for offset in open.map(|begun| begun.offset) {
+        if offset >= log.start() && log.read(offset, 1, offset.plus(1))?.batches.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a snapshot is due. The unsaved bytes are estimated from the average record size. Closing a segment also

@@ -20,7 +20,7 @@ pub(super) fn rebuild(
     replay_all(log, range, |bytes| {
         let batch = felix_engine::Batch::from_log(bytes.clone())?;
         producers.transactions.observe(&batch);
-        if batch.kind == BatchKind::Control || observe_kafka(bytes, &batch, producers)? {
+        if observe_kafka(bytes, &batch, producers)? || batch.kind == BatchKind::Control {
             return Ok(());
         }
         match produced(bytes) {

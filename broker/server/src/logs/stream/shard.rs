@@ -12,6 +12,7 @@ use felix_engine::{
     AckWhen, Append, AppendRefused, Appended, Batch, Draft, Effect, Input, Produced,
     ProducerSnapshot, ReaderId, ReaderView, Shard, Start, Ticket,
 };
+use felix_journal::compact::Emptied;
 use felix_model::{Offset, ProducerId, TimeMs};
 use slab::Slab;
 use tokio::sync::Notify;
@@ -89,6 +90,8 @@ pub(crate) struct Stream {
     pub(in crate::logs) owes_groups: bool,
     /// Whether the broker has logged that this shard's commits suspend retention.
     pub(super) has_warned_of_commits: bool,
+    /// The transactions whose control records a later compaction drops.
+    pub(super) emptied: Emptied,
 }
 
 impl StateMachine for Stream {
@@ -214,6 +217,7 @@ impl Stream {
             groups: None,
             owes_groups: false,
             has_warned_of_commits: false,
+            emptied: Emptied::default(),
             core,
         }
     }

@@ -41,7 +41,7 @@ impl Streams {
         let start = marks.start.min(marks.stable);
         let sifted = reader.bytes_below(*files.sifted_to.lock());
         let unsifted = reader.bytes_below(start).saturating_sub(sifted);
-        if !is_worth_freeing(unsifted, reader.bytes()) {
+        if log.is_held() || !is_worth_freeing(unsifted, reader.bytes()) {
             return Ok(());
         }
         let cleaned_to = reader.cleaned_to();
@@ -59,7 +59,9 @@ impl Streams {
             }
             self.compact_below(served, &log, log.flush()?.min(cleaned_to.plus(1)))?;
         }
-        *files.sifted_to.lock() = start;
+        if done.is_complete {
+            *files.sifted_to.lock() = start;
+        }
         Ok(())
     }
 
@@ -69,9 +71,9 @@ impl Streams {
         log: &Log,
         below: Offset,
     ) -> Result<Compacted, RecoveryError> {
-        if matches!(handle.spec().kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete)
-        {
-            return Ok(self.compact_stream(actor, log)?);
+        let (spec, below) = (handle.spec(), below.min(actor.marks().stable));
+        if matches!(spec.kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete) {
+            return Ok(self.compact_stream((&spec, actor), log)?);
         }
         if log.reader().closed_end() < below {
             log.roll()?;
@@ -81,7 +83,8 @@ impl Streams {
             below,
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
-        Ok(self.compact_log(log, options, &mut NeededByState::of(actor))?)
+        let mut keep = NeededByState::of(actor);
+        Ok(self.compact_log((&spec, actor), log, options, &mut keep)?)
     }
 }
 

@@ -45,7 +45,7 @@ impl Streams {
             } else {
                 COMPACT_FROM_BYTES
             };
-            if group_log.reader().bytes() <= needed.max(from) {
+            if group_log.reader().bytes() <= needed.max(from) || group_log.is_held() {
                 continue;
             }
             match compact(&groups, &group_log) {

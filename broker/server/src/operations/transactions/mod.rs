@@ -112,9 +112,11 @@ pub(crate) async fn coordinator(
     shard: (ShardIndex, &Arc<StreamActor>),
 ) -> Result<Arc<TransactionShard>, Failure> {
     let courier = || courier::new(Arc::downgrade(shared));
-    (shared.transactions)
+    let coordinator = (shared.transactions)
         .of_open_shard(&shared.shards, shard, courier)
-        .await
+        .await?;
+    coordinator.abort_after_losses(shard.0, &shared.names.catalogue());
+    Ok(coordinator)
 }
 
 /// Starts a coordinator on each open shard that has none. It has markers to send and timeouts to watch even if no

@@ -1,9 +1,11 @@
-//! Shows a stream shard's transactions to readers and operators.
+//! Shows a stream shard's transactions to readers, operators and compaction.
 
 use std::collections::BTreeMap;
 
 use felix_engine::KafkaProduced;
 use felix_engine::transactions::Begun;
+use felix_journal::compact::Decisions;
+use felix_model::transaction::Control;
 use felix_model::{BatchHeader, Offset, ProducerId};
 
 use super::StreamActor;
@@ -28,6 +30,16 @@ impl StreamActor {
         is_known.then(|| core.transactions().visibility().is_aborted(batch))
     }
 
+    /// Whether the log has a trace of a transaction.
+    pub(crate) fn has_transactions(&self) -> bool {
+        !self.lock().core.transactions().is_unused()
+    }
+
+    /// See [`felix_engine::Shard::forget_aborted`].
+    pub(crate) fn forget_aborted(&self, offset: Offset) {
+        self.lock().core.forget_aborted(offset);
+    }
+
     /// The transactions whose `Begin` is committed and whose marker is not.
     pub(crate) fn open_transactions(&self) -> Vec<Begun> {
         let core = &self.lock().core;
@@ -48,5 +60,17 @@ impl StreamActor {
             view.first_record = core.transactions().visibility().first_record(producer);
         }
         views
+    }
+}
+
+impl Decisions for StreamActor {
+    fn is_aborted(&self, batch: &BatchHeader) -> bool {
+        // No reader sees a batch below the start, so it can go whatever its outcome was.
+        Self::is_aborted(self, batch).unwrap_or(true)
+    }
+
+    fn is_fence(&self, marker: &Control) -> bool {
+        let core = &self.lock().core;
+        marker.position >= core.transactions().committed().fence(marker.coordinator)
     }
 }

@@ -1,0 +1,162 @@
+//! Backs up a cluster that uses transactions: notes an end for every log, and then copies up to there.
+//!
+//! [`felix_meta::backup`] explains the steps.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use felix_meta::backup::{BackupId, Ends, NOTING, RENEW_MS, ShardEnd, Step, confirmed};
+use felix_meta::{BrokerRecord, Catalogue, TRANSACTIONS};
+use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
+
+use super::{Cluster, RETRY_TIME, Shard, durable_shards, send, unavailable};
+use crate::Failure;
+use crate::manifest::Part;
+use crate::store::Store;
+
+/// How long a host may take for a step, and for one that opens every shard or waits for a compaction.
+const STEP_TIME: Duration = Duration::from_secs(5);
+const SURVEY_TIME: Duration = Duration::from_secs(600);
+
+impl Cluster {
+    /// Whether a transaction was ever begun. A wrong `false` is safe, because hosts then refuse the copy.
+    pub(super) async fn uses_transactions(&self) -> Result<bool, Failure> {
+        let catalogue = self.catalogue().await?;
+        if catalogue.cluster().awaits_finalize(TRANSACTIONS) {
+            return Ok(false);
+        }
+        let hosts = live(&catalogue);
+        let answers = self.ask(&hosts, BackupId(0), Step::FindTransactions).await;
+        Ok(answers.iter().flatten().any(|used| !used.is_empty()))
+    }
+
+    pub(super) async fn copy_at_one_moment(&self, store: &Store) -> Result<Vec<Part>, Failure> {
+        let deadline = Instant::now() + RETRY_TIME;
+        loop {
+            let (backup, catalogue) = (
+                BackupId(RandomState::new().hash_one(0)),
+                self.catalogue().await?,
+            );
+            let hosts = live(&catalogue);
+            let copying = async {
+                let (catalogue, shards) = self.note_ends(&catalogue, backup).await?;
+                Ok(self.copy_shards(&catalogue, shards, store).await)
+            };
+            let noted = tokio::select! {
+                noted = Box::pin(copying) => noted,
+                never = self.renew(&hosts, backup) => match never {},
+            };
+            // A hold that is not released ends by itself.
+            self.ask(&hosts, backup, Step::Release).await;
+            match noted {
+                Ok(copied) => return copied,
+                Err(Failure::Unavailable(_)) if Instant::now() < deadline => {}
+                Err(Failure::Unavailable(why)) => {
+                    let why = format!("the backup is incomplete: {why}; run `felixctl doctor`");
+                    return Err(Failure::Unavailable(why));
+                }
+                Err(failure) => return Err(failure),
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Renews the holds for ever. The copy of a shard notices if one has ended.
+    async fn renew(&self, hosts: &[&BrokerRecord], backup: BackupId) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(Duration::from_millis(RENEW_MS)).await;
+            self.ask(hosts, backup, Step::Renew).await;
+        }
+    }
+
+    /// Returns an end for each durable shard of a later catalogue, which has every shard with a committed transaction.
+    async fn note_ends(
+        &self,
+        catalogue: &Catalogue,
+        backup: BackupId,
+    ) -> Result<(Catalogue, Vec<(Shard, Option<ShardEnd>)>), Failure> {
+        let (all, mut hosts, mut ready) = (live(catalogue), Vec::new(), Vec::new());
+        let mut silent = None;
+        for (host, answer) in all.iter().zip(self.ask(&all, backup, Step::Hold).await) {
+            match answer {
+                Ok(ends) => {
+                    hosts.push(*host);
+                    ready.extend(ends);
+                }
+                Err(failure) => silent = Some(failure),
+            }
+        }
+        // Do not make transactions wait for a backup that must fail.
+        let ready = confirmed(ready.clone(), &ready);
+        with_ends(catalogue, ready).map_err(|missing| silent.unwrap_or(missing))?;
+        let everywhere = async |step| {
+            let answers = try_join_all(hosts.iter().map(|host| self.step(host, backup, step)));
+            answers.await.map(|answers| answers.concat())
+        };
+        let mut noted = Vec::new();
+        for step in NOTING {
+            noted.extend(everywhere(step).await?);
+        }
+        let later = self.catalogue().await?;
+        let ends = confirmed(noted, &everywhere(Step::Confirm).await?);
+        with_ends(&later, ends).map(|shards| (later, shards))
+    }
+
+    async fn ask(
+        &self,
+        hosts: &[&BrokerRecord],
+        backup: BackupId,
+        step: Step,
+    ) -> Vec<Result<Vec<ShardEnd>, Failure>> {
+        join_all(hosts.iter().map(|host| self.step(host, backup, step))).await
+    }
+
+    async fn step(
+        &self,
+        host: &BrokerRecord,
+        backup: BackupId,
+        step: Step,
+    ) -> Result<Vec<ShardEnd>, Failure> {
+        let limit = match matches!(step, Step::Hold | Step::Confirm) {
+            true => SURVEY_TIME,
+            false => STEP_TIME,
+        };
+        let body = json!({ "backup": backup, "step": step });
+        let asking = async {
+            let request = self.request(host, "step", &body).await?;
+            let response = send(request.timeout(limit)).await?;
+            response.json().await.map_err(unavailable)
+        };
+        asking.await.map_err(|failure| {
+            let Failure::Unavailable(why) = failure else {
+                return failure;
+            };
+            let name = &host.spec.node_id;
+            Failure::Unavailable(format!("{name} cannot note the ends of its logs: {why}"))
+        })
+    }
+}
+
+fn live(catalogue: &Catalogue) -> Vec<&BrokerRecord> {
+    let brokers = catalogue.cluster().brokers();
+    brokers.filter(|broker| broker.is_live()).collect()
+}
+
+/// Pairs each durable shard with its end, and fails if one has none.
+fn with_ends(
+    catalogue: &Catalogue,
+    mut ends: Ends,
+) -> Result<Vec<(Shard, Option<ShardEnd>)>, Failure> {
+    let with_end = |(resource, index): Shard| {
+        let placement = catalogue.cluster().placement(&resource);
+        let end = placement.and_then(|it| ends.remove(&(resource.clone(), it.incarnation, index)));
+        match end {
+            Some(end) => Ok(((resource, index), Some(end))),
+            None => Err(Failure::Unavailable(format!(
+                "{resource}/{index} has no steady leader, or transactions could not wait for it"
+            ))),
+        }
+    };
+    durable_shards(catalogue).map(with_end).collect()
+}

@@ -1,0 +1,194 @@
+//! Compacts the batches of transactions: drops the aborted ones, and later the control records of emptied transactions.
+//!
+//! A pass notes the transactions that have no records left. The first pass after a grace period drops their `Begin` and
+//! marker. Segments are replaced oldest first, so no crash leaves a `Begin` without its marker.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+
+use bytes::Bytes;
+use felix_model::transaction::{Control, Step, is_stub};
+use felix_model::{BatchHeader, Offset, ProducerId, Record, TimeMs};
+
+use crate::limits::EMPTIED_RUNS_MAX;
+use crate::log::{BatchFate, Compacted, Keep};
+
+/// A shard's knowledge of the transactions that began below its stable mark. Their markers may lie above it.
+pub trait Decisions {
+    /// Whether a batch holds records of an aborted transaction.
+    fn is_aborted(&self, batch: &BatchHeader) -> bool;
+
+    /// Whether a marker is its coordinator's newest. A replay needs that one to refuse a late `Begin`.
+    fn is_fence(&self, marker: &Control) -> bool;
+}
+
+/// The transactions that an earlier pass left without records. It is valid only for the copy of the log that the pass
+/// compacted. Losing it only delays their removal.
+#[derive(Debug, Default)]
+pub struct Emptied {
+    since: TimeMs,
+    /// The start and end of ranges in which every `Begin`, and every marker without one, is of such a transaction.
+    runs: BTreeMap<Offset, Offset>,
+}
+
+impl Emptied {
+    fn contains(&self, offset: Offset) -> bool {
+        let run = self.runs.range(..=offset).next_back();
+        run.is_some_and(|(_, end)| offset < *end)
+    }
+
+    fn insert(&mut self, Range { mut start, end }: Range<Offset>) {
+        let end = self.runs.remove(&end).unwrap_or(end);
+        if let Some((before, _)) =
+            (self.runs.range(..start).next_back()).filter(|it| *it.1 == start)
+        {
+            start = *before;
+        }
+        self.runs.insert(start, end);
+        if self.runs.len() > EMPTIED_RUNS_MAX {
+            // Keep the longer half. A later pass finds the others again.
+            let mut runs = Vec::from_iter(std::mem::take(&mut self.runs));
+            runs.sort_by_key(|(start, end)| end.since(*start));
+            self.runs = runs.into_iter().skip(EMPTIED_RUNS_MAX / 2).collect();
+        }
+    }
+}
+
+/// Adds the rules of transactions to another rule, for one pass below the stable mark.
+pub struct WithTransactions<'a> {
+    records: &'a mut dyn Keep,
+    decisions: &'a dyn Decisions,
+    /// The first offset of each producer's last batch.
+    last_batches: &'a BTreeSet<Offset>,
+    earlier: Emptied,
+    is_grace_over: bool,
+    found: Emptied,
+    open: HashMap<ProducerId, Seen>,
+    /// The end of the last range that was given to a transaction.
+    ranged_to: Offset,
+}
+
+/// A transaction whose marker the pass has not reached.
+#[derive(Default)]
+struct Seen {
+    /// Its `Begin` and its range. Retention or an interrupted pass may have removed the `Begin`.
+    begin: Option<(Control, Range<Offset>)>,
+    had_records: bool,
+    kept_batches: u64,
+}
+
+impl<'a> WithTransactions<'a> {
+    /// `earlier` is the result of the previous pass's [`Self::finish`].
+    pub fn new(
+        records: &'a mut dyn Keep,
+        decisions: &'a dyn Decisions,
+        last_batches: &'a BTreeSet<Offset>,
+        earlier: Emptied,
+        (now, grace_ms): (TimeMs, u64),
+    ) -> Self {
+        Self {
+            records,
+            decisions,
+            last_batches,
+            is_grace_over: earlier.runs.is_empty() || now.since(earlier.since) >= grace_ms,
+            earlier,
+            found: Emptied::default(),
+            open: HashMap::new(),
+            ranged_to: Offset::ZERO,
+        }
+    }
+
+    /// Returns the emptied transactions for the next pass. `done` is `None` if this one failed.
+    #[must_use]
+    pub fn finish(self, done: Option<&Compacted>, now: TimeMs) -> Emptied {
+        if self.is_grace_over && done.is_some_and(|done| done.is_complete) {
+            let runs = self.found.runs;
+            return Emptied { since: now, runs };
+        }
+        self.earlier
+    }
+
+    /// The range of the transaction that is first seen at `offset`. It reaches back to the previous transaction's, so
+    /// that the ranges of emptied neighbours merge.
+    fn next_range(&mut self, offset: Offset) -> Range<Offset> {
+        std::mem::replace(&mut self.ranged_to, offset.plus(1))..offset.plus(1)
+    }
+
+    /// Notes a `Begin` or a marker, and returns whether to drop it.
+    fn control(&mut self, control: Control, offset: Offset) -> bool {
+        let producer = control.producer.id;
+        if let Step::Begin { .. } = control.step {
+            let seen = Seen {
+                begin: Some((control, self.next_range(offset))),
+                ..Seen::default()
+            };
+            self.open.insert(producer, seen);
+            return self.is_grace_over && self.earlier.contains(offset);
+        }
+        let name = |it: &Control| (it.coordinator, it.number);
+        let begin = self.open.get(&producer).and_then(|it| it.begin.as_ref());
+        // A marker ends only its own number.
+        let seen = match begin.is_none_or(|(begin, _)| name(begin) == name(&control)) {
+            true => self.open.remove(&producer).unwrap_or_default(),
+            false => Seen::default(),
+        };
+        let range = seen
+            .begin
+            .map_or_else(|| self.next_range(offset), |it| it.1);
+        let is_due = self.is_grace_over && self.earlier.contains(Offset(range.end.0 - 1));
+        if seen.kept_batches == 0 {
+            self.found.insert(range);
+        }
+        is_due && !seen.had_records && !self.decisions.is_fence(&control)
+    }
+
+    fn seen(&mut self, batch: &BatchHeader) -> Option<&mut Seen> {
+        let producer = batch.producer().filter(|_| batch.is_transactional())?;
+        Some(self.open.entry(producer).or_default())
+    }
+}
+
+impl Keep for WithTransactions<'_> {
+    fn judge(&mut self, header: &BatchHeader, batch: &Bytes) -> BatchFate {
+        let is_last = self.last_batches.contains(&header.base());
+        if header.is_control() {
+            let is_dropped = match Control::parse(batch) {
+                Some(control) => self.control(control, header.base()),
+                None => is_stub(header) && !is_last,
+            };
+            return if is_dropped {
+                BatchFate::Dropped
+            } else {
+                BatchFate::ByRecord
+            };
+        }
+        let is_aborted = self.decisions.is_aborted(header);
+        if let Some(seen) = self.seen(header) {
+            seen.had_records = true;
+            seen.kept_batches += u64::from(!is_aborted);
+        }
+        match (is_aborted, is_last && !header.is_internal()) {
+            (false, _) => BatchFate::ByRecord,
+            (true, false) => BatchFate::Dropped,
+            (true, true) => BatchFate::Stub,
+        }
+    }
+
+    fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+        self.records.keep(batch, records, stay);
+        let is_gone = stay.len() >= records.len() && !stay.contains(&true);
+        if let Some(seen) = self.seen(batch).filter(|_| is_gone) {
+            seen.kept_batches = seen.kept_batches.saturating_sub(1);
+        }
+    }
+
+    fn deletions_below(&self) -> Offset {
+        self.records.deletions_below()
+    }
+}
+
+impl std::fmt::Debug for WithTransactions<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WithTransactions").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,63 @@
+//! Makes compaction and retention wait while a backup copies logs up to ends that it noted earlier.
+//!
+//! Compaction would drop records whose replacements lie beyond those ends, and the copy would have neither.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use felix_meta::backup::{BackupId, HOLD_MS};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+
+const HOLD: Duration = Duration::from_millis(HOLD_MS);
+
+/// The backups that hold this broker's logs.
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    /// When each hold was last renewed. A hold that has ended never returns.
+    renewed: Mutex<BTreeMap<BackupId, Instant>>,
+    /// Held for reading by each job that removes records.
+    jobs: RwLock<()>,
+}
+
+impl Holds {
+    /// Starts a hold, and waits until the running jobs have stopped. Blocking.
+    pub(crate) fn take(&self, backup: BackupId) {
+        self.current().insert(backup, Instant::now());
+        drop(self.jobs.write());
+    }
+
+    /// Extends a hold. `false` if it has ended.
+    pub(crate) fn renew(&self, backup: BackupId) -> bool {
+        let mut current = self.current();
+        let renewed = current.get_mut(&backup);
+        renewed.map(|at| *at = Instant::now()).is_some()
+    }
+
+    pub(crate) fn release(&self, backup: BackupId) {
+        self.current().remove(&backup);
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        !self.current().is_empty()
+    }
+
+    /// Ends every hold, because a full disk needs its space.
+    pub(super) fn release_all(&self) {
+        if !std::mem::take(&mut *self.current()).is_empty() {
+            tracing::warn!(
+                "a disk is full, so compaction and retention no longer wait for the running backup"
+            );
+        }
+    }
+
+    /// Admits a job that removes records, unless the logs are held. It must stop soon after [`Self::is_held`].
+    pub(super) fn enter(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.jobs.try_read().filter(|_| !self.is_held())
+    }
+
+    fn current(&self) -> MutexGuard<'_, BTreeMap<BackupId, Instant>> {
+        let mut renewed = self.renewed.lock();
+        renewed.retain(|_, at| at.elapsed() < HOLD);
+        renewed
+    }
+}

@@ -1,0 +1,106 @@
+//! Pauses a coordinator for a backup, and aborts the transactions that a restore or an accepted loss would tear.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use felix_engine::transactions::{self as engine, Call, Participant, ParticipantKind};
+use felix_journal::backup::Copied;
+use felix_journal::{Disk, Log, LogOptions};
+use felix_meta::backup::BackupId;
+use felix_meta::{Catalogue, ResourceId};
+use felix_model::{CacheId, Generation, ShardIndex, StreamId, TimeMs, patch};
+
+use super::{TransactionShard, encode, newest};
+use crate::clock::steady;
+use crate::logs::log::RecoveryError;
+
+impl TransactionShard {
+    pub(crate) fn pause(self: &Arc<Self>, BackupId(backup): BackupId) {
+        self.request(engine::Input::Pause { backup });
+        self.catch_up();
+    }
+
+    pub(crate) fn resume(self: &Arc<Self>, BackupId(backup): BackupId) {
+        self.request(engine::Input::Resume { backup });
+    }
+
+    /// Aborts the open transactions that may have lost writes or participants, because they are older than an accepted
+    /// loss of one of their shards or of this one. It does nothing until the catalogue changes again.
+    pub(crate) fn abort_after_losses(self: &Arc<Self>, own: ShardIndex, catalogue: &Catalogue) {
+        let mut machine = self.lock();
+        if machine.losses_checked == Some(catalogue.revision()) {
+            return;
+        }
+        let lost_at = |resource: &ResourceId, shard: ShardIndex| -> Option<TimeMs> {
+            catalogue.cluster().assignment(resource, shard)?.loss_at_ms
+        };
+        let own = lost_at(&ResourceId::Stream(StreamId::transactions()), own);
+        let mut affected = Vec::new();
+        for (id, record) in machine.core.unfinished() {
+            let open = record.transaction.iter().filter(|it| it.outcome.is_none());
+            for transaction in open {
+                let participants = transaction.participants.iter();
+                let losses =
+                    participants.filter_map(|it| lost_at(&resource(&id.tenant, it)?, it.shard));
+                if losses.chain(own).any(|at| transaction.started <= at) {
+                    affected.push(id.clone());
+                }
+            }
+        }
+        // An abort may find its id busy, so look again until none is left.
+        machine.losses_checked = affected.is_empty().then(|| catalogue.revision());
+        drop(machine);
+        for id in affected {
+            let name = id.clone();
+            self.call((id, Call::Abort), BTreeMap::new(), move |answer| {
+                if answer.result.is_ok() {
+                    tracing::warn!(
+                        tenant = &*name.tenant,
+                        id = &*name.id,
+                        "aborted a transaction, because one of its shards has lost records"
+                    );
+                }
+            });
+        }
+    }
+}
+
+fn resource(tenant: &str, participant: &Participant) -> Option<ResourceId> {
+    let (namespace, name) = (&*participant.namespace, &*participant.name);
+    Some(match participant.kind {
+        ParticipantKind::Offsets => ResourceId::Stream(StreamId::kafka_groups()),
+        ParticipantKind::Stream | ParticipantKind::Groups => {
+            ResourceId::Stream(StreamId::new(tenant, namespace, name).ok()?)
+        }
+        ParticipantKind::Cache => ResourceId::Cache(CacheId::new(tenant, namespace, name).ok()?),
+    })
+}
+
+/// Appends an abort of each open transaction to a copy of a shard of `_transactions`. Any coordinator that starts from
+/// the copy then sends the markers. Blocking.
+pub(crate) fn abort_in_copy(
+    (disk, directory): (&Arc<dyn Disk>, &Path),
+    generation: Generation,
+    copied: Copied,
+) -> Result<Copied, RecoveryError> {
+    if copied.start == copied.end {
+        return Ok(copied);
+    }
+    let (mut log, recovered) = Log::open(Arc::clone(disk), directory, LogOptions::default())?;
+    let generation = generation.max(recovered.last_generation);
+    for (id, record) in newest(&log.reader(), log.start()..log.end())? {
+        if let Some(aborted) = record.aborted(steady()) {
+            let mut batch = encode(&id, Some(&aborted))?;
+            patch(&mut batch, log.end(), generation);
+            log.append(&[batch.freeze()])?;
+        }
+    }
+    let (end, bytes) = (log.end(), log.bytes());
+    log.close()?;
+    Ok(Copied {
+        end,
+        bytes,
+        ..copied
+    })
+}

@@ -1,0 +1,229 @@
+//! Carries out the steps by which a backup notes the ends of this broker's logs. See [`felix_meta::backup`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_meta::ResourceId;
+use felix_meta::backup::{BackupId, LogEnd, ShardEnd, Step};
+use felix_model::{Offset, ShardIndex, StreamId};
+use tokio::task::JoinSet;
+
+use super::follow::{cache_spec, stream_spec};
+use super::shard_copy::{CopyFailed, ShardCopier, failed, open_cache, open_stream};
+use crate::logs::log::Log;
+use crate::logs::registry::{Registry, Served};
+use crate::logs::spec::Spec;
+use crate::logs::stream::StreamSpec;
+use crate::logs::transactions::TransactionShard;
+use crate::operations::shared::Shared;
+use crate::operations::transactions::coordinator;
+
+/// How many shards are opened and flushed at once.
+const SHARDS_AT_ONCE: usize = 32;
+
+/// How often a paused coordinator is asked whether its markers are committed.
+const QUIET_POLL: Duration = Duration::from_millis(2);
+
+impl ShardCopier {
+    /// Takes one step of a backup.
+    ///
+    /// # Errors
+    /// If the backup must start over.
+    pub async fn step(&self, backup: BackupId, step: Step) -> Result<Vec<ShardEnd>, CopyFailed> {
+        take(&self.0, backup, step).await
+    }
+}
+
+pub(super) async fn take(
+    shared: &Arc<Shared>,
+    backup: BackupId,
+    step: Step,
+) -> Result<Vec<ShardEnd>, CopyFailed> {
+    let store = shared.shards.store.as_ref();
+    let store = store.ok_or_else(|| failed("this broker has no data directory"))?;
+    let holds = Arc::clone(&store.holds);
+    if matches!(step, Step::Pause | Step::Confirm | Step::Renew) && !holds.renew(backup) {
+        return Err(failed("the broker has restarted, or a disk is full"));
+    }
+    let mut ends = Vec::new();
+    match step {
+        Step::FindTransactions => {
+            let shards = shards_of(shared, &StreamId::transactions());
+            ends.extend(
+                shards
+                    .iter()
+                    .filter(|it| is_used(it))
+                    .filter_map(|it| note(backup, it)),
+            );
+        }
+        Step::Hold => {
+            let taking = tokio::task::spawn_blocking(move || holds.take(backup));
+            taking.await.map_err(failed)?;
+            ends = survey(shared, backup).await;
+        }
+        Step::Pause => pause(shared, backup).await?,
+        Step::NoteGroups => {
+            let shards = shards_of(shared, &StreamId::kafka_groups());
+            ends.extend(shards.iter().filter_map(|it| note(backup, it)));
+        }
+        Step::NoteShards => {
+            let (streams, caches) = (shared.shards.open_shards(), shared.caches.open_shards());
+            ends.extend(streams.iter().filter_map(|it| note(backup, it)));
+            ends.extend(caches.iter().filter_map(|it| note(backup, it)));
+            ends.retain(|end| !end.resource.is_internal());
+        }
+        Step::Resume => {
+            for (served, coordinator) in coordinators(shared).await? {
+                let end = note(backup, &served);
+                let is_quiet = coordinator.look(|core| core.is_quiet(backup.0));
+                ends.extend(end.filter(|_| is_quiet == Some(true)));
+                coordinator.resume(backup);
+            }
+        }
+        Step::Confirm => ends = survey(shared, backup).await,
+        Step::Renew => {}
+        Step::Release => {
+            holds.release(backup);
+            for coordinator in shared.transactions.open() {
+                coordinator.resume(backup);
+            }
+        }
+    }
+    Ok(ends)
+}
+
+/// Whether a shard of `_transactions` has ever had a record.
+pub(super) fn is_used((_, _, actor): &Served<StreamSpec>) -> bool {
+    actor.visible_end() > Offset::ZERO
+}
+
+fn shards_of(shared: &Shared, id: &StreamId) -> Vec<Served<StreamSpec>> {
+    let Some(handle) = shared.shards.get(id) else {
+        return Vec::new();
+    };
+    let open = |shard| Some((Arc::clone(&handle), shard, handle.open_actor(shard)?));
+    handle.indexes().filter_map(open).collect()
+}
+
+async fn coordinators(
+    shared: &Arc<Shared>,
+) -> Result<Vec<(Served<StreamSpec>, Arc<TransactionShard>)>, CopyFailed> {
+    let mut found = Vec::new();
+    for served in shards_of(shared, &StreamId::transactions()) {
+        let coordinator = coordinator(shared, (served.1, &served.2)).await;
+        found.push((served, coordinator.map_err(|it| failed(it.message))?));
+    }
+    Ok(found)
+}
+
+async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed> {
+    let coordinators = coordinators(shared).await?;
+    coordinators.iter().for_each(|(_, it)| it.pause(backup));
+    for (_, coordinator) in coordinators {
+        let late = "a transaction's markers were not committed in time, or another backup is starting; see `felixctl transaction ls`";
+        let is_quiet = || coordinator.look(|core| core.is_quiet(backup.0));
+        while !is_quiet().ok_or_else(|| failed(late))? {
+            tokio::time::sleep(QUIET_POLL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Notes the ends of an open shard, without waiting for anything. `None` for a shard in memory.
+fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option<ShardEnd> {
+    let (spec, log) = (handle.spec(), actor.log()?);
+    let end_of = |log: &Log, needed_from: Offset| LogEnd {
+        needed_from: needed_from.max(log.reader().start()),
+        cleaned_to: log.reader().cleaned_to(),
+        end: log.written_end(),
+    };
+    // Note the positions and the start before the records, so that none points past them.
+    let groups = actor.group_log().map(|log| end_of(&log, Offset::ZERO));
+    let marks = actor.marks();
+    Some(ShardEnd {
+        backup,
+        resource: spec.resource(),
+        incarnation: spec.incarnation(),
+        shard: *shard,
+        generation: actor.generation(),
+        is_replicated: log.is_replicated(),
+        start: marks.start,
+        data: end_of(&log, marks.start.min(marks.stable)),
+        groups,
+    })
+}
+
+/// Opens, confirms and flushes every shard that this broker leads. One that fails is left out, so the backup misses it.
+async fn survey(shared: &Arc<Shared>, backup: BackupId) -> Vec<ShardEnd> {
+    let mut ends = Vec::new();
+    for shards in led(shared).chunks(SHARDS_AT_ONCE) {
+        let mut settling = JoinSet::new();
+        for (resource, shard) in shards.iter().cloned() {
+            let shared = Arc::clone(shared);
+            settling.spawn(async move {
+                let settled = settle(&shared, backup, &resource, shard).await;
+                settled.unwrap_or_else(|error| {
+                    tracing::warn!(%resource, shard = shard.0, %error, "a shard is not ready for a backup");
+                    None
+                })
+            });
+        }
+        while let Some(settled) = settling.join_next().await {
+            ends.extend(settled.ok().flatten());
+        }
+    }
+    ends
+}
+
+/// The shards that a cluster has assigned to this broker, or the open ones of a standalone broker.
+fn led(shared: &Shared) -> Vec<(ResourceId, ShardIndex)> {
+    fn open<S: Spec>(registry: &Registry<S>) -> Vec<(ResourceId, ShardIndex)> {
+        let open = registry.open_shards().into_iter();
+        open.map(|it| (it.0.spec().resource(), it.1)).collect()
+    }
+    fn of<S: Spec>(registry: &Registry<S>, spec: Option<S>) -> Vec<(ResourceId, ShardIndex)> {
+        let Some(spec) = spec.filter(|spec| spec.sync().is_some()) else {
+            return Vec::new();
+        };
+        let shards = (0..spec.shards()).map(ShardIndex);
+        let led = shards.filter(|shard| registry.role(&spec, *shard).is_ok());
+        led.map(|shard| (spec.resource(), shard)).collect()
+    }
+    if shared.shards.cluster().is_none() {
+        return [open(&shared.shards), open(&shared.caches)].concat();
+    }
+    let (catalogue, config) = (shared.names.catalogue(), &shared.config);
+    let placed = catalogue.cluster().placements();
+    let led = placed.flat_map(|(resource, _)| match resource {
+        ResourceId::Stream(id) => of(&shared.shards, stream_spec(&catalogue, id, config)),
+        ResourceId::Cache(id) => of(&shared.caches, cache_spec(&catalogue, id, config)),
+    });
+    led.collect()
+}
+
+/// Opens a shard, checks that this broker leads it, and waits until its earlier writes are committed and flushed.
+pub(super) async fn settle(
+    shared: &Shared,
+    backup: BackupId,
+    resource: &ResourceId,
+    shard: ShardIndex,
+) -> Result<Option<ShardEnd>, CopyFailed> {
+    let (end, logs) = match resource {
+        ResourceId::Stream(id) => {
+            let (served, groups) = open_stream(shared, id, shard).await?;
+            (note(backup, &served), [served.2.log(), groups])
+        }
+        ResourceId::Cache(id) => {
+            let served = open_cache(shared, id, shard).await?;
+            (note(backup, &served), [served.2.log(), None])
+        }
+    };
+    let flush = move || {
+        logs.iter()
+            .flatten()
+            .try_for_each(|log| log.flush().map(drop))
+    };
+    let flushed = tokio::task::spawn_blocking(flush).await;
+    flushed.map_err(failed)?.map_err(failed)?;
+    Ok(end)
+}
