@@ -2,18 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use felix_client::raw::transactions::{
-    ClaimsOf, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd,
-    TransactionError, TransactionInit,
-};
-use felix_client::raw::{List, Raw, ShardsOf};
+use felix_client::raw::List;
+use felix_client::raw::transactions::{ClaimsOf, TransactionError};
 use felix_client::{Client, Group, GroupRecord, PollOptions, Start};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
-use felix_model::ProducerId;
-use felix_model::batch::{BatchBuilder, BatchOptions, ProducerStamp};
-use felix_model::transaction::set_transactional;
 use felix_wire::extension::requests::Claim;
+
+use crate::transactions::Producer;
 
 /// Starts a cluster with the stream `jobs`. Returns a client of a broker that does not lead it, and the one that does.
 async fn start() -> Outcome<(Cluster, Client, usize)> {
@@ -24,99 +20,32 @@ async fn start() -> Outcome<(Cluster, Client, usize)> {
     Ok((cluster, client, leader))
 }
 
-/// An open transaction. Its id is also the payload of its one record.
-struct Open {
-    raw: Raw,
-    id: &'static str,
-    added: TransactionAnswer,
+/// Opens a transaction with one record, whose payload is the transactional id.
+async fn open(client: &Client, stream: &str, id: &'static str) -> Outcome<Producer> {
+    until(async || {
+        let mut producer = Producer::init(client, id, 600_000).await?;
+        producer.write_to(stream, id).await?;
+        Ok(producer)
+    })
+    .await
 }
 
-impl Open {
-    async fn publish(client: &Client, stream: &str, id: &'static str) -> Outcome<Self> {
-        let raw = client.raw();
-        let added = until(async || {
-            let init = TransactionInit {
-                id: id.into(),
-                timeout_ms: 600_000,
-                producer: None,
-                epoch: -1,
-            };
-            let given = succeeded(raw.transaction(init).await?)?;
-            let add = TransactionAdd {
-                id: id.into(),
-                producer: given.producer,
-                epoch: given.epoch,
-                checks_stamp: false,
-                stamp: None,
-                streams: List::build([ShardsOf {
-                    namespace: "default".into(),
-                    stream: stream.into(),
-                    shards: List::build([0])?,
-                }])?,
-                group: None,
-            };
-            succeeded(raw.transaction(add).await?)
-        })
-        .await?;
-        let mut batch = BatchBuilder::new(BatchOptions {
-            producer: Some(ProducerStamp {
-                id: ProducerId(added.producer),
-                epoch: added.epoch,
-                base_sequence: 0,
-            }),
-            ..BatchOptions::default()
-        });
-        batch.push(1_760_000_000_000, None, Some(id.as_bytes()), &[])?;
-        let mut batch = batch.finish()?;
-        set_transactional(&mut batch, true);
-        let append = TransactionAppend {
-            id: id.into(),
-            number: added.stamp.clone(),
-            shard: 0,
-            generation: None,
-            batch: batch.freeze(),
-        };
-        let stream = raw.stream("default", stream)?;
-        until(async || Ok(stream.transaction_append(append.clone()).await?)).await?;
-        Ok(Self { raw, id, added })
-    }
-
-    fn end(&self, commit: bool, claims: List<ClaimsOf>) -> TransactionEnd {
-        TransactionEnd {
-            id: self.id.into(),
-            producer: self.added.producer,
-            epoch: self.added.epoch,
-            commit,
-            stamp: self.added.stamp.clone(),
-            caches: List::default(),
-            claims,
-        }
-    }
-
-    async fn decide(&self, commit: bool) -> Outcome {
-        let end = self.end(commit, List::default());
-        until(async || succeeded(self.raw.transaction(end.clone()).await?).map(drop)).await
-    }
-
-    /// Commits with the acknowledgement of one delivery, and returns the coordinator's error.
-    async fn ack(&self, offset: u64, attempts: u32) -> Outcome<Option<TransactionError>> {
-        let claims = List::build([ClaimsOf {
-            namespace: "default".into(),
-            stream: "jobs".into(),
-            shard: 0,
-            group: "g".into(),
-            claims: List::build([Claim { offset, attempts }])?,
-        }])?;
-        let answer = self.raw.transaction(self.end(true, claims)).await?;
-        Ok(TransactionError::from_number(answer.error))
-    }
+async fn decide(mut producer: Producer, commit: bool) -> Outcome {
+    until(async || match producer.end(commit).await? {
+        None => Ok(()),
+        Some(error) => Err(error.word().into()),
+    })
+    .await
 }
 
-fn succeeded(answer: TransactionAnswer) -> Outcome<TransactionAnswer> {
-    match answer.error {
-        0 => Ok(answer),
-        _ => Err(format!("{answer:?}").into()),
-    }
+fn ack(offset: u64, attempts: u32) -> Outcome<List<ClaimsOf>> {
+    Ok(List::build([ClaimsOf {
+        namespace: "default".into(),
+        stream: "jobs".into(),
+        shard: 0,
+        group: "g".into(),
+        claims: List::build([Claim { offset, attempts }])?,
+    }])?)
 }
 
 /// Waits for the group's next record.
@@ -156,18 +85,21 @@ async fn only_the_latest_worker_commits_a_job_and_only_once_although_the_leader_
     let latest = claim(&group, Duration::from_secs(600)).await?;
     assert_eq!((latest.offset, latest.attempts), (stalled.offset, 2));
 
-    let unfenced = Open::publish(&client, "events", "unfenced").await?;
-    let refused = unfenced.ack(latest.offset, 0).await.err();
+    let mut unfenced = open(&client, "events", "unfenced").await?;
+    let refused = unfenced.end_with(true, ack(latest.offset, 0)?).await.err();
     let refused = refused.ok_or("attempt 0 was accepted")?.to_string();
     assert!(refused.contains("attempt number"), "{refused}");
-    unfenced.decide(false).await?;
+    decide(unfenced, false).await?;
 
     let broker = cluster.brokers.get_mut(leader).ok_or("no such broker")?;
     broker.kill().await?;
     let commit = async |id, job: &GroupRecord| {
         until(async || {
-            let open = Open::publish(&client, "events", id).await?;
-            match open.ack(job.offset, job.attempts).await? {
+            let mut producer = open(&client, "events", id).await?;
+            match producer
+                .end_with(true, ack(job.offset, job.attempts)?)
+                .await?
+            {
                 Some(TransactionError::Conflict) => Err("the shard is unavailable".into()),
                 error => Ok(error),
             }
@@ -192,8 +124,8 @@ async fn groups_and_schedules_see_only_committed_records_although_the_leader_die
     let (mut cluster, client, leader) = start().await?;
     let (group, late) = (client.group("jobs", "g")?, client.group("jobs", "late")?);
     client.publish("jobs", "first").await?;
-    let committed = Open::publish(&client, "jobs", "committed").await?;
-    let aborted = Open::publish(&client, "jobs", "aborted").await?;
+    let committed = open(&client, "jobs", "committed").await?;
+    let aborted = open(&client, "jobs", "aborted").await?;
     let schedule = client.schedule("jobs")?;
     schedule.add(SystemTime::now(), "scheduled").await?;
     assert_eq!(finish_next(&group).await?, "first");
@@ -203,15 +135,15 @@ async fn groups_and_schedules_see_only_committed_records_although_the_leader_die
     let broker = cluster.brokers.get_mut(leader).ok_or("no such broker")?;
     broker.kill().await?;
     assert_caught_up(&group).await?;
-    aborted.decide(false).await?;
-    committed.decide(true).await?;
+    decide(aborted, false).await?;
+    decide(committed, true).await?;
     for group in [&group, &late] {
         assert_eq!(finish_next(group).await?, "committed");
         assert_eq!(finish_next(group).await?, "scheduled");
     }
 
-    let trailing = Open::publish(&client, "jobs", "trailing").await?;
-    trailing.decide(false).await?;
+    let trailing = open(&client, "jobs", "trailing").await?;
+    decide(trailing, false).await?;
     assert_caught_up(&group).await?;
     late.seek(0, Start::Latest).await?;
     client.publish("jobs", "last").await?;

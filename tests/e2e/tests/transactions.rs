@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_client::Client;
 use felix_client::raw::transactions::{
-    KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAdd,
+    ClaimsOf, KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAdd,
     TransactionAnswer, TransactionAppend, TransactionEnd, TransactionError, TransactionInit,
     TransactionOffsets,
 };
@@ -25,7 +25,7 @@ const HOUR_MS: u32 = 3_600_000;
 
 /// A producer that makes each call of the protocol by hand. It writes to shard 0 of `s`.
 #[derive(Clone)]
-struct Producer {
+pub(crate) struct Producer {
     raw: Raw,
     id: &'static str,
     producer: u64,
@@ -35,7 +35,7 @@ struct Producer {
 }
 
 impl Producer {
-    async fn init(client: &Client, id: &'static str, timeout_ms: u32) -> Outcome<Self> {
+    pub(crate) async fn init(client: &Client, id: &'static str, timeout_ms: u32) -> Outcome<Self> {
         let raw = client.raw();
         let init = TransactionInit {
             id: id.into(),
@@ -121,15 +121,29 @@ impl Producer {
         )
     }
 
-    /// Adds `s` and appends one record. Returns its offset.
     async fn write(&mut self, value: &str) -> Outcome<u64> {
-        assert_eq!(self.add(&["s"], None).await?, None);
-        let offset = self.append("s", value).await?.map_err(RawError::word)?;
+        self.write_to("s", value).await
+    }
+
+    /// Adds a stream and appends one record. Returns its offset.
+    pub(crate) async fn write_to(&mut self, stream: &str, value: &str) -> Outcome<u64> {
+        if let Some(error) = self.add(&[stream], None).await? {
+            return Err(error.word().into());
+        }
+        let offset = self.append(stream, value).await?.map_err(RawError::word)?;
         self.sequence += 1;
         Ok(offset)
     }
 
-    async fn end(&mut self, commit: bool) -> Outcome<Option<TransactionError>> {
+    pub(crate) async fn end(&mut self, commit: bool) -> Outcome<Option<TransactionError>> {
+        self.end_with(commit, List::default()).await
+    }
+
+    pub(crate) async fn end_with(
+        &mut self,
+        commit: bool,
+        claims: List<ClaimsOf>,
+    ) -> Outcome<Option<TransactionError>> {
         let end = TransactionEnd {
             id: self.id.into(),
             producer: self.producer,
@@ -137,7 +151,7 @@ impl Producer {
             commit,
             stamp: self.stamp.clone(),
             caches: List::default(),
-            claims: List::default(),
+            claims,
         };
         Ok(self.note(&self.raw.transaction(end).await?))
     }
