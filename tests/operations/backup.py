@@ -80,7 +80,7 @@ def kcat(host, words, client=None):
 
 @contextlib.contextmanager
 def transactions(host):
-    """Commits transactions across shards all the time, and leaves one open. Yields the numbers of the committed ones."""
+    """Keeps committing transactions across shards, and leaves one open. Yields the numbers of the committed ones."""
     host.run("felixctl stream create transfers --shards 3")
     produce = kcat_line(host, "-P -t transfers -K : -X transaction.timeout.ms=3600000 -X transactional.id", host)
     committed, stop = [], threading.Event()

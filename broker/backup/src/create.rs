@@ -1,6 +1,6 @@
 //! Copies each shard from its leader, and then the ledger.
 //!
-//! The order keeps the copy consistent; see [`Turn`]. A cluster that uses transactions needs more, which `ends.rs` does.
+//! The order keeps the copy consistent; see [`Turn`]. `ends.rs` copies a cluster that uses transactions.
 //! The ledger comes last, so it knows every stream that was copied. Then everything is read back and checked.
 
 mod ends;

@@ -116,8 +116,8 @@ pub struct LogEnd {
 /// Ends by their shards.
 pub type Ends = BTreeMap<(ResourceId, Incarnation, ShardIndex), ShardEnd>;
 
-/// The `noted` ends whose leaders answered [`Step::Confirm`] with `later`. Any other may be a deposed leader's, and lack
-/// markers.
+/// The `noted` ends whose leaders answered [`Step::Confirm`] with `later`. Any other may be a deposed leader's, and
+/// lack markers.
 #[must_use]
 pub fn confirmed(noted: Vec<ShardEnd>, later: &[ShardEnd]) -> Ends {
     let key = |it: &ShardEnd| (it.resource.clone(), it.incarnation, it.shard);

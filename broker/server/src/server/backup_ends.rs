@@ -120,7 +120,7 @@ async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed>
     let coordinators = coordinators(shared).await?;
     coordinators.iter().for_each(|(_, it)| it.pause(backup));
     for (_, coordinator) in coordinators {
-        let late = "a transaction's markers were not committed in time, or another backup is starting; see `felixctl transaction ls`";
+        let late = "a transaction could not finish in time, or another backup is starting";
         let is_quiet = || coordinator.look(|core| core.is_quiet(backup.0));
         while !is_quiet().ok_or_else(|| failed(late))? {
             tokio::time::sleep(QUIET_POLL).await;

@@ -118,7 +118,7 @@ pub(super) async fn copy_shard(
                 // Every other shard was copied before this one, so no transaction has touched those copies.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
                     return Err(start_over(
-                        "transactions are in use, so every end must be noted first; an older felix-backup cannot do that",
+                        "transactions are in use; back up with this release's felix-backup, which notes ends",
                     ));
                 }
                 Ok(copied)
@@ -245,7 +245,7 @@ impl Job {
         };
         if reader.cleaned_to() > cleaned_to_max || reader.start() > until.needed_from {
             return Err(start_over(
-                "compaction or retention may have removed records before they were copied, because a broker restarted, leaders changed or a disk is full",
+                "compaction or retention went on after a restart, a leader change or a full disk; try again",
             ));
         }
         let cut = || cut_below(&reader, noted.generation, until.end).map_err(failed);
