@@ -12,18 +12,20 @@ pub(super) async fn starts(
     ends: &BTreeMap<u32, u64>,
     count: usize,
 ) -> Result<BTreeMap<u32, u64>, ReadFailed> {
-    let mut newest = Vec::new();
+    let (mut newest, mut starts) = (Vec::new(), BTreeMap::new());
     for (&shard, &end) in ends {
+        let (records, reached) = search(client, stream, (shard, end), count).await?;
+        // Starting beyond the stable mark would show only a part of an open transaction.
+        starts.insert(shard, reached);
         // Producers may set any timestamp, so within a shard use the log's order.
         let mut time = 0;
-        for (offset, micros) in last_records(client, stream, (shard, end), count).await? {
+        for (offset, micros) in records {
             time = micros.max(time);
             newest.push((time, shard, offset));
         }
         newest.sort_unstable_by(|a, b| b.cmp(a));
         newest.truncate(count);
     }
-    let mut starts = ends.clone();
     starts.extend(newest.into_iter().map(|(_, shard, offset)| (shard, offset)));
     Ok(starts)
 }
@@ -33,9 +35,19 @@ pub(super) async fn starts(
 pub(super) async fn last_records(
     client: &Client,
     stream: &str,
-    (shard, end): (u32, u64),
+    place: (u32, u64),
     count: usize,
 ) -> Result<VecDeque<(u64, u64)>, ReadFailed> {
+    Ok(search(client, stream, place, count).await?.0)
+}
+
+/// Like [`last_records`], and also returns the offset at which reading stopped: `end`, or the stable mark before it.
+async fn search(
+    client: &Client,
+    stream: &str,
+    (shard, end): (u32, u64),
+    count: usize,
+) -> Result<(VecDeque<(u64, u64)>, u64), ReadFailed> {
     let limits = PageLimits {
         end: Some(end),
         ..PageLimits::default()
@@ -51,6 +63,8 @@ pub(super) async fn last_records(
                     (next, from_start) = (oldest, true)
                 }
                 Err(failed) => return Err(failed),
+                // An open transaction holds back the rest.
+                Ok(page) if page.records.is_empty() && page.next_offset <= next => break,
                 Ok(page) => {
                     records.extend(
                         page.records
@@ -63,7 +77,7 @@ pub(super) async fn last_records(
             }
         }
         if from_start || records.len() == count {
-            return Ok(records);
+            return Ok((records, next.min(end)));
         }
         span = span.saturating_mul(4);
     }
