@@ -24,10 +24,12 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /** Writes that take effect together, or not at all. A bad write makes the commit fail. */
 export class Transaction {
   #handle: Handle | undefined;
+  readonly #isBorrowed: boolean;
 
   /** @internal */
-  constructor(handle: Handle) {
+  constructor(handle: Handle, isBorrowed = false) {
     this.#handle = handle;
+    this.#isBorrowed = isBorrowed;
   }
 
   publish(
@@ -81,6 +83,7 @@ export class Transaction {
 
   /** Applies all writes. If it throws anything but `OutcomeUnknownError`, none was applied. */
   async commit(): Promise<void> {
+    if (this.#isBorrowed) throw new TypeError("transact commits this transaction; do not commit it yourself");
     const handle = this.#open();
     await this.tryCommit().finally(() => handle.release());
   }
@@ -122,9 +125,9 @@ export async function transact<T>(
   body: (txn: Transaction) => T | Promise<T>,
 ): Promise<T> {
   const handle = await begin(connection, options);
-  let txn = new Transaction(handle);
+  let txn = new Transaction(handle, true);
   try {
-    for (; ; txn = new Transaction(handle)) {
+    for (; ; txn = new Transaction(handle, true)) {
       const result = await body(txn);
       if (await txn.tryCommit()) return result;
     }

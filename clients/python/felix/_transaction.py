@@ -35,8 +35,9 @@ def begin(connection: Handle, options: Args) -> Handle:
 
 
 class _Transaction:
-    def __init__(self, handle: Handle) -> None:
+    def __init__(self, handle: Handle, *, is_borrowed: bool = False) -> None:
         self._handle: Handle | None = handle
+        self._is_borrowed = is_borrowed
 
     def publish(
         self,
@@ -80,7 +81,12 @@ class _Transaction:
 
     @operation
     def commit(self) -> None:
-        """Applies all writes. If it raises anything but `OutcomeUnknownError`, none was applied."""
+        """Applies all writes. After any `FelixError` but `OutcomeUnknownError`, none was applied.
+
+        If the call is cancelled or interrupted, the commit goes on in the background.
+        """
+        if self._is_borrowed:
+            raise TypeError("transact commits this transaction; do not commit it yourself")
         return self._end().call("commit", {}, lambda _: None)
 
     def abort(self) -> None:
@@ -127,7 +133,7 @@ class AsyncTransaction(_Transaction, Async):
 def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]) -> T:
     handle = begin(connection, options)
     while True:
-        txn = Transaction(handle)
+        txn = Transaction(handle, is_borrowed=True)
         try:
             result = body(txn)
             if inspect.isawaitable(result):
@@ -141,7 +147,7 @@ def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]
 async def transact_async(connection: Handle, options: Args, body: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
     handle = begin(connection, options)
     while True:
-        txn = AsyncTransaction(handle)
+        txn = AsyncTransaction(handle, is_borrowed=True)
         try:
             result = await body(txn)
             committed: Any = txn._end().call("commit", {})

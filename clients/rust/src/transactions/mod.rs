@@ -92,7 +92,7 @@ impl Transactions {
     {
         let mut txn = self.begin();
         loop {
-            let value = body(txn.clone()).await.inspect_err(|_| txn.abort())?;
+            let value = body(txn.lend()).await.inspect_err(|_| txn.abort())?;
             match txn.commit().await {
                 Ok(()) => return Ok(value),
                 Err(failed) => txn = txn.retry(failed).await?,

@@ -35,6 +35,8 @@ pub struct Transaction {
     attempt: u32,
     first_began: Instant,
     backoff: Backoff,
+    /// [`Transactions::run`] commits it, so this handle must not.
+    is_borrowed: bool,
 }
 
 impl Transaction {
@@ -45,6 +47,15 @@ impl Transaction {
             attempt: 1,
             first_began: Instant::now(),
             backoff: Backoff::new(RERUNS),
+            is_borrowed: false,
+        }
+    }
+
+    /// Returns a handle that can do everything but commit.
+    pub(super) fn lend(&self) -> Self {
+        Self {
+            is_borrowed: true,
+            ..self.clone()
         }
     }
 
@@ -169,6 +180,11 @@ impl Transaction {
     /// [`TransactionFailed`]. After a lost answer, the client asks for the outcome until the transaction's timeout and
     /// the request timeout have passed. Only then does it return [`TransactionFailed::OutcomeUnknown`].
     pub async fn commit(&self) -> Result<(), TransactionFailed> {
+        if self.is_borrowed {
+            let message = "`run` commits this transaction; do not commit it yourself".to_owned();
+            let code = Code::InvalidRequest.name();
+            return Err(TransactionFailed::refused(code, message));
+        }
         let writes = self.writes.lock().take().ok_or(TransactionFailed::Ended)?;
         if writes.is_empty() {
             return Ok(());
