@@ -136,7 +136,7 @@ pub enum SubscribeRefused {
     /// The offset lies beyond the end.
     #[error("the requested offset is past the end of the shard; the next offset is {next}")]
     InFuture {
-        /// The committed mark.
+        /// The offset at which a reader of new records would begin.
         next: Offset,
     },
     /// The shard is at its limit of readers.

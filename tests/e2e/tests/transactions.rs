@@ -272,7 +272,8 @@ async fn no_reader_sees_an_undecided_or_aborted_record() -> Outcome {
     client.publish("s", "before").await?;
     dropped.write("aborted").await?;
     kept.write("committed").await?;
-    client.publish("s", "after").await?;
+    let after = client.publish("s", "after").await?;
+    let after = after.offset.ok_or("no offset")?;
     assert_eq!(kept.end(true).await?, None);
     assert_eq!(cluster.home.payloads("s").await?, ["before"]);
 
@@ -296,6 +297,8 @@ async fn no_reader_sees_an_undecided_or_aborted_record() -> Outcome {
     };
     let fetched = cluster.client(leader).await?.raw().fetch(fetch).await?;
     assert_eq!(values(fetched.batches.joined())?, expected);
+    // A conditional write expects the offset after the last record that it could read.
+    client.publish_if("s", after + 1, ["conditional"]).await?;
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use felix_model::TimeMs;
+use felix_model::{Offset, TimeMs};
 
 use super::commit::{Answer, AnswerSlot, Outcome};
 use super::{Shard, Status};
@@ -164,8 +164,8 @@ impl Shard {
             return verdict;
         }
         if let Some(expected) = append.expected
-            && expected != self.end
-            && !(self.start_records.end == self.end && self.start_records.contains(&expected))
+            && !self.is_end(expected)
+            && !self.is_end_for_readers(expected)
         {
             return Verdict::Refuse(AppendRefused::OffsetMismatch { tail: self.end });
         }
@@ -176,6 +176,21 @@ impl Shard {
             return Verdict::Refuse(AppendRefused::Busy { in_flight, limit });
         }
         Verdict::Append
+    }
+
+    /// Whether only the start records of new leaders follow an offset.
+    fn is_end(&self, offset: Offset) -> bool {
+        offset == self.end
+            || (self.start_records.end == self.end && self.start_records.contains(&offset))
+    }
+
+    /// Whether only markers and aborted records follow an offset. Readers never get those, so they cannot expect them.
+    fn is_end_for_readers(&self, offset: Offset) -> bool {
+        let view = self.transactions().visibility();
+        let last_marker = view.kafka_ends(self.committed).listed;
+        self.stable() == self.end
+            && self.is_end(last_marker)
+            && (view.visible_end()..last_marker).contains(&offset)
     }
 
     fn admit(

@@ -202,7 +202,7 @@ impl Shard {
             Start::Earliest => Ok(oldest),
             Start::Offset(offset) if offset < oldest => Err(SubscribeRefused::TooOld { oldest }),
             Start::Offset(offset) if offset > self.committed => Err(SubscribeRefused::InFuture {
-                next: self.committed,
+                next: self.stable().max(oldest),
             }),
             Start::Offset(offset) => Ok(offset),
         }

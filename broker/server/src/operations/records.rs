@@ -91,7 +91,7 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
 
 /// The size of each record in a verified batch, as counted against the stream's limit. The first 65,535 bytes of a key
 /// are free, as they are for a plain payload, so every exported record can be imported.
-fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
+pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
     let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
     let records = felix_model::Records::new(batch)
         .into_iter()

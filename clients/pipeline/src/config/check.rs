@@ -162,8 +162,8 @@ impl Checker<'_> {
                 self.warn(
                     cluster.place,
                     format!(
-                        "kafka.{name}.properties: `isolation.level` has no effect, because pipelines read only \
-                         committed records; remove it"
+                        "kafka.{name}.properties: `isolation.level` makes pipelines pass on the records of aborted \
+                         transactions; remove it"
                     ),
                 );
             }

@@ -61,7 +61,7 @@ const RESERVED: [&str; 19] = [
     "ssl.key.pem",
 ];
 
-/// Pipelines ignore this property, and keep librdkafka's default, `read_committed`.
+/// librdkafka's default for this property is `read_committed`.
 pub(crate) const ISOLATION_LEVEL: &str = "isolation.level";
 
 pub(crate) fn check_property(key: &str, value: &str) -> Result<(), String> {
@@ -135,7 +135,6 @@ fn client_config(
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
     );
     config.extend(settings.properties.clone());
-    config.remove(ISOLATION_LEVEL);
     Ok(config)
 }
 

@@ -80,6 +80,8 @@ impl Pending {
 
     /// Any passing fault leaves doubt, because a coordinator may lose its shard after it has written the decision.
     fn on_refusal(&mut self, failed: CallFailed) -> Next {
+        // An answer that cannot be read may have been a success.
+        self.is_in_doubt |= matches!(failed, CallFailed::Protocol { .. });
         let failed = TransactionFailed::before_commit(failed);
         if let TransactionFailed::Aborted(why) = failed {
             self.doubt(why)

@@ -75,7 +75,10 @@ async fn read_page(
     };
     let from = Offset(ask.from);
     if from > marks.committed {
-        return Ok(cursor(CursorReason::InFuture, marks.committed));
+        return Ok(cursor(
+            CursorReason::InFuture,
+            marks.stable.max(marks.start),
+        ));
     }
     if from < marks.start {
         return Ok(cursor(CursorReason::TooOld, marks.start));

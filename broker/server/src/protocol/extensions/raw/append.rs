@@ -25,7 +25,7 @@ use crate::errors::append_failure;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::client::{Client, StreamName};
 use crate::operations::publish::{self, Ack, KafkaBatch, Outcome};
-use crate::operations::records::Size;
+use crate::operations::records::{Size, record_sizes};
 use crate::operations::submit::Target;
 use crate::operations::transactions;
 use crate::protocol::extensions::calls::Caller;
@@ -238,7 +238,12 @@ fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
     }
     let limit = spec.max_record_bytes as usize;
     let size = batch.len().saturating_sub(felix_model::batch::HEADER_BYTES);
-    if size > limit && header.records() == 1 {
+    let oversize = match header.records() {
+        _ if size <= limit => None,
+        1 => Some(size),
+        _ => record_sizes(batch).find(|size| *size > limit),
+    };
+    if let Some(size) = oversize {
         let message = format!("a record of {size} bytes is over the stream's limit of {limit}");
         return Err(failure(
             Code::LimitExceeded,
