@@ -34,7 +34,7 @@ use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
 use crate::protocol::tunnels::Dialer;
 
-/// The most tunnels that one broker keeps open. Each uses a socket.
+/// The most tunnels that one broker keeps open for clients. Each uses a socket.
 const TUNNELS_MAX: usize = 8192;
 
 /// The most requests queued for one tunnel. Each may be as large as a frame.
@@ -74,7 +74,9 @@ impl Dialer for Peers {
         auth: Option<Bytes>,
     ) -> Opening<'_, (Tunnel, CancellationToken)> {
         Box::pin(async move {
-            let permit = Arc::clone(&self.sockets).try_acquire_owned().map_err(|_| {
+            // The broker's own tunnels, one for each peer, are exempt. Clients could otherwise hold back every marker.
+            let acquire = || Arc::clone(&self.sockets).try_acquire_owned();
+            let permit = auth.is_some().then(acquire).transpose().map_err(|_| {
                 Failure::new(
                     Code::Overloaded,
                     "this broker forwards for too many clients; connect to another",
