@@ -92,6 +92,15 @@ impl Coordinator {
             }
         }
         let pending = self.pending.by_group.get(id);
+        if pending.is_none() && !self.has(id) {
+            // A new group counts against the tenant's limit only after its marker, so limit the pending ones too.
+            let limit = self.options().groups_of_tenant_max;
+            let groups = self.pending.by_group.keys();
+            let new = groups.filter(|it| it.tenant == id.tenant && !self.has(it));
+            if new.count() >= limit {
+                return Err(MembershipRefused::Full { limit });
+            }
+        }
         match pending.and_then(|pending| pending.get(&producer)) {
             Some(held) if held.tag != tag && !held.equal(&ask.positions) => Err(stale),
             held => Ok((ask.changes(id), held.map_or(tag, |held| held.tag))),
