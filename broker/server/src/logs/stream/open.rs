@@ -57,8 +57,9 @@ impl Streams {
                 handle.unmark(store, shard, Marker::Commits);
             }
         }
-        let is_plain = producers.transactions.is_unused();
-        let core = Shard::new(options, producers)
+        let core = Shard::new(options, producers);
+        let is_plain = core.transactions().is_unused();
+        let core = core
             .with_visible_end(if is_plain { opened.visible_end() } else { end })
             .with_start_records(opened.end_before_takeovers());
         let actor = StreamActor::start(Stream::new(core, state), Some(log.clone()), &self.timers);
