@@ -122,7 +122,7 @@ impl Shard {
         self.transactions().visibility().visible_end()
     }
 
-    /// The stable mark: the `Begin` of the oldest undecided transaction, or else the committed mark. Readers stop there.
+    /// The stable mark: the `Begin` of the oldest undecided transaction, or the committed mark. Readers stop there.
     pub fn stable(&self) -> Offset {
         let oldest = self.transactions().visibility().oldest_undecided();
         oldest.unwrap_or(self.committed)

@@ -95,7 +95,7 @@ pub enum Outcome {
     Commit,
 }
 
-/// What a control record does to its transaction.
+/// A control record's effect on its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Opens it on this shard.

@@ -434,7 +434,7 @@ pub struct Description {
     pub committed: Option<Offset>,
     /// The first offset never handed out.
     pub next: Offset,
-    /// The committed mark of the shard.
+    /// The stable mark of the shard.
     pub tail: Offset,
     /// Records that a worker has claimed or a transaction has reserved.
     pub in_flight: u64,

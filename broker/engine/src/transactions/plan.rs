@@ -192,7 +192,7 @@ pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record 
     record
 }
 
-/// The record that aborts the open transaction behind its producer's back. The epoch rises, because the producer would
+/// The record that aborts the open transaction without its producer's call. The epoch rises, because the producer would
 /// otherwise commit the rest of its work as a new transaction.
 pub(super) fn fenced(record: &Record, now: TimeMs) -> Record {
     let mut record = decided(record, Outcome::Abort, now);

@@ -191,7 +191,7 @@ impl Visibility {
         *known = end.max(*known);
     }
 
-    /// Appends it to a snapshot. Every number is a u64, and a first record of 0 is stored as 1 so that 0 means none.
+    /// Appends it to a snapshot. Every number is a u64. A transaction without records stores 0 as its first record.
     ///
     /// ```text
     /// visible | listed | fetched

@@ -42,7 +42,7 @@ pub(crate) fn failure(code: Code, error: TransactionError, message: impl Into<St
     Failure::new(code, message).with_reason(error.word())
 }
 
-/// Refuses while some broker of the cluster may not know transactions.
+/// Refuses until the cluster has enabled transactions.
 pub(crate) fn check_enabled(shared: &Shared) -> Result<(), Failure> {
     if !shared
         .names
