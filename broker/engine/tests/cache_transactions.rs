@@ -671,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_write_goes_before_further_checks_of_its_key() {
+    fn a_waiting_write_goes_before_further_checks_and_gets_of_its_key() {
         let mut world = World::new(0);
         world.begin(0, vec![write("k", Change::Check)]);
         world.ask(CacheOp::Put {
@@ -681,8 +681,10 @@ mod tests {
             condition: None,
         });
         world.begin(1, vec![write("k", Change::Check)]);
+        world.ask(CacheOp::Get { key: "k".into() });
         world.commit_all();
         assert_eq!(world.seen, ["conflict"].into());
+        assert_eq!(world.asked.len(), 2, "the put and the get both wait");
     }
 
     #[test]

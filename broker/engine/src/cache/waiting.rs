@@ -129,7 +129,11 @@ impl CacheShard {
             holder.filter(|holder| is_earlier(holder) || is_tight())
         };
         match op {
-            CacheOp::Get { key } => intents.holder(key, Lock::Shared),
+            // A get shares a check's lock, but must not overtake a write that waits for that lock.
+            CacheOp::Get { key } => intents.holder(key, Lock::Shared).or_else(|| {
+                let is_behind = |_: &Offset| self.waiting.written_keys().any(|it| *it == **key);
+                intents.holder(key, Lock::Exclusive).filter(is_behind)
+            }),
             CacheOp::Put { key, .. } | CacheOp::Delete { key, .. } => {
                 intents.holder(key, Lock::Exclusive)
             }
