@@ -3,6 +3,7 @@
 Usage: bank_clients.py ROLE KAFKA_BOOTSTRAP NAME
 """
 
+import faulthandler
 import json
 import random
 import sys
@@ -76,7 +77,10 @@ def copier() -> None:
                     producer.produce("copies", json.dumps([json.loads(debit.value())[0], run]), partition=shard)
             ends = {debit.partition(): debit.offset() + 1 for debit in debits}
             offsets = [kafka.TopicPartition("debits", shard, end) for shard, end in ends.items()]
+            # This call hangs if the group's coordinator leaves the metadata (librdkafka issues 5511 and 5456).
+            faulthandler.dump_traceback_later(2 * TIMEOUT_SECONDS, exit=True)
             producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+            faulthandler.cancel_dump_traceback_later()
             producer.flush()
             (producer.commit_transaction if commits else producer.abort_transaction)()
             note("committed" if commits else "aborted", run)
