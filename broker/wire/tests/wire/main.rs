@@ -30,4 +30,5 @@ mod session;
 mod support;
 #[cfg(test)]
 mod transaction_samples;
+#[cfg(test)]
 mod vectors;
