@@ -34,6 +34,7 @@ step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --c
 step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
 step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
 step sim-cluster        full  cpu      30 programs "$bin/felix-sim" cluster --seeds 200
+step sim-transactions   full  cpu      10 programs "$bin/felix-sim" transactions --seeds 300
 step model              full  cpu      15 'cc spin' tests/model/run
 
 step compat-data        quick clients  10 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
@@ -95,6 +96,7 @@ step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
 step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
 step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400
+step long-sim-transactions long first 120 cc cargo run "${optimised[@]}" -p felix-sim -- transactions --seeds 10000
 step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000

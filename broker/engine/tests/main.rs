@@ -18,4 +18,5 @@ mod random;
 mod script;
 mod scripts;
 mod state;
+mod transaction_formats;
 mod transaction_pause;

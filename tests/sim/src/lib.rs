@@ -6,7 +6,7 @@
 //!
 //! The crate never reimplements the code under test, and uses no real clock, thread, socket or unseeded randomness.
 //! [`cluster`] simulates a network for the replicas of a log, and [`ledger`] for the members of a raft ledger.
-//! [`moves`] runs the control plane's planner.
+//! [`moves`] runs the control plane's planner, and [`transactions`] the coordinators and participants of transactions.
 //!
 //! Start with [`Plan`], which holds a seed's settings, and [`run`], which runs it. `world/steps.rs` lists the
 //! events, `world/lives.rs` stops and restarts the broker, and `oracle.rs` checks the results. [`Twin`] lists the
@@ -29,6 +29,7 @@ pub mod readings;
 pub mod routing;
 mod subscriber;
 mod tally;
+pub mod transactions;
 mod transcript;
 mod twin;
 mod world;

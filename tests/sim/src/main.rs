@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, cluster, ledger, moves, run_twice};
+use felix_sim::{Mode, Plan, cluster, ledger, moves, run_twice, transactions};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -70,6 +70,18 @@ enum Command {
     },
     /// Runs seeds in which the control plane moves shards while brokers die, fill up, join and drain. Fails at the first broken rule.
     Moves {
+        /// How many seeds.
+        #[arg(long, default_value_t = 1_000)]
+        seeds: usize,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Run the first seed only, and print what happens.
+        #[arg(long)]
+        print: bool,
+    },
+    /// Runs seeds with transactions across streams, offsets and a cache. Fails at the first broken rule.
+    Transactions {
         /// How many seeds.
         #[arg(long, default_value_t = 1_000)]
         seeds: usize,
@@ -182,6 +194,13 @@ fn main() -> ExitCode {
                 ..moves::Plan::of(seed)
             }))
         }
+        Command::Transactions { seeds, seed, print } => {
+            let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
+            transact(seeds.map(|seed| transactions::Plan {
+                is_printed: print,
+                ..transactions::Plan::of(seed)
+            }))
+        }
         Command::Replay { seed, mode, quiet } => replay(seed, mode, quiet),
     }
 }
@@ -250,6 +269,21 @@ fn plan_moves(plans: impl Iterator<Item = moves::Plan>) -> ExitCode {
         tally += outcome.tally;
     }
     println!("no rule was broken: {tally:?}");
+    ExitCode::SUCCESS
+}
+
+fn transact(plans: impl Iterator<Item = transactions::Plan>) -> ExitCode {
+    let mut tally = transactions::Tally::default();
+    for plan in plans {
+        let (seed, outcome) = (plan.seed, transactions::run(plan));
+        if let Some(violation) = outcome.violations.first() {
+            println!("{violation}");
+            println!("replay with: felix-sim transactions --seed {seed} --print");
+            return ExitCode::FAILURE;
+        }
+        tally += outcome.tally;
+    }
+    println!("no rule was broken: {:?}", tally.0);
     ExitCode::SUCCESS
 }
 

@@ -9,4 +9,5 @@ mod readings;
 mod replica_races;
 mod routing;
 mod seeds;
+mod transactions;
 mod twins;

@@ -9,6 +9,7 @@ use felix_model::native::{
     InternalHeaders, Payloads, Times, digest_from_records, internal_headers, payload_digest,
     payloads_from_records, records_from_payloads,
 };
+use felix_model::transaction::Control;
 use felix_model::{Generation, Offset};
 
 /// Checks that no reader panics on the input, and that all readers agree.
@@ -46,6 +47,7 @@ fn read(data: &[u8]) {
     let records = read_records(&bytes);
     let runs = read_runs(&bytes);
     let _ = internal_headers(data);
+    assert!(Control::parse(&bytes).is_none() || parsed.is_ok());
     let digest = digest_from_records(&bytes);
     if let Ok(header) = &deep {
         let (count, values) = records.expect("a verified batch can be read");
