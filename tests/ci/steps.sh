@@ -70,7 +70,7 @@ step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-ven
 step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
 step bank               full  web      20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
-step system             full  clients  30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
+step system             full  web      30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
 step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
 step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
