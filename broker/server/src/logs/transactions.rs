@@ -191,13 +191,7 @@ impl Coordinating {
             let id = id.clone();
             Some(engine::Input::Written { id, position })
         });
-        let append = stream::Request::Append {
-            batch,
-            expected: None,
-            producer: None,
-            reply: stream::Reply::Driver(link),
-        };
-        io.send_to(&self.stream, append);
+        io.send_to(&self.stream, stream::Request::append(batch, link));
     }
 }
 

@@ -147,13 +147,7 @@ impl Coordinating {
                 is_committed: outcome.is_ok(),
             })
         });
-        let append = stream::Request::Append {
-            batch,
-            expected: None,
-            producer: None,
-            reply: stream::Reply::Driver(link),
-        };
-        io.send_to(&self.stream, append);
+        io.send_to(&self.stream, stream::Request::append(batch, link));
     }
 
     fn reply(&mut self, write: Write, is_committed: bool, io: &mut Io<Self>) {

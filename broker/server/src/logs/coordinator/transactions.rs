@@ -124,13 +124,7 @@ impl Coordinating {
             let then = then.take()?;
             Some(Event::Then(Box::new(move |machine| then(machine, outcome))))
         });
-        let append = stream::Request::Append {
-            batch,
-            expected: None,
-            producer: None,
-            reply: stream::Reply::Driver(link),
-        };
-        io.send_to(&self.stream, append);
+        io.send_to(&self.stream, stream::Request::append(batch, link));
     }
 }
 

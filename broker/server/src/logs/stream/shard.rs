@@ -62,6 +62,18 @@ pub(crate) enum Request {
     OnClose(Link<()>),
 }
 
+impl Request {
+    /// An unconditional append by another state machine, which gets the outcome through `link`.
+    pub(crate) fn append(batch: Draft, link: Link<Result<Appended, AppendRefused>>) -> Self {
+        Self::Append {
+            batch,
+            expected: None,
+            producer: None,
+            reply: Reply::Driver(link),
+        }
+    }
+}
+
 pub(crate) enum Answer {
     Append(Completion, Result<Appended, AppendRefused>, Offset),
     Commit(commits::Done, Result<Committed, CommitRefused>),

@@ -176,13 +176,7 @@ impl WorkQueue {
                         let (id, outcome) = (id.clone(), outcome.map(drop));
                         Some((Input::Appended { id, outcome }, None))
                     });
-                    let append = stream::Request::Append {
-                        batch,
-                        expected: None,
-                        producer: None,
-                        reply: stream::Reply::Driver(link),
-                    };
-                    io.send_to(stream, append);
+                    io.send_to(stream, stream::Request::append(batch, link));
                 }
                 // This should not happen, because the core has just built the batch.
                 Err(error) => tracing::error!(%error, "a scheduled record cannot be appended"),
