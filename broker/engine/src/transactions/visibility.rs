@@ -17,6 +17,8 @@ pub struct Visibility {
     /// The transactions whose marker is not committed, by their first offset.
     undecided: BTreeMap<Offset, Undecided>,
     by_producer: BTreeMap<ProducerId, Offset>,
+    /// The log's ends just before the first record of each undecided transaction, by that record's offset.
+    ends_before: BTreeMap<Offset, KafkaEnds>,
     /// The first record of each aborted transaction, by its producer and the offset of its marker.
     aborted: BTreeMap<(ProducerId, Offset), Offset>,
 }
@@ -33,8 +35,6 @@ pub struct KafkaEnds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Undecided {
     producer: ProducerId,
-    /// The log's ends just before it began.
-    before: KafkaEnds,
     /// The end of the last deliverable record between its start and that of the next undecided transaction.
     deliverable: Offset,
     first_record: Option<Offset>,
@@ -43,7 +43,7 @@ struct Undecided {
 }
 
 impl Visibility {
-    /// The offset of the oldest undecided transaction. Readers stop there.
+    /// The offset of the oldest undecided transaction. Native readers stop there.
     pub fn oldest_undecided(&self) -> Option<Offset> {
         self.undecided.first_key_value().map(|(first, _)| *first)
     }
@@ -64,10 +64,11 @@ impl Visibility {
         }
     }
 
-    /// The ends for Kafka clients that read committed records.
+    /// The ends for Kafka clients that read committed records. As in Kafka, a transaction holds them back from its
+    /// first record, so they can lie past the stable mark.
     pub fn stable_kafka_ends(&self, committed: Offset) -> KafkaEnds {
-        let oldest = self.undecided.first_key_value();
-        oldest.map_or_else(|| self.kafka_ends(committed), |(_, it)| it.before)
+        let oldest = self.ends_before.first_key_value();
+        oldest.map_or_else(|| self.kafka_ends(committed), |(_, ends)| *ends)
     }
 
     /// The offset of the first record in a producer's undecided transaction.
@@ -125,7 +126,6 @@ impl Visibility {
         self.ends = self.kafka_ends(offset);
         let undecided = Undecided {
             producer,
-            before: self.ends,
             deliverable: Offset::ZERO,
             first_record: None,
             batch_ends: Vec::new(),
@@ -139,14 +139,17 @@ impl Visibility {
             // Retention has removed its `Begin`.
             self.begin(producer, offsets.start);
         }
-        self.count_up_to(offsets.end);
         let newest = self.undecided.last_key_value().map(|(first, _)| *first);
         let first = self.by_producer.get(&producer);
         if let Some(undecided) = first.and_then(|first| self.undecided.get_mut(first)) {
-            undecided.first_record.get_or_insert(offsets.start);
+            if undecided.first_record.is_none() {
+                undecided.first_record = Some(offsets.start);
+                self.ends_before.insert(offsets.start, self.ends);
+            }
             undecided.batch_ends.pop_if(|end| Some(*end) > newest);
             undecided.batch_ends.push(offsets.end);
         }
+        self.count_up_to(offsets.end);
     }
 
     /// Applies a marker. `outcome` is `None` if it ends no transaction.
@@ -166,6 +169,9 @@ impl Visibility {
         let Some(ended) = first.and_then(|first| self.undecided.remove(&first)) else {
             return;
         };
+        if let Some(first) = ended.first_record {
+            self.ends_before.remove(&first);
+        }
         self.deliver_up_to(ended.deliverable);
         match (outcome, ended.first_record) {
             (Outcome::Commit, _) => {
@@ -191,7 +197,8 @@ impl Visibility {
         *known = end.max(*known);
     }
 
-    /// Appends it to a snapshot. Every number is a u64. A transaction without records stores 0 as its first record.
+    /// Appends it to a snapshot. Every number is a u64. A transaction stores the ends before its first record, or
+    /// zeros for both ends and that record if it has none.
     ///
     /// ```text
     /// visible | listed | fetched
@@ -204,7 +211,9 @@ impl Visibility {
         put(&[self.undecided.len() as u64]);
         for (first, it) in &self.undecided {
             put(&[first.0, it.producer.0]);
-            put(&[it.before.listed.0, it.before.fetched.0, it.deliverable.0]);
+            let before = it.first_record.and_then(|it| self.ends_before.get(&it));
+            let before = before.copied().unwrap_or_default();
+            put(&[before.listed.0, before.fetched.0, it.deliverable.0]);
             put(&[it.first_record.map_or(0, |first| first.0 + 1)]);
             put(&[it.batch_ends.len() as u64]);
             it.batch_ends.iter().for_each(|end| put(&[end.0]));
@@ -226,18 +235,17 @@ impl Visibility {
             ..Self::default()
         };
         for _ in 0..next()?.0 {
-            let first = next()?;
+            let (first, producer) = (next()?, ProducerId(next()?.0));
+            let (listed, fetched) = (next()?, next()?);
             let undecided = Undecided {
-                producer: ProducerId(next()?.0),
-                before: KafkaEnds {
-                    listed: next()?,
-                    fetched: next()?,
-                },
+                producer,
                 deliverable: next()?,
                 first_record: next()?.0.checked_sub(1).map(Offset),
                 batch_ends: (0..next()?.0).map(|_| next()).collect::<Option<_>>()?,
             };
-            read.by_producer.insert(undecided.producer, first);
+            let before = KafkaEnds { listed, fetched };
+            (read.ends_before).extend(undecided.first_record.map(|first| (first, before)));
+            read.by_producer.insert(producer, first);
             read.undecided.insert(first, undecided);
         }
         for _ in 0..next()?.0 {
