@@ -88,17 +88,17 @@ pub struct Config {
     /// Bytes that may be in flight to one client connection.
     #[serde(deserialize_with = "bytes")]
     pub subscriber_egress_max_bytes: u64,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because a subscriber's backlog is limited in bytes.
     pub subscriber_queue_capacity: Option<u64>,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because each subscription has its own task.
     pub subscriber_writer_lanes: Option<u64>,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because each subscription has its own task.
     pub subscriber_lane_shard: Option<String>,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because each stream of a connection has its own task.
     pub pub_workers_per_conn: Option<u64>,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because every publish waits for room.
     pub pub_ingress_wait: Option<bool>,
-    /// Has no effect. Accepted for [compatibility with other Felix brokers](#settings-of-other-felix-brokers).
+    /// Has no effect, because a majority confirms every linearizable read.
     pub quorum_reads: Option<String>,
     /// Client connections in total; more are refused in the handshake.
     pub connections: usize,
