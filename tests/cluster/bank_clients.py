@@ -3,18 +3,24 @@
 Usage: bank_clients.py ROLE KAFKA_BOOTSTRAP NAME
 """
 
-import faulthandler
 import json
+import os
 import random
 import sys
 import time
 import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
+from typing import Any
 
 import confluent_kafka as kafka
 import felix
 
 ROLE, BOOTSTRAP, NAME = sys.argv[1:]
 TIMEOUT_SECONDS = 5
+# The longest that the brokers may keep a copier retrying or waiting in one call.
+PATIENCE_SECONDS = 120
 KAFKA = {"bootstrap.servers": BOOTSTRAP, "log_level": 2, "topic.metadata.refresh.interval.ms": 2000}
 READER = KAFKA | {"auto.offset.reset": "earliest", "enable.auto.commit": False, "isolation.level": "read_committed"}
 
@@ -29,6 +35,7 @@ def connect() -> felix.Connection:
         try:
             return felix.connect()
         except felix.ConnectionError:
+            # No event announces a broker's return, and retrying at once would take the CPU that it needs to recover.
             time.sleep(0.2)
 
 
@@ -58,12 +65,49 @@ def auditor() -> None:
                 note(debit, json.loads(client.cache("accounts").get(debit[2]) or "[0, 0]"))
                 break
             except (felix.ConnectionError, felix.ShardUnavailableError, felix.OutcomeUnknownError):
+                # No event announces the new leader, so this polls, slowly enough to leave the CPU to the failover.
                 time.sleep(0.1)
+
+
+class Watchdog:
+    """Ends the program if `send_offsets_to_transaction` does not return, and notes which side was at fault.
+
+    librdkafka can hang in that call when the group's coordinator leaves the metadata (its issues 5511 and 5456). Its
+    statistics then show that it neither sends requests nor awaits a response.
+    """
+
+    REQUESTS = ("FindCoordinator", "AddOffsetsToTxn", "TxnOffsetCommit")
+
+    def __init__(self) -> None:
+        self.pool = ThreadPoolExecutor(1)
+        self.brokers: list[dict[str, Any]] = []
+
+    def update(self, statistics: str) -> None:
+        self.brokers = list(json.loads(statistics)["brokers"].values())
+
+    def watch(self, producer: kafka.Producer, call: Callable[[], None], run: str) -> None:
+        running, idle, before = self.pool.submit(call), 0, -1
+        # Counts rounds instead of reading a clock, because the test pauses this process.
+        for _ in range(PATIENCE_SECONDS):
+            if wait([running], 1).done:
+                return running.result()
+            producer.poll(0)
+            sent = sum(broker["req"][kind] for broker in self.brokers for kind in self.REQUESTS)
+            is_waiting = any(broker["waitresp_cnt"] for broker in self.brokers)
+            idle, before = idle + 1 if sent == before and not is_waiting else 0, sent
+            if idle == 2 * TIMEOUT_SECONDS:
+                break
+        note("hung" if idle == 2 * TIMEOUT_SECONDS else "unanswered", run)
+        print(json.dumps(self.brokers), file=sys.stderr, flush=True)
+        # An ordinary exit would wait for the call.
+        os._exit(1)
 
 
 def copier() -> None:
     """Copies each debit to both shards of `copies`, with its offset. It exits after any error, and is started again."""
-    producer = kafka.Producer(KAFKA | {"transactional.id": NAME, "transaction.timeout.ms": TIMEOUT_SECONDS * 1000})
+    watchdog = Watchdog()
+    settings = {"transactional.id": NAME, "transaction.timeout.ms": TIMEOUT_SECONDS * 1000}
+    producer = kafka.Producer(KAFKA | settings | {"statistics.interval.ms": 500, "stats_cb": watchdog.update})
     producer.init_transactions()
     consumer = kafka.Consumer(READER | {"group.id": "copiers", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500})
     consumer.subscribe(["debits"])
@@ -77,10 +121,8 @@ def copier() -> None:
                     producer.produce("copies", json.dumps([json.loads(debit.value())[0], run]), partition=shard)
             ends = {debit.partition(): debit.offset() + 1 for debit in debits}
             offsets = [kafka.TopicPartition("debits", shard, end) for shard, end in ends.items()]
-            # This call hangs if the group's coordinator leaves the metadata (librdkafka issues 5511 and 5456).
-            faulthandler.dump_traceback_later(2 * TIMEOUT_SECONDS, exit=True)
-            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
-            faulthandler.cancel_dump_traceback_later()
+            send_offsets = partial(producer.send_offsets_to_transaction, offsets, consumer.consumer_group_metadata())
+            watchdog.watch(producer, send_offsets, run)
             producer.flush()
             (producer.commit_transaction if commits else producer.abort_transaction)()
             note("committed" if commits else "aborted", run)
