@@ -144,12 +144,14 @@ mod tests {
             shard: ShardIndex(it.3),
         });
         let participants = collection::btree_set(participant, 0..12);
-        let transaction = (stamp(), producer(), option::of(outcome()), participants);
+        let outcome = (option::of(outcome()), any::<bool>());
+        let transaction = (stamp(), producer(), outcome, participants);
         let transaction = option::of(transaction.prop_map(|it| Transaction {
             number: it.0,
             producer: it.1,
             started: TimeMs(7),
-            outcome: it.2,
+            outcome: it.2.0,
+            is_aborted_by_init: it.2 == (Some(Outcome::Abort), true),
             participants: it.3,
         }));
         let producers = (producer(), option::of(producer()));

@@ -108,7 +108,13 @@ fn init(
     }
     let (id, epoch) = match record {
         None => (fresh, 0),
-        Some(record) if current.is_some() && current == record.previous => return Ok(None),
+        Some(record) if current.is_some() && current == record.previous => {
+            if !has_timed_out(record) {
+                return Ok(None);
+            }
+            (record.producer.id, record.producer.epoch)
+        }
+        // Kafka would first abort an open transaction and fence its producer. A zombie must not stop its successor.
         Some(record) if current.is_some_and(|it| it != record.producer) => {
             return Err(Refused::Fenced);
         }
@@ -116,15 +122,26 @@ fn init(
         Some(record) if record.producer.epoch >= EPOCH_MAX => (fresh, 1),
         Some(record) => (record.producer.id, record.producer.epoch + 1),
     };
-    let open = record.filter(|record| record.state() == State::Open);
+    let latest = record.and_then(|record| record.transaction.as_ref());
+    let open = latest.filter(|it| it.outcome.is_none());
     Ok(Some(Record {
         producer: ProducerEpoch { id, epoch },
         previous: current,
         timeout_ms,
         updated: now,
         stamp: OWN_POSITION,
-        transaction: open.and_then(|open| decided(open, Outcome::Abort, now).transaction),
+        transaction: open.map(|open| Transaction {
+            outcome: Some(Outcome::Abort),
+            is_aborted_by_init: true,
+            ..open.clone()
+        }),
     }))
+}
+
+/// Whether the current epoch was made by [`fenced`], and no producer has asked for it yet.
+fn has_timed_out(record: &Record) -> bool {
+    let latest = record.transaction.as_ref();
+    latest.is_some_and(|it| it.producer != record.producer && !it.is_aborted_by_init)
 }
 
 /// The record with an open transaction that has these participants. `None` if the current one has them all.
@@ -145,6 +162,7 @@ fn added(
         producer: record.producer,
         started: now,
         outcome: None,
+        is_aborted_by_init: false,
         participants: BTreeSet::new(),
     });
     let all = &mut transaction.participants;

@@ -4,7 +4,8 @@
 //! key:         tenant_len u16, tenant, id
 //! value:       version u8 (1) | producer | timeout_ms u32 | updated_ms u64 | stamp | 0 u8, or 1 u8 and the previous
 //!              producer | nothing, or a transaction
-//! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none) | participants to the end
+//! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none, 3 aborted by `Init`) |
+//!              participants to the end
 //! participant: 255 u8 if it differs from the one before only in its shard, or else
 //!              kind u8, namespace_len u16, namespace, name_len u16, name, incarnation u64; then shard u32
 //! producer:    id u64 | epoch i16
@@ -22,6 +23,7 @@ use sha2::{Digest, Sha256};
 
 const VERSION: u8 = 1;
 const SAME_NAMES: u8 = 255;
+const ABORTED_BY_INIT: u8 = 3;
 
 /// Stands for the position of the record that holds it.
 pub(super) const OWN_POSITION: Stamp = Stamp {
@@ -94,6 +96,8 @@ pub struct Transaction {
     pub started: TimeMs,
     /// `None` while it is open.
     pub outcome: Option<Outcome>,
+    /// A producer aborted it by taking the id. Kafka lists the id as `Empty` once the markers are committed.
+    pub is_aborted_by_init: bool,
     /// The shards that still need its marker.
     pub participants: BTreeSet<Participant>,
 }
@@ -267,6 +271,7 @@ impl Transaction {
         put_producer(to, self.producer);
         to.put_u64(self.started.0);
         to.put_u8(match self.outcome {
+            Some(Outcome::Abort) if self.is_aborted_by_init => ABORTED_BY_INIT,
             Some(Outcome::Abort) => 0,
             Some(Outcome::Commit) => 1,
             None => 2,
@@ -287,12 +292,15 @@ impl Transaction {
     }
 
     fn read(from: &mut &[u8]) -> Option<Self> {
+        let (number, producer) = (Stamp::read(from)?, producer(from)?);
+        let (started, outcome) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?);
         let mut transaction = Self {
-            number: Stamp::read(from)?,
-            producer: producer(from)?,
-            started: TimeMs(from.try_get_u64().ok()?),
-            outcome: match from.try_get_u8().ok()? {
-                0 => Some(Outcome::Abort),
+            number,
+            producer,
+            started: TimeMs(started),
+            is_aborted_by_init: outcome == ABORTED_BY_INIT,
+            outcome: match outcome {
+                0 | ABORTED_BY_INIT => Some(Outcome::Abort),
                 1 => Some(Outcome::Commit),
                 2 => None,
                 _ => return None,

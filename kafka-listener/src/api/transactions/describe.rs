@@ -40,6 +40,14 @@ pub(super) async fn look_up(ctx: &Ctx, id: &str) -> Result<TransactionListing, i
     listing.ok_or(TRANSACTIONAL_ID_NOT_FOUND)
 }
 
+/// Kafka's name for the state. Unlike the brokers, Kafka forgets a transaction that InitProducerId aborted.
+pub(super) fn state_name(listing: &TransactionListing) -> &str {
+    match listing.started_ms {
+        ..0 => "Empty",
+        _ => listing.state.as_str(),
+    }
+}
+
 /// Leaves out the participants that are not partitions, and the topics that the client may not see.
 fn state(ctx: &Ctx, listing: &TransactionListing) -> TransactionState {
     let topics = ctx.topics();
@@ -60,7 +68,7 @@ fn state(ctx: &Ctx, listing: &TransactionListing) -> TransactionState {
             .with_partitions(partitions)
     });
     TransactionState::default()
-        .with_transaction_state(text(listing.state.as_str()))
+        .with_transaction_state(text(state_name(listing)))
         .with_transaction_timeout_ms(listing.timeout_ms.cast_signed())
         .with_transaction_start_time_ms(listing.started_ms)
         .with_producer_id(ProducerId(listing.producer.cast_signed()))

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
 };
 
 use super::call;
+use super::describe::state_name;
 use crate::api::once::once;
 use crate::api::{Ctx, Head, text};
 use crate::listener::now;
@@ -89,7 +90,7 @@ async fn list(ctx: &Ctx, filter: &Filter<'_>) -> Result<Vec<TransactionState>, i
 impl Filter<'_> {
     fn selects(&self, listing: &TransactionListing) -> bool {
         let producer = listing.producer.cast_signed();
-        (self.states.is_empty() || self.states.contains(listing.state.as_str()))
+        (self.states.is_empty() || self.states.contains(state_name(listing)))
             && (self.producers.is_empty() || self.producers.contains(&producer))
             && listing.started_ms < self.started_before_ms
     }
@@ -99,5 +100,5 @@ fn state(listing: &TransactionListing) -> TransactionState {
     TransactionState::default()
         .with_transactional_id(TransactionalId(text(listing.id.as_str())))
         .with_producer_id(ProducerId(listing.producer.cast_signed()))
-        .with_transaction_state(text(listing.state.as_str()))
+        .with_transaction_state(text(state_name(listing)))
 }

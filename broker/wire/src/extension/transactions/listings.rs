@@ -49,7 +49,8 @@ item! {
         state: Text,
         /// How long each transaction may stay open, in milliseconds.
         timeout_ms: u32,
-        /// When the transaction opened, in Unix milliseconds; -1 for `Empty`.
+        /// When the transaction opened, in Unix milliseconds. It is -1 for `Empty`, and for a `CompleteAbort` that an
+        /// init caused.
         started_ms: i64,
         /// Its shards, until all have their markers.
         participants: List<ParticipantListing>,

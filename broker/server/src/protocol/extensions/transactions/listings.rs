@@ -84,13 +84,14 @@ fn listing(id: &TransactionalId, record: &Record) -> TransactionListing {
         name: Text::from(&*it.name),
         shard: it.shard.0,
     });
+    let shown = transaction.filter(|it| !it.is_aborted_by_init || record.state().is_unfinished());
     TransactionListing {
         id: Text::from(&*id.id),
         producer: record.producer.id.0,
         epoch: record.producer.epoch,
         state: record.state().name().into(),
         timeout_ms: record.timeout_ms,
-        started_ms: transaction.map_or(-1, |it| it.started.0.cast_signed()),
+        started_ms: shown.map_or(-1, |it| it.started.0.cast_signed()),
         participants: List::build(participants).unwrap_or_default(),
     }
 }
