@@ -36,7 +36,7 @@ pub use log::{
     DamageKind, Keep, Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob,
     RetentionPolicy, RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused, is_worth_freeing,
 };
-pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint};
+pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint, TimeScope};
 
 /// The former name of [`LogLocation`].
 #[deprecated]

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use felix_model::transaction::{Control, Step};
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records};
 
 use crate::disk::DiskError;
@@ -30,6 +31,25 @@ pub struct Page {
     /// The offset for the next read. Every record from the requested offset up to it is in the page or was compacted
     /// away.
     pub next: Offset,
+}
+
+/// The batches that a lookup by time may find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeScope {
+    /// No control batch.
+    Records,
+    /// Also the markers of transactions, as in Kafka.
+    RecordsAndMarkers,
+}
+
+impl TimeScope {
+    /// Whether a lookup may find this batch.
+    #[must_use]
+    pub fn includes(self, header: &BatchHeader, batch: &Bytes) -> bool {
+        let is_marker = |control: Control| matches!(control.step, Step::Marker(_));
+        !header.is_control()
+            || (self == Self::RecordsAndMarkers && Control::parse(batch).is_some_and(is_marker))
+    }
 }
 
 /// Why nothing was read.
@@ -274,15 +294,30 @@ impl LogReader {
         time_ms: i64,
         until: Offset,
     ) -> Result<Option<TimePoint>, ReadRefused> {
-        self.mending(|| self.find_time(time_ms, until))
+        self.offset_for_time_in(TimeScope::Records, time_ms, until)
     }
 
-    fn find_time(&self, time_ms: i64, until: Offset) -> Result<Option<TimePoint>, ReadRefused> {
+    /// Like [`Self::offset_for_time`], among the batches of `scope`.
+    pub fn offset_for_time_in(
+        &self,
+        scope: TimeScope,
+        time_ms: i64,
+        until: Offset,
+    ) -> Result<Option<TimePoint>, ReadRefused> {
+        self.mending(|| self.find_time(scope, time_ms, until))
+    }
+
+    fn find_time(
+        &self,
+        scope: TimeScope,
+        time_ms: i64,
+        until: Offset,
+    ) -> Result<Option<TimePoint>, ReadRefused> {
         let until = until.min(Offset(self.shared.readable_end()));
         let mut attempts = ATTEMPTS;
         let mut from = 0;
         while let Some(segment) = self.late_enough(from, time_ms, until) {
-            match self.time_in(&segment, time_ms, until) {
+            match self.time_in(&segment, scope, time_ms, until) {
                 Ok(Some(found)) => return Ok(Some(found).filter(|found| found.offset < until)),
                 Err(refused) if attempts > 0 => {
                     attempts -= 1;
@@ -308,6 +343,7 @@ impl LogReader {
     fn time_in(
         &self,
         segment: &Segment,
+        scope: TimeScope,
         time_ms: i64,
         until: Offset,
     ) -> Result<Option<TimePoint>, Refused> {
@@ -343,7 +379,7 @@ impl LogReader {
             if next > until {
                 return Ok(None);
             }
-            if header.max_timestamp >= time_ms && !header.is_control() {
+            if header.max_timestamp >= time_ms && scope.includes(&header, &batch) {
                 return Ok(Some(first_in(&batch, &header, time_ms)));
             }
         }
@@ -428,9 +464,13 @@ impl LogReader {
             .unwrap_or(-1)
     }
 
-    /// The largest time of a record in `offsets`, or -1. Control batches do not count. Reads every segment that may
-    /// hold that record.
-    pub fn max_record_time(&self, offsets: Range<Offset>) -> Result<i64, ReadRefused> {
+    /// The largest time of a record in `offsets`, or -1. Only the batches of `scope` count. Reads every segment that
+    /// may hold that record.
+    pub fn max_record_time(
+        &self,
+        scope: TimeScope,
+        offsets: Range<Offset>,
+    ) -> Result<i64, ReadRefused> {
         const PAGE_BYTES: usize = 1024 * 1024;
         let mut segments = Vec::from_iter(self.shared.segments().iter().cloned());
         segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
@@ -439,10 +479,12 @@ impl LogReader {
             let mut from = offsets.start.max(Offset(segment.base));
             while from < offsets.end.min(Offset(segment.next())) && segment.max_timestamp() > max {
                 let page = self.read(from, PAGE_BYTES, offsets.end)?;
-                for batch in page.batches.iter().flat_map(Records::new) {
-                    let header = *batch.header();
-                    if header.max_timestamp > max && !header.is_control() {
-                        let kept = batch.flatten().filter(|record| record.offset >= from);
+                for batch in &page.batches {
+                    if let Ok(records) = Records::new(batch)
+                        && records.header().max_timestamp > max
+                        && scope.includes(records.header(), batch)
+                    {
+                        let kept = records.flatten().filter(|record| record.offset >= from);
                         max = kept.fold(max, |max, record| max.max(record.timestamp_ms));
                     }
                 }

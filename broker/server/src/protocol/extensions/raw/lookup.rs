@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use felix_journal::{LogReader, ReadRefused};
+use felix_journal::{LogReader, ReadRefused, TimeScope};
 use felix_model::{BatchHeader, Generation, Offset, ShardIndex};
 use felix_wire::error::Failure;
 use felix_wire::extension::Refused;
@@ -152,6 +152,14 @@ async fn offset(
         generation: i64::from(actor.generation().0),
     };
     let reader = actor.log().map(|log| log.reader());
+    let until = view.until(&marks);
+    // Kafka looks for the largest time among undecided records too, and finds nothing if it is one of theirs.
+    let (scope, end) = match view {
+        View::Filtered => (TimeScope::Records, until),
+        View::ReadCommitted | View::ReadUncommitted => {
+            (TimeScope::RecordsAndMarkers, view.ends(&marks).0)
+        }
+    };
     match (ask.at, reader) {
         (place::LATEST, _) => Ok(at(view.latest(&marks))),
         (place::EARLIEST | place::EARLIEST_LOCAL, None) => Ok(at(marks.start)),
@@ -164,10 +172,11 @@ async fn offset(
             })
         }
         (place::MAX_TIMESTAMP, Some(reader)) => {
-            let found = newest(reader, marks.start, view.until(&marks)).await?;
-            Ok(found.unwrap_or(NO_OFFSET))
+            let found = newest(reader, scope, marks.start, end).await?;
+            let decided = found.filter(|found| found.offset < signed(until));
+            Ok(decided.unwrap_or(NO_OFFSET))
         }
-        (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, view.until(&marks))
+        (time @ 0.., Some(reader)) => Ok(by_time(reader, scope, time, marks.start, until)
             .await?
             .unwrap_or(NO_OFFSET)),
         // In-memory streams have no lookup by time, and Felix has no tiered storage.
@@ -178,35 +187,37 @@ async fn offset(
 /// Finds the first record with the largest timestamp.
 async fn newest(
     reader: LogReader,
+    scope: TimeScope,
     start: Offset,
     end: Offset,
 ) -> Result<Option<OffsetFound>, RawError> {
     if let time @ 0.. = reader.max_timestamp()
-        && let Some(found) = by_time(reader.clone(), time, start, end).await?
+        && let Some(found) = by_time(reader.clone(), scope, time, start, end).await?
     {
         return Ok(Some(found));
     }
     // The largest time is that of a control batch, or of a record that was deleted or is not committed.
     let scanned = reader.clone();
-    match blocking(move || scanned.max_record_time(start..end)).await? {
-        time @ 0.. => by_time(reader, time, start, end).await,
+    match blocking(move || scanned.max_record_time(scope, start..end)).await? {
+        time @ 0.. => by_time(reader, scope, time, start, end).await,
         _ => Ok(None),
     }
 }
 
 async fn by_time(
     reader: LogReader,
+    scope: TimeScope,
     time: i64,
     start: Offset,
     end: Offset,
 ) -> Result<Option<OffsetFound>, RawError> {
     blocking(move || {
-        let Some(point) = reader.offset_for_time(time, end)? else {
+        let Some(point) = reader.offset_for_time_in(scope, time, end)? else {
             return Ok(None);
         };
         // Records below the start may still be in the segment's file.
         let point = match point.offset < start {
-            true => first_from(&reader, start, end, time)?,
+            true => first_from(&reader, scope, start, end, time)?,
             false => Some((point.offset, point.timestamp_ms)),
         };
         let Some((offset, timestamp_ms)) = point else {
@@ -226,6 +237,7 @@ async fn by_time(
 /// The first record from `start` on whose time is at or after `time`.
 fn first_from(
     reader: &LogReader,
+    scope: TimeScope,
     start: Offset,
     end: Offset,
     time: i64,
@@ -236,7 +248,7 @@ fn first_from(
         for batch in &page.batches {
             let records = felix_model::Records::new(batch).into_iter();
             let mut late = records
-                .filter(|records| !records.header().is_control())
+                .filter(|records| scope.includes(records.header(), batch))
                 .flatten()
                 .flatten()
                 .filter(|record| record.offset >= start && record.timestamp_ms >= time);
