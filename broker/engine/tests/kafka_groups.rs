@@ -11,7 +11,8 @@ use felix_engine::coordinator::{
 };
 use felix_engine::membership::{ClassicInput, ClassicOptions, Who};
 use felix_engine::{Ticket, membership::ClassicJoin};
-use felix_model::TimeMs;
+use felix_model::transaction::{self, Control, IdHash, Outcome, ProducerEpoch, Stamp};
+use felix_model::{Generation, Offset, ProducerId, ShardIndex, TimeMs};
 use proptest::prelude::*;
 
 const CONSUMER: ConsumerOptions = ConsumerOptions {
@@ -374,6 +375,73 @@ fn an_empty_group_without_offsets_is_removed_after_ten_minutes() {
     let changes = coordinator.commit(&group_id(), &commit(&nobody(), -1, 7));
     write(&mut coordinator, &mut Vec::new(), changes.unwrap());
     assert!(coordinator.sweep(TimeMs(602_000), &|_, _| true).is_empty());
+}
+
+const PRODUCER: ProducerId = ProducerId(1);
+
+fn control(number: u64, step: transaction::Step) -> Control {
+    let number = Stamp {
+        generation: Generation(1),
+        end: Offset(number),
+    };
+    Control {
+        producer: ProducerEpoch {
+            id: PRODUCER,
+            epoch: 0,
+        },
+        coordinator: ShardIndex::ZERO,
+        number,
+        position: number,
+        step,
+    }
+}
+
+fn marker(number: u64, outcome: Outcome) -> Control {
+    control(number, transaction::Step::Marker(outcome))
+}
+
+/// A coordinator in which transaction 1 has sent offset 7.
+fn with_pending_offset() -> Coordinator {
+    let (mut coordinator, sender) = (Coordinator::new(OPTIONS), (PRODUCER, 0));
+    let (id, timeout_ms) = (IdHash([0; 16]), 1);
+    coordinator.apply_control(control(1, transaction::Step::Begin { id, timeout_ms }));
+    let ask = commit(&nobody(), -1, 7);
+    let planned = coordinator.commit_in_transaction(&group_id(), &ask, sender);
+    for change in planned.unwrap().0 {
+        coordinator.hold(sender, change);
+    }
+    coordinator
+}
+
+#[test]
+fn pending_offsets_ignore_the_markers_of_their_producers_other_transactions() {
+    let mut coordinator = with_pending_offset();
+    coordinator.apply_control(marker(2, Outcome::Commit));
+    coordinator.apply_control(marker(3, Outcome::Abort));
+    assert_eq!(coordinator.unstable(&group_id()), [PARTITION].into());
+    coordinator.apply_control(marker(1, Outcome::Commit));
+    let positions = coordinator.positions(&group_id()).unwrap();
+    assert_eq!(positions[&PARTITION].offset, 7);
+}
+
+#[test]
+fn a_deleted_group_does_not_return_when_its_pending_offsets_commit() {
+    let mut coordinator = with_pending_offset();
+    let changes = coordinator.delete(&group_id()).unwrap();
+    write(&mut coordinator, &mut Vec::new(), changes);
+    coordinator.apply_control(marker(1, Outcome::Commit));
+    assert!(coordinator.positions(&group_id()).is_none());
+}
+
+#[test]
+fn a_group_with_only_aborted_offsets_expires() {
+    let mut coordinator = with_pending_offset();
+    assert!(coordinator.sweep(TimeMs(20_000), &|_, _| true).is_empty());
+    coordinator.apply_control(marker(1, Outcome::Abort));
+    assert!(coordinator.sweep(TimeMs(10_000), &|_, _| true).is_empty());
+    let changes = coordinator.sweep(TimeMs(20_000), &|_, _| true);
+    write(&mut coordinator, &mut Vec::new(), changes);
+    assert!(coordinator.positions(&group_id()).is_none());
 }
 
 #[test]

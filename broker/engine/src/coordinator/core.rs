@@ -155,6 +155,7 @@ impl Coordinator {
                 members: Members::Classic(ClassicGroup::new(options)),
                 protocol_type: String::new(),
                 positions: BTreeMap::new(),
+                had_pending: false,
                 unsure: BTreeSet::new(),
                 written: None,
                 durable: None,
@@ -425,6 +426,7 @@ impl Coordinator {
         } else if known.members.is_empty()
             && known.members.generation() == 0
             && known.positions.is_empty()
+            && !known.had_pending
         {
             // The group never had a member and has nothing stored.
             if known.members.next_deadline().is_none() {

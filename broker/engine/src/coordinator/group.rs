@@ -117,6 +117,8 @@ pub(super) struct Group {
     pub(super) members: Members,
     pub(super) protocol_type: String,
     pub(super) positions: BTreeMap<Partition, Position>,
+    /// A transaction has sent offsets. As in Kafka, the group then exists until it expires, even after an abort.
+    pub(super) had_pending: bool,
     /// Members whose current state may not be in the log yet.
     pub(super) unsure: BTreeSet<MemberId>,
     /// The newest version of the group's record that is in the log or is being written to it.

@@ -99,7 +99,7 @@ impl Coordinator {
         Ok(there.map(|partition| deleted(id, *partition)).collect())
     }
 
-    /// The changes that delete a group.
+    /// The changes that delete a group. Its pending offsets never take effect.
     ///
     /// # Errors
     /// [`NotCommitted::NoGroup`], or the group still has members.
@@ -108,7 +108,8 @@ impl Coordinator {
         if !known.members.is_empty() {
             return Err(MembershipRefused::RebalanceInProgress.into());
         }
-        Ok(delete_group(id, known))
+        let pending = self.unstable(id).into_iter().map(|it| deleted(id, it));
+        Ok(pending.chain(delete_group(id, known)).collect())
     }
 
     /// The changes that delete expired groups, and positions in streams that no longer exist.

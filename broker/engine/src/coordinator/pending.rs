@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_model::ProducerId;
-use felix_model::transaction::Outcome;
+use felix_model::transaction::{Control, Outcome, Step};
+use felix_model::{Offset, ProducerId, TimeMs};
 
 use super::assign::Partition;
 use super::change::Change;
@@ -12,10 +12,13 @@ use super::core::Coordinator;
 use super::group::{GroupId, Position};
 use super::offsets::OffsetCommit;
 use crate::membership::MembershipRefused;
+use crate::transactions::{Gate, Writer};
 
 /// The pending offsets of one shard of `_groups`.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
+    /// The open transactions. A producer's offsets belong to the one that it has here.
+    gate: Gate,
     by_group: BTreeMap<GroupId, BTreeMap<ProducerId, Offsets>>,
     groups_of: BTreeMap<ProducerId, BTreeSet<GroupId>>,
     /// How many offsets were held so far. It gives their order in the log.
@@ -92,22 +95,18 @@ impl Coordinator {
             }
         }
         let pending = self.pending.by_group.get(id);
-        if pending.is_none() && !self.has(id) {
-            // A new group counts against the tenant's limit only after its marker, so limit the pending ones too.
-            let limit = self.options().groups_of_tenant_max;
-            let groups = self.pending.by_group.keys();
-            let new = groups.filter(|it| it.tenant == id.tenant && !self.has(it));
-            if new.count() >= limit {
-                return Err(MembershipRefused::Full { limit });
-            }
-        }
         match pending.and_then(|pending| pending.get(&producer)) {
             Some(held) if held.tag != tag && !held.equal(&ask.positions) => Err(stale),
             held => Ok((ask.changes(id), held.map_or(tag, |held| held.tag))),
         }
     }
 
-    /// Takes a transaction's offset that has reached the log. Call it in log order.
+    /// Whether the log has the `Begin` of a writer's transaction, and not its marker.
+    pub fn has_transaction(&self, writer: &Writer) -> bool {
+        self.pending.gate.admit(writer).is_ok()
+    }
+
+    /// Takes a transaction's offset that has reached the log, and creates its group. Call it in log order.
     pub fn hold(&mut self, (producer, tag): (ProducerId, u64), change: Change) {
         let Change::Position {
             group_id,
@@ -117,6 +116,9 @@ impl Coordinator {
         else {
             return;
         };
+        let group = self.group(&group_id);
+        group.empty_since = group.empty_since.max(position.committed_at);
+        group.had_pending = true;
         let pending = &mut self.pending;
         pending.held += 1;
         let held = Held {
@@ -132,8 +134,15 @@ impl Coordinator {
         offsets.positions.insert(partition, held);
     }
 
-    /// Applies a marker that has reached the log. Call it in log order.
-    pub fn end_transaction(&mut self, producer: ProducerId, outcome: Outcome) {
+    /// Applies a `Begin` or a marker that has reached the log. Call it in log order.
+    pub fn apply_control(&mut self, control: Control) {
+        let applies = (self.pending.gate).apply(control, Offset::ZERO, TimeMs::ZERO);
+        if applies && let Step::Marker(outcome) = control.step {
+            self.end_transaction(control.producer.id, outcome);
+        }
+    }
+
+    fn end_transaction(&mut self, producer: ProducerId, outcome: Outcome) {
         for id in self.pending.groups_of.remove(&producer).unwrap_or_default() {
             let Some(of_group) = self.pending.by_group.get_mut(&id) else {
                 continue;

@@ -1,6 +1,6 @@
 //! Rebuilds a coordinator from its log.
 
-use felix_model::transaction::Outcome;
+use felix_model::transaction::Control;
 use felix_model::{ProducerId, TimeMs};
 
 use super::change::{Change, GroupRecord};
@@ -62,9 +62,9 @@ impl Replay {
         self.core.hold(sender, change);
     }
 
-    /// See [`Coordinator::end_transaction`].
-    pub fn end_transaction(&mut self, producer: ProducerId, outcome: Outcome) {
-        self.core.end_transaction(producer, outcome);
+    /// See [`Coordinator::apply_control`].
+    pub fn apply_control(&mut self, control: Control) {
+        self.core.apply_control(control);
     }
 
     /// Ends the replay and returns the coordinator. Sessions start at `now`.

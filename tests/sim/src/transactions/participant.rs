@@ -9,7 +9,7 @@ use felix_engine::coordinator::{
 use felix_engine::membership::{ClassicOptions, Who};
 use felix_engine::transactions::Writer;
 use felix_engine::{AppendRefused, Appended, Draft};
-use felix_model::transaction::{self, Control, Outcome};
+use felix_model::transaction::Control;
 use felix_model::{ProducerId, ProducerStamp, Records, TimeMs};
 
 use super::leader::{Leader, Then};
@@ -61,17 +61,15 @@ pub(super) enum Update {
         stored_tag: u64,
         changes: Vec<Change>,
     },
-    End(ProducerId, Outcome),
+    Control(Control),
 }
 
 impl Groups {
     pub(super) fn replay(log: &Log, now: TimeMs) -> Self {
         let mut replay = Replay::new(OPTIONS);
         for entry in &log.entries {
-            if let Role::Marker(marker) = entry.role
-                && let transaction::Step::Marker(outcome) = marker.step
-            {
-                replay.end_transaction(marker.producer.id, outcome);
+            if let Some(control) = Control::parse(&entry.bytes) {
+                replay.apply_control(control);
             }
             for (change, tag) in changes(entry) {
                 match entry.header.producer().zip(tag) {
@@ -103,7 +101,7 @@ impl Groups {
                 stored_tag,
                 changes,
             } => (changes.into_iter()).for_each(|it| core.hold((producer, stored_tag), it)),
-            Update::End(producer, outcome) => core.end_transaction(producer, outcome),
+            Update::Control(control) => core.apply_control(control),
         }
     }
 }
@@ -148,10 +146,7 @@ impl Leader {
             Handling::Unchecked => (control.batch(0).ok()).and_then(|it| Draft::from_log(it).ok()),
             Handling::Acknowledged => return world.reply(caller, Reply::Done),
         };
-        let update = match control.step {
-            transaction::Step::Marker(outcome) => Some(Update::End(control.producer.id, outcome)),
-            transaction::Step::Begin { .. } => None,
-        };
+        let update = Some(Update::Control(control));
         self.append(world, draft, Then::Reply(caller, update));
     }
 

@@ -11,7 +11,7 @@ use felix_engine::membership::MembershipRefused;
 use felix_engine::transactions::Writer;
 use felix_engine::{AppendRefused, Appended, Draft};
 use felix_model::batch::{BatchBuilder, BatchOptions};
-use felix_model::transaction::{Control, Step, set_transactional};
+use felix_model::transaction::{Control, set_transactional};
 use felix_model::{ProducerStamp, Records};
 
 use super::shard::{Coordinating, CoordinatorShard, Event};
@@ -41,6 +41,10 @@ impl CoordinatorShard {
         self.with(|machine, io| {
             let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
                 Ok(planned) => planned,
+                // As in Kafka, a missing transaction is reported before a wrong member.
+                Err(_) if !machine.core.has_transaction(&writer) => {
+                    return io.answer(driver.refuse_writer(machine, done));
+                }
                 Err(refused) => return io.answer(Box::new(|| done(Err(NotHeld::Group(refused))))),
             };
             machine.tags_in_flight.push((producer, tag));
@@ -52,21 +56,29 @@ impl CoordinatorShard {
                 for change in changes.into_iter().filter(|_| outcome.is_ok()) {
                     machine.core.hold((producer, sender), change);
                 }
-                let held = outcome.map(drop).map_err(NotHeld::Append);
-                if outcome != Err(AppendRefused::NoTransaction) {
-                    return Box::new(move || done(held));
+                if outcome == Err(AppendRefused::NoTransaction) {
+                    return driver.refuse_writer(machine, done);
                 }
-                // A deposed leader may only have missed the `Begin`, and must not tell the producer that it is fenced.
-                let leadership = machine.stream.leadership();
-                let confirmed = async move {
-                    done(match leadership.confirm().await {
-                        Ok(()) => held,
-                        Err(_) => Err(NotHeld::Group(MembershipRefused::NotCoordinator)),
-                    });
-                };
-                Box::new(move || drop(driver.runtime.spawn(confirmed)))
+                Box::new(move || done(outcome.map(drop).map_err(NotHeld::Append)))
             });
         });
+    }
+
+    /// The answer to a writer without an open transaction. It confirms leadership first: a deposed leader may only
+    /// have missed the `Begin`, and must not tell the producer that it is fenced.
+    fn refuse_writer(
+        self: Arc<Self>,
+        machine: &Coordinating,
+        done: impl FnOnce(Result<(), NotHeld>) + Send + 'static,
+    ) -> Box<dyn FnOnce() + Send> {
+        let leadership = machine.stream.leadership();
+        let confirmed = async move {
+            done(Err(match leadership.confirm().await {
+                Ok(()) => NotHeld::Append(AppendRefused::NoTransaction),
+                Err(_) => NotHeld::Group(MembershipRefused::NotCoordinator),
+            }));
+        };
+        Box::new(move || drop(self.runtime.spawn(confirmed)))
     }
 
     /// Appends a `Begin` or a marker.
@@ -77,10 +89,8 @@ impl CoordinatorShard {
     ) {
         self.with(|machine, io| {
             machine.append_then(batch, io, move |machine, outcome| {
-                if let (Ok(Appended::Committed { .. }), Step::Marker(decided)) =
-                    (outcome, control.step)
-                {
-                    machine.core.end_transaction(control.producer.id, decided);
+                if matches!(outcome, Ok(Appended::Committed { .. })) {
+                    machine.core.apply_control(control);
                 }
                 Box::new(move || done(outcome))
             });
@@ -152,10 +162,8 @@ pub(super) fn replay(replay: &mut Replay, batch: &Bytes) -> Result<(), RecoveryE
     let records = Records::new(batch)?;
     let header = *records.header();
     if header.is_control() {
-        if let Some(control) = Control::parse(batch)
-            && let Step::Marker(outcome) = control.step
-        {
-            replay.end_transaction(control.producer.id, outcome);
+        if let Some(control) = Control::parse(batch) {
+            replay.apply_control(control);
         }
         return Ok(());
     }
