@@ -153,6 +153,16 @@ impl Log {
         oldest.map_or(committed, |it| it.offset.min(committed))
     }
 
+    /// The offset of the first undecided write, or `committed` if there is none. Kafka's clients stop there.
+    pub(super) fn kafka_stable(&self, committed: Offset) -> Offset {
+        let is_undecided = |it: &&Entry| {
+            matches!(it.role, Role::Write(Some(span))
+                if self.spans[span].outcome(committed).is_none())
+        };
+        let mut unstable = self.between(self.stable(committed), committed).iter();
+        (unstable.find(is_undecided)).map_or(committed, |it| it.batch.base)
+    }
+
     /// The end of the last batch below `until` that passes a test.
     pub(super) fn last_end(&self, until: Offset, test: impl Fn(&Entry) -> bool) -> Offset {
         let last = self

@@ -108,7 +108,7 @@ impl Leader {
         let found = (shard.stable(), shown(shard.visible_end(), all, decided));
         let stable = log.stable(committed);
         let visible = log.last_end(stable, |it| log.counts(it, committed));
-        let (all, decided) = (log.kafka_ends(committed), log.kafka_ends(stable));
+        let [all, decided] = [committed, log.kafka_stable(committed)].map(|it| log.kafka_ends(it));
         let expected = (stable, shown(visible, all, decided));
         if found != expected {
             let detail = format!("the marks at {committed} are {found:?}, not {expected:?}");
