@@ -3,6 +3,7 @@
 mod cache_batches;
 mod cache_random;
 mod cache_scripts;
+#[cfg(test)]
 mod cache_transactions;
 mod classic_restart;
 mod consumer_restart;
