@@ -155,16 +155,25 @@ mod tests {
             participants: it.3,
         }));
         let producers = (producer(), option::of(producer()));
-        (producers, any::<(u32, u64)>(), stamp(), transaction).prop_map(
-            |((producer, previous), (timeout_ms, updated), stamp, transaction)| Record {
-                producer,
-                previous,
-                timeout_ms,
-                updated: TimeMs(updated),
-                stamp,
-                transaction,
-            },
+        (
+            producers,
+            any::<(u32, u64, Option<u64>)>(),
+            stamp(),
+            transaction,
         )
+            .prop_map(
+                |((producer, previous), (timeout_ms, updated, revision), stamp, transaction)| {
+                    Record {
+                        producer,
+                        previous,
+                        revision,
+                        timeout_ms,
+                        updated: TimeMs(updated),
+                        stamp,
+                        transaction,
+                    }
+                },
+            )
     }
 
     /// The snapshot of a log with a marker, and then control records and writes of three producers in any order.

@@ -94,6 +94,10 @@ impl Sequences {
 pub struct TenantEntry {
     /// The display name.
     pub display_name: String,
+    /// The revision at which it was created, which tells it from an earlier tenant with its name. It is 0 if the
+    /// catalogue was read from an older release's snapshot.
+    #[serde(default)]
+    pub created: Revision,
     /// Whether it was initialised, which happens once.
     pub initialized: bool,
     /// The id of the key that signs new tokens; empty before the tenant is initialised.
@@ -341,7 +345,7 @@ impl Catalogue {
         self.cluster.apply(event, self.revision);
         match event {
             Event::TenantCreated { tenant } => {
-                self.tenants.ensure(&tenant.tenant_id);
+                self.ensure_tenant(&tenant.tenant_id);
                 self.change_tenant(&tenant.tenant_id, |entry| {
                     entry.display_name.clone_from(&tenant.display_name)
                 });
@@ -356,7 +360,7 @@ impl Catalogue {
                 groupings,
                 issuers,
             } => {
-                self.tenants.ensure(&tenant.tenant_id);
+                self.ensure_tenant(&tenant.tenant_id);
                 self.change_tenant(&tenant.tenant_id, |entry| {
                     entry.display_name.clone_from(&tenant.display_name);
                     entry.initialized = true;
@@ -544,6 +548,14 @@ impl Catalogue {
         self.change_namespace(&cache.tenant_id, &cache.namespace, |space| {
             space.caches.insert(cache.cache.clone(), Arc::clone(cache));
         });
+    }
+
+    fn ensure_tenant(&mut self, tenant: &TenantId) {
+        if self.tenants.get(tenant.as_str()).is_none() {
+            let revision = self.revision;
+            self.tenants.ensure(tenant);
+            self.change_tenant(tenant, |entry| entry.created = revision);
+        }
     }
 
     pub(crate) fn change_tenant(

@@ -28,6 +28,10 @@ pub struct Coordinator {
     by_age: BTreeMap<Arc<str>, BTreeSet<(TimeMs, Arc<str>)>>,
     /// The ids whose transaction is open, or still needs markers.
     unfinished: BTreeSet<TransactionalId>,
+    /// The newest revision of the catalogue that it has followed.
+    revision: Option<u64>,
+    /// For each tenant, the revision below which its ids are already known to be orphans.
+    swept_below: BTreeMap<Arc<str>, u64>,
     pause: Option<Pause>,
     is_closed: bool,
 }
@@ -49,6 +53,8 @@ impl Coordinator {
             timers: BTreeSet::new(),
             by_age: BTreeMap::new(),
             unfinished: BTreeSet::new(),
+            revision: None,
+            swept_below: BTreeMap::new(),
             pause: None,
             is_closed: false,
         };
@@ -100,6 +106,42 @@ impl Coordinator {
         }
     }
 
+    /// Aborts and deletes the ids of deleted tenants. `created` gives the revision at which a tenant of this catalogue
+    /// was created. A catalogue that is older than an id says nothing about it.
+    pub fn follow_catalogue(
+        &mut self,
+        now: TimeMs,
+        revision: u64,
+        created: impl Fn(&str) -> Option<u64>,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.is_closed || self.revision >= Some(revision) {
+            return;
+        }
+        self.revision = Some(revision);
+        let mut orphans = Vec::new();
+        for (tenant, ids) in &self.by_age {
+            let below = created(tenant).unwrap_or_else(|| revision.saturating_add(1));
+            if self.swept_below.insert(Arc::clone(tenant), below) == Some(below) {
+                continue;
+            }
+            let ids = ids.iter().map(|(_, id)| TransactionalId {
+                tenant: Arc::clone(tenant),
+                id: Arc::clone(id),
+            });
+            let taken_at = |id: &TransactionalId| self.entries.get(id)?.record()?.revision;
+            orphans.extend(ids.filter(|id| taken_at(id).is_some_and(|at| at < below)));
+        }
+        for id in orphans {
+            self.update(now, &id, effects, |entry, _| entry.orphan());
+        }
+    }
+
+    /// The newest revision that was passed to [`Self::follow_catalogue`].
+    pub fn revision(&self) -> Option<u64> {
+        self.revision
+    }
+
     /// When to pass in the next [`Input::Timeout`].
     pub fn next_timeout(&self) -> Option<TimeMs> {
         let due = self.timers.first().map(|(due, _)| *due);
@@ -131,9 +173,9 @@ impl Coordinator {
         self.is_closed
     }
 
-    /// An id's committed record.
+    /// An id's committed record, unless it is left from a deleted tenant.
     pub fn record(&self, id: &TransactionalId) -> Option<&Record> {
-        self.entries.get(id)?.record()
+        self.entries.get(id)?.visible_record()
     }
 
     /// The records of `after`'s tenant whose ids follow it, in order.
@@ -144,13 +186,13 @@ impl Coordinator {
         self.entries
             .range((Bound::Excluded(after), Bound::Unbounded))
             .take_while(|(id, _)| id.tenant == after.tenant)
-            .filter_map(|(id, entry)| Some((id, entry.record()?)))
+            .filter_map(|(id, entry)| Some((id, entry.visible_record()?)))
     }
 
     /// The ids of all tenants whose transaction is open or still needs markers, in order.
     pub fn unfinished(&self) -> impl Iterator<Item = (&TransactionalId, &Record)> {
         let ids = self.unfinished.iter();
-        ids.filter_map(|id| Some((id, self.record(id)?)))
+        ids.filter_map(|id| Some((id, self.entries.get(id)?.record()?)))
     }
 
     /// Checks that a call may proceed. If it needs room for a new id, drops the tenant's oldest unused one.
@@ -204,6 +246,7 @@ impl Coordinator {
             options: &self.options,
             shard: self.shard,
             committed: self.committed,
+            revision: self.revision,
             effects,
         };
         change(entry, &mut context);
@@ -231,6 +274,7 @@ impl Coordinator {
             ids.extend(after.map(|after| (after, Arc::clone(&id.id))));
             if ids.is_empty() {
                 self.by_age.remove(&id.tenant);
+                self.swept_below.remove(&id.tenant);
             }
         }
     }

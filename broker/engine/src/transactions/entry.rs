@@ -30,6 +30,8 @@ pub(super) struct Context<'a> {
     pub(super) shard: ShardIndex,
     /// The position of the coordinator's newest committed record.
     pub(super) committed: Stamp,
+    /// The newest revision of the catalogue that the coordinator has seen.
+    pub(super) revision: Option<u64>,
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
@@ -48,6 +50,8 @@ pub(super) struct Entry {
     expires: TimeMs,
     /// The last marker was committed, and the log does not say so yet.
     is_unsaved: bool,
+    /// Its tenant was deleted. Calls wait until its transaction has ended and its record is deleted.
+    is_orphaned: bool,
     /// No write without a call starts before this time.
     paused_until: TimeMs,
     /// Its place in the coordinator's timers.
@@ -76,6 +80,15 @@ struct Active {
 impl Entry {
     pub(super) fn record(&self) -> Option<&Record> {
         self.record.as_ref()
+    }
+
+    /// The record, unless it belongs to a deleted tenant.
+    pub(super) fn visible_record(&self) -> Option<&Record> {
+        self.record().filter(|_| !self.is_orphaned)
+    }
+
+    pub(super) fn orphan(&mut self) {
+        self.is_orphaned = true;
     }
 
     pub(super) fn state(&self) -> State {
@@ -147,6 +160,7 @@ impl Entry {
     /// Takes a committed record, and sends the markers of a decision that it brings.
     pub(super) fn adopt(&mut self, record: Option<Record>, cx: &mut Context<'_>) {
         let was_open = self.state() == State::Open;
+        self.is_orphaned &= record.is_some();
         (self.record, self.is_unsaved) = (record, false);
         let Some(record) = &self.record else { return };
         if record.state() == State::Open {
@@ -226,8 +240,8 @@ impl Entry {
         let is_due = self
             .background_due(cx.options)
             .is_some_and(|it| it <= cx.now);
-        // An abort that is due comes before any call. Tidying up comes after them.
-        if self.must_abort(cx.now) || (is_due && self.queued.is_empty()) {
+        // An abort that is due comes before any call, and so does an orphan's deletion. Tidying up comes after them.
+        if self.is_orphaned || self.must_abort(cx.now) || (is_due && self.queued.is_empty()) {
             if is_due {
                 self.write(self.background_write(cx.now), cx);
             }
@@ -260,9 +274,10 @@ impl Entry {
     /// When the id next writes without a call.
     fn background_due(&self, options: &Options) -> Option<TimeMs> {
         let due = match self.record()?.state() {
+            State::Decided(_) => return None,
+            _ if self.is_orphaned => TimeMs::ZERO,
             State::Open if self.is_abandoned() => TimeMs::ZERO,
             State::Open => self.expires,
-            State::Decided(_) => return None,
             State::Finished(_) if self.is_unsaved => TimeMs::ZERO,
             State::Empty | State::Finished(_) => self.record()?.updated.plus(options.idle_ms),
         };
@@ -275,7 +290,7 @@ impl Entry {
             State::Open if self.expires <= now => Some(fenced(record, now)),
             State::Open => Some(decided(record, Outcome::Abort, now)),
             State::Empty | State::Decided(_) | State::Finished(_) => {
-                self.is_unsaved.then(|| record.clone())
+                (self.is_unsaved && !self.is_orphaned).then(|| record.clone())
             }
         }
     }
@@ -292,13 +307,17 @@ impl Entry {
         let Some(next) = self.queued.pop_front() else {
             return false;
         };
-        let plan = match plan(self.record(), next.call, cx.now) {
+        let is_init = matches!(next.call, Call::Init { .. });
+        let mut plan = match plan(self.record(), next.call, cx.now) {
             Ok(plan) => plan,
             Err(refused) => {
                 self.answer(next.ticket, Err(refused), true, cx.effects);
                 return true;
             }
         };
+        if let Some(record) = plan.write.as_mut().filter(|_| is_init) {
+            record.revision = cx.revision;
+        }
         self.active = Some(Box::new(Active {
             ticket: next.ticket,
             deadline: match plan.goal {

@@ -127,6 +127,7 @@ fn init(
     Ok(Some(Record {
         producer: ProducerEpoch { id, epoch },
         previous: current,
+        revision: None,
         timeout_ms,
         updated: now,
         stamp: OWN_POSITION,

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! key:         tenant_len u16, tenant, id
-//! value:       version u8 (1) | producer | timeout_ms u32 | updated_ms u64 | stamp | 0 u8, or 1 u8 and the previous
-//!              producer | nothing, or a transaction
+//! value:       version u8 (1) | producer | timeout_ms u32 | updated_ms u64 | stamp | flags u8 | the previous
+//!              producer if flag 1 | revision u64 if flag 2 | nothing, or a transaction
 //! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none, 3 aborted by `Init`) |
 //!              participants to the end
 //! participant: 255 u8 if it differs from the one before only in its shard, or else
@@ -22,6 +22,8 @@ use felix_model::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeM
 use sha2::{Digest, Sha256};
 
 const VERSION: u8 = 1;
+const HAS_PREVIOUS: u8 = 1;
+const HAS_REVISION: u8 = 2;
 const SAME_NAMES: u8 = 255;
 const ABORTED_BY_INIT: u8 = 3;
 
@@ -75,6 +77,8 @@ pub struct Record {
     pub producer: ProducerEpoch,
     /// The producer that may ask for the current epoch: it asked before, or its transaction timed out.
     pub previous: Option<ProducerEpoch>,
+    /// The catalogue's revision when the id was last taken. It tells a deleted tenant from a later one with its name.
+    pub revision: Option<u64>,
     /// How long each transaction may stay open, in milliseconds.
     pub timeout_ms: u32,
     /// When the id was last used.
@@ -227,9 +231,13 @@ impl Record {
         to.put_u32(self.timeout_ms);
         to.put_u64(self.updated.0);
         self.stamp.put(&mut to);
-        to.put_u8(self.previous.is_some().into());
+        let flags = self.previous.map_or(0, |_| HAS_PREVIOUS);
+        to.put_u8(flags | self.revision.map_or(0, |_| HAS_REVISION));
         if let Some(previous) = self.previous {
             put_producer(&mut to, previous);
+        }
+        if let Some(revision) = self.revision {
+            to.put_u64(revision);
         }
         if let Some(transaction) = &self.transaction {
             transaction.put(&mut to);
@@ -247,15 +255,22 @@ impl Record {
 
     fn read(from: &mut &[u8]) -> Option<Self> {
         from.try_get_u8().ok().filter(|it| *it == VERSION)?;
+        let (current, timeout_ms) = (producer(from)?, from.try_get_u32().ok()?);
+        let (updated, stamp) = (TimeMs(from.try_get_u64().ok()?), Stamp::read(from)?);
+        let flags = from.try_get_u8().ok();
+        let flags = flags.filter(|it| it & !(HAS_PREVIOUS | HAS_REVISION) == 0)?;
         Some(Self {
-            producer: producer(from)?,
-            timeout_ms: from.try_get_u32().ok()?,
-            updated: TimeMs(from.try_get_u64().ok()?),
-            stamp: Stamp::read(from)?,
-            previous: match from.try_get_u8().ok()? {
+            producer: current,
+            timeout_ms,
+            updated,
+            stamp,
+            previous: match flags & HAS_PREVIOUS {
                 0 => None,
-                1 => Some(producer(from)?),
-                _ => return None,
+                _ => Some(producer(from)?),
+            },
+            revision: match flags & HAS_REVISION {
+                0 => None,
+                _ => Some(from.try_get_u64().ok()?),
             },
             transaction: match from.is_empty() {
                 true => None,

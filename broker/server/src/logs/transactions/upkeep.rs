@@ -1,4 +1,5 @@
-//! Pauses a coordinator for a backup, and aborts the transactions that a restore or an accepted loss would tear.
+//! Pauses a coordinator for a backup, drops the ids of deleted tenants, and aborts the transactions that a restore or
+//! an accepted loss would tear.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,6 +24,16 @@ impl TransactionShard {
 
     pub(crate) fn resume(self: &Arc<Self>, BackupId(backup): BackupId) {
         self.request(engine::Input::Resume { backup });
+    }
+
+    /// Drops the ids of deleted tenants. No later call sees them, even if a new tenant has the same name.
+    pub(crate) fn drop_deleted_tenants(self: &Arc<Self>, catalogue: &Catalogue) {
+        let revision = catalogue.revision().0;
+        if self.lock().core.revision() >= Some(revision) {
+            return;
+        }
+        let created = |tenant: &str| Some(catalogue.tenant(tenant)?.created.0);
+        self.with(|it, _| (it.core).follow_catalogue(steady(), revision, created, &mut it.effects));
     }
 
     /// Aborts the open transactions that may have lost writes or participants, because they are older than an accepted
@@ -66,7 +77,8 @@ impl TransactionShard {
     }
 }
 
-fn resource(tenant: &str, participant: &Participant) -> Option<ResourceId> {
+/// The stream or cache that holds a participant.
+pub(crate) fn resource(tenant: &str, participant: &Participant) -> Option<ResourceId> {
     let (namespace, name) = (&*participant.namespace, &*participant.name);
     Some(match participant.kind {
         ParticipantKind::Offsets => ResourceId::Stream(StreamId::kafka_groups()),
