@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use felix_model::batch::{self, BatchHeader, BatchRefused, BuildRefused};
 use felix_model::forms::TransactionRecord;
 use felix_model::native::Payloads;
-use felix_model::transaction::{Control, is_transactional};
+use felix_model::transaction::{Control, Step, is_transactional};
 use felix_model::{Generation, Offset, TimeMs};
 
 use crate::kafka_producers::KafkaProduced;
@@ -159,9 +159,10 @@ impl Draft {
         bytes_len(self.log.len(), self.native.as_ref())
     }
 
-    /// The bytes that it adds to the log, unless it is a control batch.
+    /// The bytes that it adds to the log, if a full disk refuses it: records and `Begin`, but no other control batch.
     pub fn data_bytes(&self) -> Option<u64> {
-        (self.kind == BatchKind::Data).then_some(self.log.len() as u64)
+        let is_begin = || matches!(self.part(), Some(Part::Control(it)) if matches!(it.step, Step::Begin { .. }));
+        (self.kind == BatchKind::Data || is_begin()).then_some(self.log.len() as u64)
     }
 
     pub(crate) fn kafka(&self) -> Option<KafkaProduced> {

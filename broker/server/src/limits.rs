@@ -132,6 +132,9 @@ pub(crate) const EXPIRY_WARNING_PAUSE_MS: u64 = 500;
 /// that it has in flight when it is told to pause. Clients that never pause are refused beyond it.
 pub(crate) const AHEAD_MS_MAX: u64 = 10_000;
 
+/// The size that quotas count for each record that brokers write for a transaction, such as a marker.
+pub(crate) const TRANSACTION_RECORD_BYTES: u64 = 128;
+
 /// The retry delay, in milliseconds, for a quota that does not refill with time, such as connections.
 pub(crate) const QUOTA_RETRY_MS: u64 = 1_000;
 

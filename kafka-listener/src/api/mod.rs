@@ -165,7 +165,9 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         Api::CreatePartitions => run(ctx, call, partitions::answer),
         Api::ListOffsets => run(ctx, call, list_offsets::answer),
         Api::OffsetForLeaderEpoch => run(ctx, call, leader_epoch::answer),
-        Api::InitProducerId => run(ctx, call, producer_id::answer),
+        Api::InitProducerId => {
+            run_throttled(ctx, call, producer_id::answer, |it| it.throttle_time_ms)
+        }
         Api::DeleteRecords => run(ctx, call, delete_records::answer),
         Api::DescribeLogDirs => run(ctx, call, log_dirs::answer),
         Api::DescribeAcls => run(ctx, call, acls::answer),
@@ -184,7 +186,7 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         Api::ConsumerGroupDescribe => run(ctx, call, groups::consumer_describe),
         Api::AddPartitionsToTxn => run(ctx, call, transactions::add_partitions),
         Api::AddOffsetsToTxn => run(ctx, call, transactions::add_offsets),
-        Api::EndTxn => run(ctx, call, transactions::end),
+        Api::EndTxn => run_throttled(ctx, call, transactions::end, |it| it.throttle_time_ms),
         Api::TxnOffsetCommit => run(ctx, call, transactions::commit_offsets),
         Api::DescribeProducers => run(ctx, call, transactions::describe_producers),
         Api::DescribeTransactions => run(ctx, call, transactions::describe),
@@ -204,7 +206,22 @@ fn run<Q, A, W>(
 ) -> Result<Work<Answer>, Unreadable>
 where
     Q: Decodable,
-    A: Encodable + Default,
+    A: Encodable + Default + 'static,
+    W: Future<Output = A> + Send + 'static,
+{
+    run_throttled(ctx, call, answer, |_| 0)
+}
+
+/// Like [`run`], and then pauses the connection for the response's throttle time.
+fn run_throttled<Q, A, W>(
+    ctx: &Arc<Ctx>,
+    call: Call,
+    answer: fn(Arc<Ctx>, Head, Q) -> W,
+    throttle_ms: impl FnOnce(&A) -> i32 + Send + 'static,
+) -> Result<Work<Answer>, Unreadable>
+where
+    Q: Decodable,
+    A: Encodable + Default + 'static,
     W: Future<Output = A> + Send + 'static,
 {
     let request = decode::<Q>(&call)?;
@@ -212,10 +229,12 @@ where
     let work = answer(Arc::clone(&ctx), head.clone(), request);
     Ok(Box::pin(async move {
         let body = work.await;
-        encode(&head, &body).unwrap_or_else(|why| {
+        let answer = encode(&head, &body).unwrap_or_else(|why| {
             ctx.shared.metrics.unencodable.increment(1);
             unencodable::<A>(&head, &why)
-        })
+        });
+        let throttle = Duration::from_millis(throttle_ms(&body).unsigned_abs().into());
+        Answer { throttle, ..answer }
     }))
 }
 

@@ -16,17 +16,23 @@ pub(super) async fn answer(
     head: Head,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
-    let (error, id, epoch) = match init(&ctx, &head, &request).await {
-        Ok((id, epoch)) => (0, id, epoch),
-        Err(error) => (error, -1, -1),
+    let (error, (id, epoch, throttle_ms)) = match init(&ctx, &head, &request).await {
+        Ok(given) => (0, given),
+        Err(error) => (error, (-1, -1, 0)),
     };
     InitProducerIdResponse::default()
+        .with_throttle_time_ms(throttle_ms)
         .with_error_code(error)
         .with_producer_id(ProducerId(id))
         .with_producer_epoch(epoch)
 }
 
-async fn init(ctx: &Ctx, head: &Head, request: &InitProducerIdRequest) -> Result<(i64, i16), i16> {
+/// Returns the producer id, its epoch and the throttle time.
+async fn init(
+    ctx: &Ctx,
+    head: &Head,
+    request: &InitProducerIdRequest,
+) -> Result<(i64, i16, i32), i16> {
     if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
         return Err(INVALID_REQUEST);
     }
@@ -38,7 +44,7 @@ async fn init(ctx: &Ctx, head: &Head, request: &InitProducerIdRequest) -> Result
     let ask = RawProducerId { id: None, epoch: 0 };
     let given = async { ctx.raw(None).await?.producer_id(ask).await };
     match given.await.map_err(|failed| failed.raw_error().number()) {
-        Ok(given) => Ok((given.id.cast_signed(), 0)),
+        Ok(given) => Ok((given.id.cast_signed(), 0, 0)),
         Err(TOPIC_AUTHORIZATION_FAILED | CLUSTER_AUTHORIZATION_FAILED) => {
             Err(CLUSTER_AUTHORIZATION_FAILED)
         }

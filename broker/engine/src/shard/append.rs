@@ -144,10 +144,13 @@ impl Shard {
             (Some(Part::Write(writer)), _) => {
                 Some(self.producers.judge_write(writer, batch.kafka()))
             }
-            // No limit applies, because a marker must never be refused.
+            // No limit applies to a marker, because it must never be refused.
             (Some(Part::Control(control)), _) => {
                 let end = self.end;
                 return match self.transactions().admitted().judge(control) {
+                    Ruling::Append if self.is_full && batch.data_bytes().is_some() => {
+                        Verdict::Refuse(AppendRefused::StorageFull)
+                    }
                     Ruling::Append => Verdict::Append,
                     Ruling::Acknowledge => Verdict::Duplicate { base: end, end },
                     Ruling::Refuse(refused) => Verdict::Refuse(refused),

@@ -7,7 +7,8 @@
 //! free space below   effect
 //!   reserve          leaders accept no new records
 //!   reserve / 2      records that were already accepted are no longer written
-//!   ballast / 8      group positions and deletions are no longer written; control batches and metadata files still are
+//!   ballast / 8      group positions and deletions are no longer written; markers and metadata files still are
+//!   ballast / 16     a cache's abort markers are no longer written
 //! ```
 //!
 //! Another program can suddenly use up all free space except the ballast. Records that were already accepted may then
@@ -21,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use felix_model::forms::{Keyed, TransactionRecord};
+use felix_model::transaction::{Control, Outcome, Step};
 use felix_model::{BatchHeader, Record, Records};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -186,13 +188,20 @@ impl Room {
     /// Returns whether a batch may be written although space is short.
     fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
         let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
-        if header.as_ref().is_ok_and(BatchHeader::is_control) {
+        // `Begin` counts as a record. A full follower would otherwise take empty transactions without end.
+        let is_begin =
+            || Control::parse(batch).is_some_and(|it| matches!(it.step, Step::Begin { .. }));
+        if header.as_ref().is_ok_and(BatchHeader::is_control) && !is_begin() {
             return true;
         }
-        // A cache's marker holds only writes for which its transaction has reserved room.
         let is_in_cache = |it: &BatchHeader| it.is_transactional() && it.producer().is_none();
-        if header.as_ref().is_ok_and(is_in_cache) && TransactionRecord::is_marker_batch(batch) {
-            return true;
+        if header.as_ref().is_ok_and(is_in_cache)
+            && let Some(outcome) = TransactionRecord::outcome_of(batch)
+        {
+            // A commit holds only writes for which its intent has reserved room. Aborts need no intent, so nothing else
+            // bounds them.
+            return outcome == Outcome::Commit
+                || self.left_after(bytes) >= self.ballast_bytes() / 16;
         }
         let is_group_log = dir == data_dir::group_log_beside(dir);
         // Always allow retention's own records, because it cannot free space until they are written. In a group log,

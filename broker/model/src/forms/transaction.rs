@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{HEADER_CONTROL, malformed};
 use crate::batch::{BatchRefused, Record, Records};
-use crate::transaction::{Control, Step};
+use crate::transaction::{Control, Outcome, Step};
 
 /// A transaction's intent or marker. It is always the first record of its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +35,16 @@ impl TransactionRecord {
     /// Whether a batch of a cache's log ends a transaction.
     #[must_use]
     pub fn is_marker_batch(batch: &Bytes) -> bool {
-        let first = Records::new(batch).ok().and_then(|mut it| it.next()?.ok());
-        let record = first.and_then(|first| Self::read(&first).ok());
-        record.is_some_and(|it| matches!(it.control.step, Step::Marker(_)))
+        Self::outcome_of(batch).is_some()
+    }
+
+    /// The outcome of the transaction that a batch of a cache's log ends.
+    #[must_use]
+    pub fn outcome_of(batch: &Bytes) -> Option<Outcome> {
+        let first = Records::new(batch).ok()?.next()?.ok()?;
+        match Self::read(&first).ok()?.control.step {
+            Step::Marker(outcome) => Some(outcome),
+            Step::Begin { .. } => None,
+        }
     }
 }

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_journal::{Room, data_dir};
-use felix_meta::{Assignment, BrokerId, Catalogue, DISK_RECOVERY};
+use felix_meta::{Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId};
+use felix_model::ShardIndex;
 use felix_replication::MemberId;
 use metrics::Counter;
 use tokio::sync::watch;
@@ -14,6 +15,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, Role, ShardKey};
 use super::log::{LogSpec, Store};
+use super::stream::Streams;
 
 /// How long a leader with a full disk waits before it hands over. Disks of equal size fill together, so the other
 /// replicas may be about to report full disks too.
@@ -103,6 +105,27 @@ impl Store {
             cluster.map(|cluster| cluster.majority_has_room(shard, room)),
             0,
         )
+    }
+}
+
+impl Streams {
+    /// Whether full disks keep a shard from taking records, on whichever broker it is led. A standalone broker has one
+    /// disk, so it asks a [`SpaceGate`] instead.
+    pub(crate) fn is_full(
+        &self,
+        resource: impl FnOnce() -> Option<ResourceId>,
+        shard: ShardIndex,
+    ) -> bool {
+        let Some((store, cluster)) = self.store().ok().zip(self.cluster()) else {
+            return false;
+        };
+        let room = store.journal.room();
+        if !room.is_full() && !cluster.replicas.is_any_full() {
+            return false;
+        }
+        let catalogue = cluster.catalogue.current();
+        let shard = resource().and_then(|it| catalogue.cluster().assignment(&it, shard));
+        shard.is_some_and(|shard| !cluster.majority_has_room(shard, room))
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::client::Client;
 use super::forward::{self, Leader};
+use super::quotas::Cost;
 use super::shared::Shared;
 use super::submit::{self, Target, submit};
 use crate::logs::cache::shard::{CacheActor, Request};
@@ -345,11 +346,22 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
 /// # Errors
 /// `tenant_quota` or `quota_exceeded`, with a retry delay.
 pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
+    let Some(cost) = cost(op) else {
+        return Ok(());
+    };
+    let by = client.user(id.namespace.as_str());
+    let charged = client.used.write_to_cache(by, cost.bytes, cost.cache_bytes);
+    charged.map_err(|exceeded| client.shared.exceeded(exceeded))
+}
+
+/// The cost of an operation, unless it is a read.
+#[inline]
+pub(crate) fn cost(op: &CacheOp) -> Option<Cost> {
     let (bytes, adds) = match op {
         CacheOp::Get { .. }
         | CacheOp::List { .. }
         | CacheOp::Sum { .. }
-        | CacheOp::ListCounters { .. } => return Ok(()),
+        | CacheOp::ListCounters { .. } => return None,
         CacheOp::Put { key, value, .. } => {
             let bytes = key.len() + value.len();
             (bytes, bytes)
@@ -357,9 +369,11 @@ pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), 
         CacheOp::Add { key, .. } => (key.len() + size_of::<i64>(), key.len()),
         CacheOp::Delete { key, .. } | CacheOp::DeleteCounter { key } => (key.len(), 0),
     };
-    let by = client.user(id.namespace.as_str());
-    let charged = client.used.write_to_cache(by, bytes as u64, adds as u64);
-    charged.map_err(|exceeded| client.shared.exceeded(exceeded))
+    Some(Cost {
+        bytes: bytes as u64,
+        records: 1,
+        cache_bytes: adds as u64,
+    })
 }
 
 #[cfg(test)]

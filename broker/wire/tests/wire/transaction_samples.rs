@@ -182,6 +182,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         epoch,
         stamp: p.maybe(stamp(p)),
         errors: p.list(error),
+        throttle_ms: p.maybe(p.wide),
     };
     let participants = p.list(ParticipantListing {
         kind: p.text(),

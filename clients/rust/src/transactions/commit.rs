@@ -10,7 +10,7 @@ use felix_wire::error::Code;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Transactions;
 use super::ids::Session;
@@ -68,6 +68,10 @@ pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), 
     };
     let pool = inner.transactional_ids.pool(&options.id);
     let (mut session, _permit) = pool.take().await?;
+    // Pause now, because an open transaction would keep its readers waiting.
+    if let Some(until) = session.throttled_until.take() {
+        sleep_until(until).await;
+    }
     let timeout_ms = millis_u32(options.timeout);
     let request_timeout = inner.brokers.config.request_timeout;
     let commit = Commit {
@@ -247,6 +251,7 @@ impl Commit<'_> {
                 group: None,
             };
             let answer = ask(&self.raw, add).await?;
+            self.session.note_throttle(&answer);
             let is_stale = answer.error == TransactionError::StaleStamp.number();
             if is_stale && stamp_of(&answer) != self.session.stamp {
                 self.session.stamp = stamp_of(&answer);
@@ -290,6 +295,9 @@ impl Commit<'_> {
             let Ok(answer) = timeout_at(deadline, answer).await else {
                 break;
             };
+            if let Ok(answer) = &answer {
+                self.session.note_throttle(answer);
+            }
             match pending.next(answer) {
                 Next::Repeat(cause) => why = cause,
                 Next::Decided(outcome, stamp) => {

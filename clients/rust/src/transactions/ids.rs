@@ -2,17 +2,23 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_model::transaction::{ProducerEpoch, Stamp};
 use felix_wire::extension::requests::Text;
+use felix_wire::extension::transactions::TransactionAnswer;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 use crate::error::CallFailed;
 
 /// The most random ids with one prefix. Further commits wait for a free one.
 const RANDOM_IDS_MAX: usize = 64;
+
+/// The longest pause that a commit takes for a quota. If that is too short, the coordinator refuses it.
+const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// The pools of one client, by the id or pattern in the options.
 #[derive(Debug, Default)]
@@ -39,6 +45,17 @@ pub(super) struct Session {
     pub(super) stamp: Option<Stamp>,
     /// The next sequence of each shard in this epoch.
     pub(super) sequences: HashMap<(Names, u32), i32>,
+    /// When the quotas allow the next transaction.
+    pub(super) throttled_until: Option<Instant>,
+}
+
+impl Session {
+    /// Notes the pause that an answer asks for.
+    pub(super) fn note_throttle(&mut self, answer: &TransactionAnswer) {
+        let pause = answer.throttle_ms.map(Duration::from_millis);
+        let until = pause.map(|pause| Instant::now() + pause.min(THROTTLE_MAX));
+        self.throttled_until = self.throttled_until.max(until);
+    }
 }
 
 impl Ids {
@@ -79,6 +96,7 @@ impl Pool {
             timeout_ms: None,
             stamp: None,
             sequences: HashMap::new(),
+            throttled_until: None,
         };
         Ok((session, permit))
     }

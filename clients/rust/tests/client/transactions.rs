@@ -31,6 +31,7 @@ fn answer(error: Option<TransactionError>, end: u64) -> TransactionAnswer {
         epoch: 0,
         stamp: stamp(end),
         errors: List::default(),
+        throttle_ms: None,
     }
 }
 

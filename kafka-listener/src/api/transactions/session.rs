@@ -4,13 +4,14 @@
 //! it, and a request that needs the current stamp is refused once. A live client retries; a closed connection cannot.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use felix_client::raw::transactions::{Stamp, TransactionAnswer};
 use felix_client::raw::{Asks, Text};
 
 use super::{call, shard_of};
 use crate::api::Ctx;
-use crate::limits::STAMPS_MAX;
+use crate::limits::{STAMPS_MAX, THROTTLE_MAX};
 
 /// The transaction state of one connection. It outlasts a renewed login.
 #[derive(Debug, Default)]
@@ -19,12 +20,21 @@ pub(in crate::api) struct Session {
     stamps: VecDeque<(Text, Stamp)>,
     /// The random number under which this connection commits offsets. `None` after a call with an unknown outcome.
     pub(super) tag: Option<u64>,
+    /// When the quotas allow the next transaction.
+    throttled_until: Option<Instant>,
 }
 
 impl Session {
     pub(super) fn stamp(&self, id: &Text) -> Option<Stamp> {
         let (_, stamp) = self.stamps.iter().find(|(known, _)| known == id)?;
         Some(stamp.clone())
+    }
+
+    /// The pause that the connection still owes. It is taken between transactions, so that it delays no reader.
+    pub(super) fn throttle_ms(&self) -> i32 {
+        let left = |until: Instant| until.saturating_duration_since(Instant::now());
+        let left = self.throttled_until.map(left).unwrap_or_default();
+        left.as_millis().try_into().unwrap_or(i32::MAX)
     }
 
     /// Calls an id's coordinator, and remembers the stamp in its answer.
@@ -41,6 +51,9 @@ impl Session {
         if let Some(stamp) = answer.stamp.clone() {
             self.remember(id, stamp);
         }
+        let pause = answer.throttle_ms.map(Duration::from_millis);
+        let until = pause.map(|pause| Instant::now() + pause.min(THROTTLE_MAX));
+        self.throttled_until = self.throttled_until.max(until);
         match super::codes::of_reply(answer.error) {
             0 => Ok(answer),
             error => Err(error),

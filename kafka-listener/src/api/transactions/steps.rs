@@ -14,13 +14,13 @@ use super::codes::for_version;
 use crate::api::{Ctx, Head};
 use crate::wire::codes::NONE;
 
-/// Takes a transactional id, and returns its producer id and new epoch.
+/// Takes a transactional id, and returns its producer id, its new epoch and the throttle time.
 pub(in crate::api) async fn init(
     ctx: &Ctx,
     head: &Head,
     id: &str,
     request: &InitProducerIdRequest,
-) -> Result<(i64, i16), i16> {
+) -> Result<(i64, i16, i32), i16> {
     let mut session = ctx.transactions.lock().await;
     let id = check_id(ctx, id)?;
     // Some clients send 0 when they have no producer id. Brokers never give that one out.
@@ -32,7 +32,11 @@ pub(in crate::api) async fn init(
         epoch: producer.map_or(0, |_| request.producer_epoch),
     };
     match session.call(ctx, id, ask).await {
-        Ok(answer) => Ok((answer.producer.cast_signed(), answer.epoch)),
+        Ok(answer) => Ok((
+            answer.producer.cast_signed(),
+            answer.epoch,
+            session.throttle_ms(),
+        )),
         Err(error) => Err(for_version(head, error)),
     }
 }
@@ -65,8 +69,8 @@ pub(in crate::api) async fn end(
     head: Head,
     request: EndTxnRequest,
 ) -> EndTxnResponse {
+    let mut session = ctx.transactions.lock().await;
     let ended = async {
-        let mut session = ctx.transactions.lock().await;
         let id = check_id(&ctx, request.transactional_id.as_str())?;
         let ask = TransactionEnd {
             id: id.clone(),
@@ -80,5 +84,13 @@ pub(in crate::api) async fn end(
         session.call(&ctx, id, ask).await
     };
     let error = ended.await.err().unwrap_or(NONE);
-    EndTxnResponse::default().with_error_code(for_version(&head, error))
+    // After an error the transaction may still be open, and a pause would keep its readers waiting.
+    let throttle_ms = if error == NONE {
+        session.throttle_ms()
+    } else {
+        0
+    };
+    EndTxnResponse::default()
+        .with_throttle_time_ms(throttle_ms)
+        .with_error_code(for_version(&head, error))
 }

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::config::PublishQuota;
 
-pub(crate) use self::tenant::{OpenReader, Present, TenantUse, User};
+pub(crate) use self::tenant::{Cost, Costs, OpenReader, Present, TenantUse, User};
 
 /// The usage of every tenant on this broker.
 #[derive(Debug)]
@@ -59,6 +59,18 @@ impl Exceeded {
         match self {
             Self::Configured { wait_ms } => *wait_ms <= patience_ms,
             Self::Quota { limit, wait_ms, .. } => *limit > 0 && *wait_ms <= patience_ms,
+        }
+    }
+
+    /// The retry delay, if waiting helps.
+    pub(crate) fn refills_in_ms(&self) -> Option<u64> {
+        match self {
+            Self::Quota { limit: 0, .. }
+            | Self::Quota {
+                bound: "cache_bytes",
+                ..
+            } => None,
+            Self::Configured { wait_ms } | Self::Quota { wait_ms, .. } => Some(*wait_ms),
         }
     }
 

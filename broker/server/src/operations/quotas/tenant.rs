@@ -44,6 +44,25 @@ pub(crate) struct User<'a> {
     pub(crate) principal: &'a Arc<str>,
 }
 
+/// The amounts that some writes take from quotas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cost {
+    pub(crate) bytes: u64,
+    pub(crate) records: u64,
+    pub(crate) cache_bytes: u64,
+}
+
+/// Costs by namespace. Those of no namespace are under the empty name.
+pub(crate) type Costs<'a> = BTreeMap<&'a str, Cost>;
+
+impl std::ops::AddAssign for Cost {
+    fn add_assign(&mut self, more: Self) {
+        self.bytes += more.bytes;
+        self.records += more.records;
+        self.cache_bytes += more.cache_bytes;
+    }
+}
+
 impl TenantUse {
     /// `bytes` and `messages` are the configured rates per second. 0 means no limit.
     pub(super) fn new(tenant: TenantId, (bytes, messages): (u64, u64), started: Instant) -> Self {
@@ -140,6 +159,52 @@ impl TenantUse {
         Ok(owed_ms)
     }
 
+    /// Like [`Self::write_ahead`], for writes to several namespaces that are charged all or none. A rate refuses them
+    /// only if `may_refuse` agrees.
+    pub(crate) fn write_together<'a>(
+        &self,
+        principal: &Arc<str>,
+        costs: impl FnOnce() -> Costs<'a>,
+        may_refuse: impl Fn(&Exceeded) -> bool,
+    ) -> Result<u64, Exceeded> {
+        if !self.rated.load(Ordering::Relaxed) && !self.caches_bounded.load(Ordering::Relaxed) {
+            return Ok(0);
+        }
+        let (costs, now, mut owed_ms) = (costs(), self.now(), 0);
+        let parts = costs.iter().map(|(&namespace, cost)| {
+            (
+                User {
+                    namespace,
+                    principal,
+                },
+                cost,
+            )
+        });
+        let cache_bytes: u64 = costs.values().map(|cost| cost.cache_bytes).sum();
+        self.judge(|inner| {
+            if cache_bytes > 0 {
+                inner.all.room_in_caches(&QuotaScope::Tenant, cache_bytes)?;
+            }
+            for (by, cost) in parts.clone() {
+                if cost.cache_bytes > 0 {
+                    inner.room_in_caches(by, cost.cache_bytes)?;
+                }
+                let wait = inner.waits(by, now).filter(&may_refuse);
+                wait.filter(|wait| !wait.is_over_within(AHEAD_MS_MAX))
+                    .map_or(Ok(()), Err)?;
+            }
+            for (by, cost) in parts {
+                inner.spend(by, cost.bytes, cost.records);
+                if cost.cache_bytes > 0 {
+                    inner.grow_caches(by, cost.cache_bytes, now);
+                }
+                owed_ms = owed_ms.max(inner.waits(by, now).map_or(0, |wait| wait.wait_ms()));
+            }
+            Ok(())
+        })?;
+        Ok(owed_ms)
+    }
+
     /// Charges a cache write to every rate limit, and charges `adds` bytes to the `cache_bytes` quotas.
     pub(crate) fn write_to_cache(
         &self,
@@ -152,11 +217,7 @@ impl TenantUse {
         }
         self.write(by, bytes, 1)?;
         if adds > 0 && self.caches_bounded.load(Ordering::Relaxed) {
-            let mut inner = self.lock();
-            inner.all.cache_bytes = inner.all.cache_bytes.saturating_add(adds);
-            let now = self.now();
-            let namespace = inner.namespace(by.namespace, now);
-            namespace.cache_bytes = namespace.cache_bytes.saturating_add(adds);
+            self.lock().grow_caches(by, adds, self.now());
         }
         Ok(())
     }
@@ -326,6 +387,12 @@ impl Inner {
         namespace.map_or(Ok(()), |scope| {
             scope.room_in_caches(&scope_of_namespace(by.namespace), adds)
         })
+    }
+
+    fn grow_caches(&mut self, by: User<'_>, adds: u64, now: Duration) {
+        self.all.cache_bytes = self.all.cache_bytes.saturating_add(adds);
+        let namespace = self.namespace(by.namespace, now);
+        namespace.cache_bytes = namespace.cache_bytes.saturating_add(adds);
     }
 
     fn count_reader(&mut self, by: User<'_>, now: Duration, change: impl Fn(&mut u64)) {

@@ -24,24 +24,23 @@ use crate::errors::cache_refused;
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::transactions::Writes;
-use crate::operations::cache::{charge, shard_of_key};
+use crate::operations::cache::{self, shard_of_key};
 use crate::operations::client::Client;
 use crate::operations::permissions::check_cache;
+use crate::operations::quotas::Cost;
 use crate::operations::shared::Shared;
 
-/// Checks the client's permissions, sizes and quotas, and sorts the cache writes by participant.
+/// Checks the client's permissions and the sizes, and sorts the cache writes by participant.
 pub(crate) async fn admit(
     client: &Client,
     caches: &List<CacheWrite>,
     into: &mut BTreeMap<Participant, Writes>,
 ) -> Result<(), Failure> {
     let tenant = client.principal.tenant.as_str();
-    let mut charges = Vec::new();
     for sent in caches.iter() {
         let (namespace, name) = (sent.namespace.as_str(), sent.cache.as_str());
         let (id, write) = (client.cache_id(tenant, namespace, name)?, decode(&sent)?);
-        let op = plain_op(&write);
-        allow(&client.principal, &id, &op)?;
+        allow(&client.principal, &id, &plain_op(&write))?;
         let spec = client.cache(&id).await?.spec();
         if let Kind::Memory { .. } = spec.kind {
             let message = format!("cache {id} is in memory; a transaction needs a durable cache");
@@ -57,9 +56,13 @@ pub(crate) async fn admit(
             shard: shard_of_key(&write.key, spec.shards),
         };
         into.entry(participant).or_default().caches.push(sent);
-        charges.push((id, op));
     }
-    (charges.iter()).try_for_each(|(id, op)| charge(client, id, op))
+    Ok(())
+}
+
+/// The cost of an admitted write, unless it is only a check.
+pub(super) fn cost(sent: &CacheWrite) -> Option<Cost> {
+    cache::cost(&plain_op(&decode(sent).ok()?))
 }
 
 fn decode(sent: &CacheWrite) -> Result<TransactionWrite, Failure> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod caches;
 pub(crate) mod claims;
+pub(crate) mod costs;
 mod courier;
 pub(crate) mod hanging;
 pub(crate) mod participant;
@@ -115,7 +116,9 @@ pub(crate) async fn coordinator(
     let coordinator = (shared.transactions)
         .of_open_shard(&shared.shards, shard, courier)
         .await?;
-    coordinator.abort_after_losses(shard.0, &shared.names.catalogue());
+    let catalogue = shared.names.catalogue();
+    coordinator.drop_deleted_tenants(&catalogue);
+    coordinator.abort_after_losses(shard.0, &catalogue);
     Ok(coordinator)
 }
 

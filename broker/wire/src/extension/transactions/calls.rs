@@ -170,6 +170,8 @@ layout! {
         stamp: Option<Stamp> = 0x0001,
         /// If `TransactionAdd` refused a shard: a Kafka error code for each one, in request order. None was added.
         errors: List<i16>,
+        /// How long a quota asks the sender to wait before it opens its next transaction, in milliseconds.
+        throttle_ms: Option<u64> = 0x0002,
     }
 }
 

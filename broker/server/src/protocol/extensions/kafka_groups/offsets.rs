@@ -24,6 +24,7 @@ use super::answers::{Reply, list, not_committed, refused, text};
 use crate::clock::now;
 use crate::logs::coordinator::{CoordinatorShard, NotHeld, number};
 use crate::operations::client::Client;
+use crate::operations::transactions::costs::charge_offsets;
 use crate::operations::transactions::writer;
 use crate::protocol::extensions::calls::Caller;
 
@@ -105,6 +106,9 @@ pub(super) async fn commit_in_transaction(
         Ok(writer) => writer,
         Err(failure) => return caller.fail(failure),
     };
+    if let Err(failure) = charge_offsets(client, &ask.streams) {
+        return caller.fail(failure);
+    }
     let plain = KafkaCommit {
         group: ask.group,
         generation: ask.generation,

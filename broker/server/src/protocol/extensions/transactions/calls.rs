@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use felix_auth::Action;
-use felix_engine::AppendRefused;
 use felix_engine::transactions::{
     Answer, Call, Participant, ParticipantKind, Refused, TransactionalId,
 };
@@ -19,7 +18,6 @@ use felix_wire::extension::transactions::{
     TransactionInit,
 };
 
-use crate::errors::append_failure;
 use crate::logs::coordinator::shard_of;
 use crate::logs::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
@@ -29,6 +27,7 @@ use crate::operations::client::{Client, StreamName};
 use crate::operations::records::producer_id;
 use crate::operations::shared::Shared;
 use crate::operations::submit::{Request, Target, submit};
+use crate::operations::transactions::costs::charge;
 use crate::operations::transactions::{allow, caches, claims, coordinator, error_of, failure};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::extensions::kafka_groups;
@@ -232,23 +231,40 @@ impl Request for Submitted {
     }
 
     async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
-        let (Admitted { id, call, writes }, caller) = (self.admitted, self.caller);
-        // Keep a full disk's reserve for the decisions of the transactions that are open.
-        let is_refused = actor.log().is_some_and(|log| match call {
-            Call::Add { .. } => !log.space.has_room(0),
-            Call::Init { .. } => log.space.is_nearly_exhausted(),
-            Call::End { .. } | Call::Abort => false,
-        });
-        if is_refused {
-            return caller.fail(append_failure(AppendRefused::StorageFull));
+        let (
+            Admitted {
+                id,
+                mut call,
+                writes,
+            },
+            caller,
+        ) = (self.admitted, self.caller);
+        let coordinator = match coordinator(&to.client.shared, (to.shard, actor)).await {
+            Ok(coordinator) => coordinator,
+            Err(failure) => return caller.fail(failure),
+        };
+        let charged = match charge(to.client, (&coordinator, actor), (&id, &call), &writes) {
+            Ok(charged) => charged,
+            Err(failure) => return caller.fail(failure),
+        };
+        if let (
+            Some(_),
+            Call::End {
+                outcome, prepared, ..
+            },
+        ) = (&charged.rejection, &mut call)
+        {
+            (*outcome, *prepared) = (Outcome::Abort, BTreeSet::new());
         }
         let reply = self.reply;
-        match coordinator(&to.client.shared, (to.shard, actor)).await {
-            Ok(coordinator) => coordinator.call((id, call), writes, move |answer| {
-                caller.answer(encode(answer).map(reply).map_err(Into::into));
-            }),
-            Err(failure) => caller.fail(failure),
-        }
+        coordinator.call((id, call), writes, move |mut answer| {
+            if let Some(rejection) = charged.rejection.filter(|_| answer.result.is_ok()) {
+                answer.result = Err(Refused::Rejected(rejection));
+            }
+            let throttle_ms = Some(charged.throttle_ms).filter(|it| *it > 0);
+            let answer = encode(answer).map(|it| TransactionAnswer { throttle_ms, ..it });
+            caller.answer(answer.map(reply).map_err(Into::into));
+        });
     }
 
     fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
@@ -296,6 +312,7 @@ fn empty() -> TransactionAnswer {
         epoch: 0,
         stamp: None,
         errors: List::default(),
+        throttle_ms: None,
     }
 }
 
