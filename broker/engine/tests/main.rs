@@ -21,3 +21,4 @@ mod scripts;
 mod state;
 mod transaction_formats;
 mod transaction_pause;
+mod transaction_tenants;

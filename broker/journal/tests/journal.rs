@@ -12,6 +12,8 @@ use felix_journal::{
     Completions, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, RetentionPolicy,
     SimDisk, SyncFailed, SyncMode, WriteFailure,
 };
+use felix_model::forms::{KeyedBuilder, TransactionRecord};
+use felix_model::transaction::{Control, IdHash, Outcome, ProducerEpoch, Stamp, Step};
 use felix_model::{Offset, TimeMs};
 
 /// One completion that the journal reported.
@@ -356,6 +358,49 @@ fn records_leave_the_end_of_the_reserve_to_group_logs_and_control_batches() {
     let (group, told) = open(&journal, "/0/group", SyncMode::None, 1 << 20);
     group.write(batch_at(0, 1, 0, 10_000), Offset(1));
     told.wait(|event| *event == Event::Written(1));
+}
+
+#[test]
+fn empty_transactions_leave_room_on_a_full_disk() {
+    let control = |step| Control {
+        producer: ProducerEpoch {
+            id: felix_model::ProducerId(1),
+            epoch: 0,
+        },
+        coordinator: felix_model::ShardIndex(0),
+        number: Stamp::default(),
+        position: Stamp::default(),
+        step,
+    };
+    let (id, timeout_ms) = (IdHash([0; 16]), 1);
+    let begin = control(Step::Begin { id, timeout_ms }).batch(0).unwrap();
+    let in_cache = |outcome| {
+        let (control, writes) = (control(Step::Marker(outcome)), Bytes::new());
+        let mut batch = KeyedBuilder::new(TimeMs(0));
+        batch
+            .transaction(&TransactionRecord { control, writes })
+            .unwrap();
+        batch.finish().unwrap()
+    };
+    let marker = control(Step::Marker(Outcome::Abort)).batch(0).unwrap();
+    for (repeated, last) in [
+        (begin, marker),
+        (in_cache(Outcome::Abort), in_cache(Outcome::Commit)),
+    ] {
+        let disk = SimDisk::new(1);
+        disk.full(400_000);
+        let journal = start(&disk);
+        let (data, _told) = open(&journal, "/0/data", SyncMode::None, 1 << 20);
+        let is_written = |mut batch: bytes::BytesMut| {
+            let end = data.reader().end();
+            felix_model::patch(&mut batch, end, felix_model::Generation(1));
+            data.write(batch.freeze(), end.plus(1));
+            data.flush().unwrap();
+            data.reader().end() > end
+        };
+        while is_written(repeated.clone()) {}
+        assert!(is_written(last));
+    }
 }
 
 #[test]

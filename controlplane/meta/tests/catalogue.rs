@@ -236,6 +236,16 @@ fn a_tenant_is_initialized_exactly_once() {
 }
 
 #[test]
+fn only_a_new_tenant_gets_a_new_revision_of_creation() {
+    let mut state = with_namespace();
+    let created = |state: &Catalogue| state.tenant("t").unwrap().created;
+    assert!(created(&state) < state.revision());
+    run(&mut state, Command::DeleteTenant(n("t")));
+    run(&mut state, initialize("t"));
+    assert_eq!(created(&state.for_nodes()), state.revision());
+}
+
+#[test]
 fn deleting_a_tenant_deletes_its_contents_in_every_feed() {
     let mut state = with_stream();
     run(&mut state, batch(vec![], vec![cache("c")]));

@@ -50,6 +50,7 @@ mod shared_connections;
 mod slow_reader;
 mod strangers;
 mod tcp;
+mod tenant_transactions;
 mod tokens;
 mod transactions;
 mod trim;

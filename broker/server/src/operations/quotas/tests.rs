@@ -138,3 +138,26 @@ fn the_cache_quota_counts_writes_since_the_last_measurement_and_allows_deletes()
     used.measured([("n".to_owned(), 10)].into_iter());
     used.write_to_cache(by("n", &principal), 60, 60).unwrap();
 }
+
+#[test]
+fn writes_to_several_namespaces_are_charged_all_or_none() {
+    let used = used(
+        (0, 0),
+        json!({"namespaces": {
+            "open": {"publish_records_per_second": 1},
+            "shut": {"publish_records_per_second": 0},
+        }}),
+    );
+    let me: Arc<str> = "p".into();
+    let cost = Cost {
+        records: 1_000,
+        ..Cost::default()
+    };
+    let write = |names: &[&'static str]| {
+        let costs = || names.iter().map(|name| (*name, cost)).collect();
+        used.write_together(&me, costs, |_| true)
+    };
+    assert_eq!(write(&["open", "shut"]).unwrap_err().refills_in_ms(), None);
+    assert!(write(&["open"]).unwrap() > 0);
+    assert!(write(&["open"]).unwrap_err().refills_in_ms().is_some());
+}
