@@ -1,5 +1,6 @@
 //! Decides when a log is worth compacting, and implements the rule for streams: keep each key's newest record.
 
+mod key_filter;
 mod transactions;
 
 use std::collections::{BTreeSet, HashMap};
@@ -9,6 +10,7 @@ use std::ops::ControlFlow;
 use felix_model::forms::schedule_id;
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records, TimeMs};
 
+use self::key_filter::KeyFilter;
 pub use self::transactions::{Decisions, Emptied, WithTransactions};
 use crate::limits;
 use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
@@ -49,6 +51,9 @@ pub struct NewestByKey {
     newest: HashMap<[u64; 2], u64, BuildHasherDefault<Folded>>,
     covered: Offset,
     remembered: Remembered,
+    /// The keys whose values the pass has kept so far. A tombstone must not go before such a value. One that stayed in a
+    /// remembered batch can outlive its tombstone's grace period. Each pass has other false matches.
+    kept_values: KeyFilter,
     recent_since: i64,
     deletions_until: Option<u64>,
     deletions_below: Offset,
@@ -125,6 +130,7 @@ impl NewestByKey {
             newest: HashMap::default(),
             covered: log.cleaned_to().max(log.start()),
             remembered: Remembered::default(),
+            kept_values: KeyFilter::new(log.bytes()),
             recent_since: 0,
             deletions_until: None,
             deletions_below: Offset::ZERO,
@@ -224,19 +230,31 @@ impl NewestByKey {
         self.hashers.each_ref().map(|hasher| hasher.hash_one(key))
     }
 
+    fn note_whole(&mut self, records: &[Record]) {
+        let values = records.iter().filter(|record| record.value.is_some());
+        for key in values.filter_map(|record| record.key.as_ref()) {
+            self.kept_values.insert(self.hash(key));
+        }
+    }
+
     fn stays(&mut self, record: &Record) -> bool {
         let Some(key) = &record.key else { return true };
         if has_operations(record) {
             return true;
         }
-        let newest = self.newest.get(&self.hash(key)).copied();
+        let hash = self.hash(key);
+        let newest = self.newest.get(&hash).copied();
         if newest.is_some_and(|newest| newest > record.offset.0) {
             return false;
+        }
+        if record.value.is_some() {
+            self.kept_values.insert(hash);
+            return true;
         }
         let is_old = self.deletions_until.is_some_and(|until| {
             u64::try_from(record.timestamp_ms).is_ok_and(|time| time <= until)
         });
-        if record.value.is_some() || !is_old {
+        if !is_old || self.kept_values.may_contain(hash) {
             return true;
         }
         self.deletions_below = self.deletions_below.max(record.offset.plus(1));
@@ -261,7 +279,7 @@ impl Keep for NewestByKey {
         if self.remembered.last.contains(&base)
             || (is_recent && self.remembered.earlier.contains(&base))
         {
-            return;
+            return self.note_whole(records);
         }
         stay.extend(records.iter().map(|record| self.stays(record)));
     }
