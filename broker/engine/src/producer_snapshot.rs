@@ -6,7 +6,7 @@
 //!        producer u64 | base u64 | end u64 | 1 u8 | epoch i16 | first i32 | last i32             (Kafka)
 //! ```
 //!
-//! Once a log has had a transaction, the magic is "FXP2" and the table of transactions comes before the batches.
+//! Once a log has had a transaction, the magic is "FXP3" and the table of transactions comes before the batches.
 
 use bytes::{Buf, BufMut};
 use felix_model::batch::checksum;
@@ -16,10 +16,10 @@ use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced};
 use crate::producers::{Observed, ProducerTable};
 use crate::shard::Shard;
-use crate::transactions::TransactionTable;
+use crate::transactions::{Aborts, TransactionTable};
 
 const MAGIC: &[u8] = b"FXP1";
-const MAGIC_WITH_TRANSACTIONS: &[u8] = b"FXP2";
+const MAGIC_WITH_TRANSACTIONS: &[u8] = b"FXP3";
 
 /// The producers of a log up to an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,11 @@ impl ProducerSnapshot {
     pub fn has_undecided(&self) -> bool {
         let table = self.transactions.as_ref();
         table.is_some_and(|table| table.visibility().oldest_undecided().is_some())
+    }
+
+    /// Its aborted transactions. `None` if the log never had a transaction.
+    pub fn aborts(&self) -> Option<&Aborts> {
+        self.transactions.as_ref().map(TransactionTable::aborts)
     }
 
     /// Adds the producers to an empty table.

@@ -17,7 +17,7 @@ use crate::input::{CloseReason, Input};
 use crate::options::{CommitWhen, ShardOptions, Storage};
 use crate::producers::ProducerTable;
 use crate::stats::Stats;
-use crate::transactions::TransactionTable;
+use crate::transactions::{AbortBlock, AbortList, TransactionTable};
 use crate::window::Window;
 
 use append::BlockedAppends;
@@ -133,11 +133,21 @@ impl Shard {
         &self.producers.transactions
     }
 
-    /// Forgets the aborted transactions that ended below `offset`, once compaction has removed their records and no
-    /// earlier read of the log is still under way.
-    pub fn forget_aborted(&mut self, offset: Offset) {
+    /// Forgets the aborted transactions that ended below `offset`, once compaction has removed their records.
+    pub fn forget_compacted(&mut self, offset: Offset) {
         let offset = offset.min(self.window.start());
-        self.producers.transactions.forget_aborted(offset);
+        self.producers.transactions.forget_compacted(offset);
+    }
+
+    /// The oldest aborts, if they are enough for a file and none of their batches is in memory.
+    pub fn aborts_to_archive(&self) -> Option<AbortList> {
+        self.transactions().aborts().next_list(self.window.start())
+    }
+
+    /// Drops the last result of [`Self::aborts_to_archive`] from memory. From then on, the driver must hide the batches
+    /// of those transactions in each page that it passes in.
+    pub fn archive_aborts(&mut self, block: AbortBlock) {
+        self.producers.transactions.archive_aborts(block);
     }
 
     /// Handles one input and adds the resulting effects. `now` must not decrease.

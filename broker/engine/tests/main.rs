@@ -19,6 +19,7 @@ mod random;
 mod script;
 mod scripts;
 mod state;
+mod transaction_aborts;
 mod transaction_formats;
 mod transaction_pause;
 mod transaction_tenants;

@@ -59,7 +59,7 @@ mod tests {
 
         #[test]
         fn a_snapshot_with_transactions_reads_back(snapshot in snapshot()) {
-            prop_assert!(snapshot.encode().starts_with(b"FXP2"));
+            prop_assert!(snapshot.encode().starts_with(b"FXP3"));
             prop_assert_eq!(ProducerSnapshot::decode(&snapshot.encode()), Some(snapshot));
         }
 

@@ -33,11 +33,13 @@ struct History {
     aborted: BTreeSet<Offset>,
     fences: BTreeMap<ShardIndex, Stamp>,
     last_batches: BTreeMap<u64, Offset>,
+    /// A batch whose outcome cannot be found out.
+    unknown: Option<Offset>,
 }
 
 impl Decisions for History {
-    fn is_aborted(&self, batch: &BatchHeader) -> bool {
-        self.aborted.contains(&batch.base())
+    fn is_aborted(&self, batch: &BatchHeader) -> Option<bool> {
+        (self.unknown != Some(batch.base())).then(|| self.aborted.contains(&batch.base()))
     }
 
     fn is_fence(&self, marker: &Control) -> bool {
@@ -94,7 +96,8 @@ impl Leader {
         self.history.open.insert(producer, (begun, Vec::new()));
     }
 
-    /// Appends one batch of `key=value` pairs to a producer's transaction. Producer 0 writes plain records.
+    /// Appends one batch of `key=value` pairs to a producer's transaction. Producer 0 writes plain records. The value
+    /// `null` deletes its key.
     fn write(&mut self, producer: u64, pairs: &str) {
         let stamp = ProducerStamp {
             id: ProducerId(producer),
@@ -106,8 +109,8 @@ impl Leader {
             ..BatchOptions::default()
         });
         for (key, value) in pairs.split(' ').map(|it| it.split_once('=').unwrap()) {
-            let (key, value) = (key.as_bytes(), value.as_bytes());
-            builder.push(0, Some(key), Some(value), &[]).unwrap();
+            let value = (value != "null").then_some(value.as_bytes());
+            builder.push(0, Some(key.as_bytes()), value, &[]).unwrap();
         }
         let mut batch = builder.finish().unwrap();
         set_transactional(&mut batch, producer > 0);
@@ -157,21 +160,24 @@ impl Leader {
             usize::MAX,
             &self.log.reader(),
             upto(stable),
-            &|batch| history.is_aborted(batch),
+            &|batch| history.is_aborted(batch) != Some(false),
             &mut |_| ControlFlow::Continue(()),
         )
         .unwrap()
-        .with_remembered(remembered, TimeMs(0));
+        .with_remembered(remembered, TimeMs(0))
+        .with_deletions_until(TimeMs(now), GRACE_MS);
         let (earlier, time) = (std::mem::take(&mut self.emptied), TimeMs(now));
         let mut keep =
             WithTransactions::new(&mut newest, history, &last, earlier, (time, GRACE_MS));
         let done = self.log.compact(upto(stable), &mut keep).unwrap();
-        assert!(done.is_complete);
+        assert_eq!(done.is_complete, history.unknown.is_none());
         let done = Compacted {
             is_complete,
             ..done
         };
-        self.emptied = keep.finish(Some(&done), time);
+        let mut file = Vec::new();
+        keep.finish(Some(&done), time).put(&mut file);
+        self.emptied = Emptied::read(&file, time).unwrap();
     }
 
     /// Appends the missing batches to a follower, and repeats the compaction there.
@@ -220,7 +226,9 @@ fn batches(log: &Log) -> Vec<Bytes> {
 }
 
 fn pairs(batch: &Bytes) -> impl Iterator<Item = (String, String)> + use<> {
-    let text = |bytes: Option<Bytes>| String::from_utf8(bytes.unwrap().to_vec()).unwrap();
+    let text = |bytes: Option<Bytes>| {
+        String::from_utf8(bytes.as_deref().unwrap_or(b"null").to_vec()).unwrap()
+    };
     let records = Records::new(batch).unwrap().map(Result::unwrap);
     records.map(move |record| (text(record.key), text(record.value)))
 }
@@ -336,6 +344,32 @@ fn a_pass_that_was_stopped_starts_no_grace_period() {
     leader.compact_and_report(0, false);
     leader.compact(GRACE_MS);
     assert_eq!(leader.words(), "begin1 abort1");
+}
+
+#[test]
+fn a_pass_stops_at_a_batch_whose_outcome_is_unknown() {
+    let mut leader = Leader::new();
+    leader.transaction(1, "a=aborted", Outcome::Abort);
+    leader.history.unknown = Some(Offset(1));
+    leader.compact_and_report(0, false);
+    assert_eq!(leader.words(), "begin1 a=aborted abort1");
+    assert_eq!(leader.log.reader().cleaned_to(), Offset::ZERO);
+}
+
+#[test]
+fn a_deleted_key_does_not_return_because_a_remembered_batch_kept_its_value() {
+    let mut leader = Leader::new();
+    leader.write(0, "b=old");
+    leader.begin(1);
+    leader.write(1, "a=old");
+    leader.remember(1);
+    leader.end(1, Outcome::Commit);
+    leader.write(0, "a=null b=null");
+    for pass in 1..3 {
+        leader.compact(pass * GRACE_MS);
+        assert_eq!(leader.words(), "begin1 a=old commit1 a=null");
+        leader.history.last_batches.clear();
+    }
 }
 
 #[test]

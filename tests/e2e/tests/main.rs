@@ -1,5 +1,6 @@
 //! The crate's integration tests, linked as one program.
 
+mod aborts;
 mod backup;
 mod cache_compaction;
 mod cache_transactions;

@@ -193,7 +193,7 @@ fn shard_0(stream: &str) -> ShardsOf {
     }
 }
 
-fn fetch_from(offset: u64) -> Outcome<List<FetchStream>> {
+pub(crate) fn fetch_from(offset: u64) -> Outcome<List<FetchStream>> {
     let shard = FetchShard {
         shard: 0,
         offset,
@@ -210,7 +210,7 @@ fn fetch_from(offset: u64) -> Outcome<List<FetchStream>> {
 }
 
 /// The values in the data batches of a fetch.
-fn values(mut batches: Bytes) -> Outcome<Vec<String>> {
+pub(crate) fn values(mut batches: Bytes) -> Outcome<Vec<String>> {
     let mut values = Vec::new();
     while !batches.is_empty() {
         let header = BatchHeader::parse(&batches)?;

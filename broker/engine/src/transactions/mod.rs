@@ -6,6 +6,7 @@
 //! A participant keeps a [`TransactionTable`]. Its [`Gate`] decides which batches may enter the log, and its
 //! [`Visibility`] decides which of them readers see. `docs/internals/transactions.md` has the protocol.
 
+mod aborts;
 mod calls;
 mod coordinator;
 mod entry;
@@ -16,6 +17,7 @@ mod record;
 mod table;
 mod visibility;
 
+pub use self::aborts::{AbortBlock, AbortList, AbortReplay, Aborts, BLOCK_ABORTS};
 pub use self::calls::{
     Answer, Call, Delivery, Effect, Input, Message, Options, Refused, Rejection, RejectionKind,
 };

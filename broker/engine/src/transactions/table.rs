@@ -3,6 +3,7 @@
 use felix_model::transaction::{Control, Outcome, Step};
 use felix_model::{BatchHeader, Offset};
 
+use super::aborts::{AbortBlock, AbortList, Aborts};
 use super::gate::Gate;
 use super::visibility::Visibility;
 use crate::batch::{Batch, BatchKind};
@@ -32,6 +33,11 @@ impl TransactionTable {
         &self.visibility
     }
 
+    /// The aborted transactions.
+    pub fn aborts(&self) -> &Aborts {
+        &self.visibility.aborts
+    }
+
     /// Whether the log has no trace of a transaction.
     pub fn is_unused(&self) -> bool {
         self.committed.is_unused() && self.visibility.is_unused()
@@ -46,7 +52,23 @@ impl TransactionTable {
 
     /// Forgets the aborted transactions that ended below `offset`. Their records must be out of every reader's reach.
     pub fn forget_aborted(&mut self, offset: Offset) {
-        self.visibility.forget_aborted(offset);
+        self.visibility.aborts.forget(offset);
+    }
+
+    /// Like [`Self::forget_aborted`], for the transactions whose records compaction has removed.
+    pub fn forget_compacted(&mut self, offset: Offset) {
+        self.visibility.aborts.forget_compacted(offset);
+    }
+
+    /// The oldest aborts, if they are enough for a file. Use it only during a replay; a shard has
+    /// [its own](crate::Shard::aborts_to_archive).
+    pub fn aborts_to_archive(&self) -> Option<AbortList> {
+        self.aborts().next_list(Offset::MAX)
+    }
+
+    /// Drops the aborts that were last returned for archiving from memory.
+    pub fn archive_aborts(&mut self, block: AbortBlock) {
+        self.visibility.aborts.archive(block);
     }
 
     /// Records a batch that is in the log, of any kind. Call it in offset order.
@@ -104,7 +126,7 @@ impl TransactionTable {
         in_flight.for_each(|batch| self.admit(batch));
     }
 
-    /// Whether readers must skip a committed batch.
+    /// Whether readers must skip a committed batch. It does not know the archived aborts.
     #[inline]
     pub(crate) fn hides(&self, batch: &Batch) -> bool {
         batch.kind == BatchKind::Control

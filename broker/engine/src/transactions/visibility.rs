@@ -7,6 +7,8 @@ use bytes::{Buf, BufMut};
 use felix_model::transaction::Outcome;
 use felix_model::{BatchHeader, Offset, ProducerId};
 
+use super::aborts::Aborts;
+
 /// The readers' view of a log, as of its committed mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visibility {
@@ -19,8 +21,7 @@ pub struct Visibility {
     by_producer: BTreeMap<ProducerId, Offset>,
     /// The log's ends just before the first record of each undecided transaction, by that record's offset.
     ends_before: BTreeMap<Offset, KafkaEnds>,
-    /// The first record of each aborted transaction, by its producer and the offset of its marker.
-    aborted: BTreeMap<(ProducerId, Offset), Offset>,
+    pub(super) aborts: Aborts,
 }
 
 /// The ends that Kafka clients see. Kafka has no `Begin`, so neither counts one that trails.
@@ -77,28 +78,17 @@ impl Visibility {
         self.undecided.get(first)?.first_record
     }
 
-    /// Whether a batch holds records of an aborted transaction.
+    /// Whether a batch holds records of an aborted transaction. See [`Aborts::is_recent`] for its limit.
     pub fn is_aborted(&self, batch: &BatchHeader) -> bool {
-        let is_write = batch.is_transactional() && !batch.is_control();
-        let Some(producer) = batch.producer().filter(|_| is_write) else {
-            return false;
-        };
-        let later = (producer, batch.base())..=(producer, Offset::MAX);
-        let next = self.aborted.range(later).next();
-        next.is_some_and(|(_, first)| *first <= batch.base())
+        self.aborts.is_recent(batch)
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        self.undecided.is_empty() && self.aborted.is_empty()
+        self.undecided.is_empty() && self.aborts.is_empty()
     }
 
     pub(super) fn set_visible_end(&mut self, end: Offset) {
         self.visible = end;
-    }
-
-    /// Forgets the aborted transactions that ended below `offset`.
-    pub(super) fn forget_aborted(&mut self, offset: Offset) {
-        self.aborted.retain(|(_, marker), _| *marker >= offset);
     }
 
     /// Applies a batch that belongs to no transaction.
@@ -166,7 +156,7 @@ impl Visibility {
 
     pub(super) fn resolve(&mut self, producer: ProducerId, outcome: Outcome, marker: Offset) {
         let first = self.by_producer.remove(&producer);
-        let Some(ended) = first.and_then(|first| self.undecided.remove(&first)) else {
+        let Some((begun, ended)) = first.and_then(|it| self.undecided.remove_entry(&it)) else {
             return;
         };
         if let Some(first) = ended.first_record {
@@ -179,7 +169,7 @@ impl Visibility {
                     self.deliver_up_to(end);
                 }
             }
-            (Outcome::Abort, Some(first)) => drop(self.aborted.insert((producer, marker), first)),
+            (Outcome::Abort, Some(_)) => self.aborts.insert(producer, begun, marker),
             (Outcome::Abort, None) => {}
         }
     }
@@ -203,7 +193,7 @@ impl Visibility {
     /// ```text
     /// visible | listed | fetched
     /// count, each: offset | producer | listed | fetched | deliverable | first record + 1 | count | batch ends
-    /// count, each: producer | marker | first record
+    /// the aborts
     /// ```
     pub(super) fn put(&self, to: &mut Vec<u8>) {
         let mut put = |numbers: &[u64]| numbers.iter().for_each(|number| to.put_u64(*number));
@@ -218,10 +208,7 @@ impl Visibility {
             put(&[it.batch_ends.len() as u64]);
             it.batch_ends.iter().for_each(|end| put(&[end.0]));
         }
-        put(&[self.aborted.len() as u64]);
-        for ((producer, marker), first) in &self.aborted {
-            put(&[producer.0, marker.0, first.0]);
-        }
+        self.aborts.put(to);
     }
 
     pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
@@ -248,10 +235,7 @@ impl Visibility {
             read.by_producer.insert(producer, first);
             read.undecided.insert(first, undecided);
         }
-        for _ in 0..next()?.0 {
-            let key = (ProducerId(next()?.0), next()?);
-            read.aborted.insert(key, next()?);
-        }
+        read.aborts = Aborts::read(from)?;
         Some(read)
     }
 }

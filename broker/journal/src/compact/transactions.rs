@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use felix_model::transaction::{Control, Step, is_stub};
 use felix_model::{BatchHeader, Offset, ProducerId, Record, TimeMs};
 
@@ -15,8 +15,8 @@ use crate::log::{BatchFate, Compacted, Keep};
 
 /// A shard's knowledge of the transactions that began below its stable mark. Their markers may lie above it.
 pub trait Decisions {
-    /// Whether a batch holds records of an aborted transaction.
-    fn is_aborted(&self, batch: &BatchHeader) -> bool;
+    /// Whether a batch holds records of an aborted transaction. `None` if that cannot be found out, which stops the pass.
+    fn is_aborted(&self, batch: &BatchHeader) -> Option<bool>;
 
     /// Whether a marker is its coordinator's newest. A replay needs that one to refuse a late `Begin`.
     fn is_fence(&self, marker: &Control) -> bool;
@@ -32,6 +32,24 @@ pub struct Emptied {
 }
 
 impl Emptied {
+    /// Appends it to a file: `since u64 | each run: start u64, end u64`.
+    pub fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64(self.since.0);
+        for (start, end) in &self.runs {
+            to.put_u64(start.0);
+            to.put_u64(end.0);
+        }
+    }
+
+    /// Reads it from the rest of a file. A grace period that begins after `now` begins now instead.
+    #[must_use]
+    pub fn read(mut from: &[u8], now: TimeMs) -> Option<Self> {
+        let mut next = || from.try_get_u64().ok();
+        let since = TimeMs(next()?).min(now);
+        let runs = std::iter::from_fn(|| Some((Offset(next()?), Offset(next()?)))).collect();
+        Some(Self { since, runs })
+    }
+
     fn contains(&self, offset: Offset) -> bool {
         let run = self.runs.range(..=offset).next_back();
         run.is_some_and(|(_, end)| offset < *end)
@@ -162,7 +180,9 @@ impl Keep for WithTransactions<'_> {
                 BatchFate::ByRecord
             };
         }
-        let is_aborted = self.decisions.is_aborted(header);
+        let Some(is_aborted) = self.decisions.is_aborted(header) else {
+            return BatchFate::Unknown;
+        };
         if let Some(seen) = self.seen(header) {
             seen.had_records = true;
             seen.kept_batches += u64::from(!is_aborted);

@@ -63,6 +63,8 @@ pub enum BatchFate {
     Dropped,
     /// It is replaced by its [stub](felix_model::transaction::stub).
     Stub,
+    /// The rule cannot tell. The compaction stops, and leaves the batch's segment as it is.
+    Unknown,
 }
 
 /// How far to compact, and how fast.
@@ -256,7 +258,7 @@ impl CompactJob {
 
 /// Why a run ended early.
 enum Ended {
-    /// The `pause` callback returned a break.
+    /// The `pause` callback returned a break, or the rule could not judge a batch.
     Stopped,
     Failed(CompactFailed),
 }
@@ -399,6 +401,7 @@ impl Run<'_> {
             let batch = scan.batch(&found);
             self.done.bytes_read += found.bytes();
             let sifted = self.sifter.sift(&found.header, &batch);
+            let sifted = sifted.ok_or(Ended::Stopped)?;
             if output.is_none() && !matches!(sifted, Sifted::Whole) {
                 let base = before.first().unwrap_or(segment).base;
                 let mut begun = self.begin_output(base, before)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_engine::{
-    AppendRefused, Appended, CloseReason, Effect, Input, ReaderId, Shard, Start, Ticket,
+    AppendRefused, Appended, CloseReason, Effect, Input, Page, ReaderId, Shard, Start, Ticket,
 };
 use felix_model::{Generation, Incarnation};
 use felix_wire::message::LogId;
@@ -20,6 +20,10 @@ pub(crate) trait Readable: StateMachine {
     fn readers(&mut self) -> &mut Readers;
     /// Passes an input to the shard, and its effects to [`Readers::perform`].
     fn handle_log(&mut self, input: Input, io: &mut Io<Self>);
+    /// Returns the page that `read` gets from the log, without the records that readers must not see. Blocking.
+    fn page(_driver: &Driver<Self>, _log: &Log, read: impl Fn() -> Page) -> Page {
+        read()
+    }
     /// The group log, if the shard's groups are open. All earlier requests have queued their writes to it.
     fn group_log(_driver: &Driver<Self>) -> Option<Log> {
         None
@@ -94,7 +98,7 @@ impl Readers {
             } => {
                 let log = io.log.clone()?;
                 io.spawn_blocking(move |driver| {
-                    let page = log.page(from, max_bytes, until);
+                    let page = M::page(&driver, &log, || log.page(from, max_bytes, until));
                     driver.report(Input::PageRead { reader, from, page });
                 });
             }

@@ -46,15 +46,30 @@ impl<'a> Sifter<'a> {
         self.keep.deletions_below()
     }
 
-    /// Filters a batch that passed its checksum. A batch that cannot be decoded or re-encoded stays whole.
-    pub(super) fn sift(&mut self, header: &BatchHeader, batch: &Bytes) -> Sifted {
+    /// Filters a batch that passed its checksum. `None` if the rule cannot judge it.
+    pub(super) fn sift(&mut self, header: &BatchHeader, batch: &Bytes) -> Option<Sifted> {
         if header.next_offset() > self.below {
-            return Sifted::Whole;
+            return Some(Sifted::Whole);
         }
-        if let Some(sifted) = self.judge(header, batch) {
-            self.dropped += u64::from(header.records());
-            return sifted;
+        if !header.is_control() && !header.is_transactional() {
+            return Some(self.by_record(header, batch));
         }
+        let stubbed = || {
+            let stub = stub(header).ok()?.freeze();
+            Some(Sifted::Thin(BatchHeader::parse(&stub).ok()?, stub))
+        };
+        let remains = match self.keep.judge(header, batch) {
+            BatchFate::Unknown => return None,
+            BatchFate::ByRecord => return Some(self.by_record(header, batch)),
+            BatchFate::Dropped => Sifted::Gone,
+            BatchFate::Stub => stubbed().unwrap_or(Sifted::Gone),
+        };
+        self.dropped += u64::from(header.records());
+        Some(remains)
+    }
+
+    /// Filters a batch's records. A batch that cannot be decoded or re-encoded stays whole.
+    fn by_record(&mut self, header: &BatchHeader, batch: &Bytes) -> Sifted {
         if header.is_control() || !self.read(header, batch) {
             return Sifted::Whole;
         }
@@ -73,22 +88,6 @@ impl<'a> Sifter<'a> {
             self.dropped += going as u64;
         }
         sifted
-    }
-
-    /// Returns the remains of a batch that the rule drops as a whole.
-    fn judge(&mut self, header: &BatchHeader, batch: &Bytes) -> Option<Sifted> {
-        if !header.is_control() && !header.is_transactional() {
-            return None;
-        }
-        let stubbed = || {
-            let stub = stub(header).ok()?.freeze();
-            Some(Sifted::Thin(BatchHeader::parse(&stub).ok()?, stub))
-        };
-        match self.keep.judge(header, batch) {
-            BatchFate::ByRecord => None,
-            BatchFate::Dropped => Some(Sifted::Gone),
-            BatchFate::Stub => Some(stubbed().unwrap_or(Sifted::Gone)),
-        }
     }
 
     fn read(&mut self, header: &BatchHeader, batch: &Bytes) -> bool {

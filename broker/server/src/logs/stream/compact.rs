@@ -1,5 +1,6 @@
 //! Compacts streams with `cleanup: compact` in the background, one log at a time.
 
+use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::time::Instant;
 
@@ -11,11 +12,13 @@ use felix_journal::{
 };
 use felix_meta::Cleanup;
 use felix_model::forms::Commit;
+use felix_model::transaction::Control;
 use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
+use super::aborts::{AbortLookup, OutcomeUnknown};
 use super::shard::StreamActor;
 use super::sift::NeededByState;
-use super::{Kind, StreamSpec, Streams};
+use super::{Kind, StreamSpec, Streams, emptied};
 use crate::clock::{now, steady};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
@@ -33,6 +36,8 @@ pub(crate) enum NotCompacted {
     Read(#[from] ReadRefused),
     #[error(transparent)]
     Compact(#[from] CompactFailed),
+    #[error(transparent)]
+    Outcome(#[from] OutcomeUnknown),
 }
 
 impl Streams {
@@ -94,14 +99,15 @@ impl Streams {
             below: actor.marks().stable.min(reader.closed_end()),
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
-        let has_transactions = actor.has_transactions();
+        let outcomes = Outcomes::new(actor, log);
         let gathered = NewestByKey::gather_committed(
             limits::COMPACT_KEYS_MAX,
             &reader,
             options,
-            &|batch| has_transactions && Decisions::is_aborted(actor, batch),
+            &|batch| outcomes.is_aborted(batch) != Some(false),
             &mut |_| self.go_on(),
         );
+        outcomes.check()?;
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
             .with_deletions_until(now(), limits::DELETION_GRACE_MS);
@@ -115,9 +121,9 @@ impl Streams {
                 removed: NeededByState::of(actor),
                 actor,
             };
-            return Ok(self.compact_log((spec, actor), log, options, &mut keep)?);
+            return self.compact_log((spec, actor), log, options, &mut keep);
         }
-        Ok(self.compact_log((spec, actor), log, options, &mut keep)?)
+        self.compact_log((spec, actor), log, options, &mut keep)
     }
 
     /// Compacts one log with the rule `keep` and the rules of transactions. `options.below` must not exceed the stable
@@ -128,21 +134,34 @@ impl Streams {
         log: &Log,
         options: CompactOptions,
         keep: &mut dyn Keep,
-    ) -> Result<Compacted, CompactFailed> {
+    ) -> Result<Compacted, NotCompacted> {
         let go_on = &mut |_| self.go_on();
         let done = if actor.has_transactions() {
-            // Earlier passes removed these records, and the reads that began before them have ended.
-            actor.forget_aborted(log.reader().cleaned_to());
-            let grace_ms = match spec.id.is_internal() {
-                true => INTERNAL_MARKER_GRACE_MS,
-                false => limits::MARKER_GRACE_MS,
+            let reader = log.reader();
+            // Forget one pass late, so that hardly any read that began before the removal must be repeated.
+            actor.forget_compacted(reader.cleaned_to());
+            // An internal stream starts a new grace period when it opens, so that no marker goes during its replay.
+            let (grace_ms, files) = match spec.id.is_internal() {
+                true => (INTERNAL_MARKER_GRACE_MS, None),
+                false => (limits::MARKER_GRACE_MS, actor.abort_files()),
             };
-            let last = remembered(actor.produced()).last;
-            let earlier = std::mem::take(&mut actor.lock().emptied);
-            let mut keep = WithTransactions::new(keep, actor, &last, earlier, (steady(), grace_ms));
+            let place = files.as_ref().map(|files| files.place());
+            let earlier = actor.lock().emptied.take();
+            let earlier = earlier.or_else(|| emptied::load(place?, &reader, steady()));
+            let (earlier, last) = (
+                earlier.unwrap_or_default(),
+                remembered(actor.produced()).last,
+            );
+            let outcomes = Outcomes::new(actor, log);
+            let time = (steady(), grace_ms);
+            let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, time);
             let done = log.compact(options, &mut keep, go_on);
-            let emptied = keep.finish(done.as_ref().ok(), steady());
-            actor.lock().emptied = emptied;
+            let found = keep.finish(done.as_ref().ok(), steady());
+            if let Some(place) = place {
+                emptied::save(place, (&reader, actor.generation()), &found);
+            }
+            actor.lock().emptied = Some(found);
+            outcomes.check()?;
             done?
         } else {
             log.compact(options, keep, go_on)?
@@ -159,6 +178,48 @@ impl Streams {
         } else {
             ControlFlow::Continue(())
         }
+    }
+}
+
+/// Tells one pass how transactions ended, and keeps the first failure to find that out.
+struct Outcomes<'a> {
+    actor: &'a StreamActor,
+    lookup: RefCell<AbortLookup<'a>>,
+    failure: OnceCell<OutcomeUnknown>,
+}
+
+impl<'a> Outcomes<'a> {
+    fn new(actor: &'a StreamActor, log: &Log) -> Self {
+        Self {
+            actor,
+            lookup: RefCell::new(AbortLookup::for_log(actor, log)),
+            failure: OnceCell::new(),
+        }
+    }
+
+    fn check(self) -> Result<(), OutcomeUnknown> {
+        self.failure.into_inner().map_or(Ok(()), Err)
+    }
+}
+
+impl Decisions for Outcomes<'_> {
+    fn is_aborted(&self, batch: &BatchHeader) -> Option<bool> {
+        if self.failure.get().is_some() {
+            return None;
+        }
+        match self.lookup.borrow_mut().is_aborted(batch) {
+            Ok(is_aborted) => Some(is_aborted),
+            // No reader sees a batch below the start, so it can go whatever its outcome was.
+            Err(OutcomeUnknown::BelowStart { .. }) => Some(true),
+            Err(failure) => {
+                self.failure.get_or_init(|| failure);
+                None
+            }
+        }
+    }
+
+    fn is_fence(&self, marker: &Control) -> bool {
+        self.actor.is_fence(marker)
     }
 }
 
@@ -301,7 +362,7 @@ mod tests {
             .with_remembered(remembered(known), TimeMs(HOUR.unsigned_abs()));
         log.compact(options, &mut keep).unwrap();
         let mut again = ProducerTable::new(10);
-        rebuild(&log.reader(), log.start()..log.end(), &mut again).unwrap();
+        rebuild(&log.reader(), log.start()..log.end(), &mut again, |_| {}).unwrap();
         let wanted: BTreeSet<_> = table
             .iter()
             .filter(|seen| {

@@ -1,7 +1,9 @@
 //! Serves stream shards: their records, producers, commits, retention and compaction.
 
+pub(crate) mod aborts;
 mod compact;
 mod drops;
+mod emptied;
 pub(crate) mod log_start;
 pub(crate) mod marker;
 mod open;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::ShardIndex;
 
+use super::aborts::AbortFiles;
 use super::log_start::recover_start;
 use super::marker::Marker;
 use super::shard::{Stream, StreamActor};
@@ -62,7 +63,9 @@ impl Streams {
         let core = core
             .with_visible_end(if is_plain { opened.visible_end() } else { end })
             .with_start_records(opened.end_before_takeovers());
-        let actor = StreamActor::start(Stream::new(core, state), Some(log.clone()), &self.timers);
+        let mut stream = Stream::new(core, state);
+        stream.abort_files = Some(Arc::new(AbortFiles::new(&store.disk, &directory)));
+        let actor = StreamActor::start(stream, Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {
             tracing::warn!(stream = %spec.id, shard = shard.0, %error, "failed to record append times; the next retention pass tries again");

@@ -6,9 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use felix_engine::{CommitWhen, ProducerSnapshot, ProducerTable, ShardOptions};
-use felix_journal::{LogReader, durable};
+use felix_journal::{DiskError, LogReader, durable};
 use felix_model::{BatchHeader, Offset, ShardIndex};
 
+use super::aborts::AbortFiles;
 use super::log_start::replay_trims;
 use super::marker::Marker;
 use super::producers::rebuild;
@@ -76,9 +77,10 @@ impl Streams {
         if !is_replayed || *saved == actor.marks().committed {
             return;
         }
+        let directory = handle.spec().directory(&store.root, shard);
+        actor.archive_aborts(&AbortFiles::new(&store.disk, &directory));
         let snapshot = actor.producer_snapshot();
-        let path = path(&handle.spec().directory(&store.root, shard));
-        match durable::replace(store.disk.as_ref(), &path, &snapshot.encode()) {
+        match save(store, &directory, &snapshot) {
             Ok(()) => *saved = snapshot.end,
             Err(error) => {
                 tracing::warn!(%error, "failed to save the producer snapshot; the next recovery will take longer")
@@ -111,10 +113,18 @@ pub(super) fn save_follower(
     // Check the log again, because a compacted copy may have replaced it during the read.
     if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
         let snapshot = ProducerSnapshot::of_table(&producers, generation, end);
-        durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;
+        save(store, directory, &snapshot)?;
         *saved = end;
     }
     Ok(())
+}
+
+/// Writes a snapshot, and removes the files of aborts that only earlier ones needed.
+fn save(store: &Store, directory: &Path, snapshot: &ProducerSnapshot) -> Result<(), DiskError> {
+    durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;
+    snapshot.aborts().map_or(Ok(()), |aborts| {
+        AbortFiles::new(&store.disk, directory).remove_unused(aborts)
+    })
 }
 
 /// Loads the snapshot, sets `saved` to its end, replays the rest of the log and writes any markers that it needs.
@@ -130,9 +140,7 @@ fn recover(
     let mut producers = ProducerTable::new(options.limits.producers_max);
     *saved = Offset::ZERO;
     match durable::read(disk, &path)?.map(|bytes| ProducerSnapshot::decode(&bytes)) {
-        // Retention or compaction may have removed the marker that would end one of its transactions.
-        Some(Some(snapshot))
-            if snapshot.has_undecided() && snapshot.end < log.start().max(log.cleaned_to()) => {}
+        Some(Some(snapshot)) if may_miss_outcomes(&snapshot, log) => {}
         Some(Some(snapshot)) if cut_below(log, snapshot.generation, snapshot.end)?.is_none() => {
             snapshot.restore(&mut producers);
             *saved = snapshot.end;
@@ -149,9 +157,12 @@ fn recover(
         transactions.start_at(visible_end(log, log.start()..*saved));
     }
     replay_trims(disk, directory, log, *saved..options.end)?;
-    if rebuild(log, *saved..options.end, &mut producers)? {
+    let archive = |list: &_| AbortFiles::new(&store.disk, directory).write(list);
+    if rebuild(log, *saved..options.end, &mut producers, archive)? {
         Marker::Commits.set(store, directory)?;
     }
+    // The replay did not see the aborted records that compaction has removed.
+    producers.transactions.forget_compacted(log.cleaned_to());
     if has_removed_begin(log, &producers)? {
         // Compaction ran during the replay or after the snapshot, so the marker may be gone too.
         durable::unlink(disk, &path)?;
@@ -161,6 +172,16 @@ fn recover(
         Marker::Producers.set(store, directory)?;
     }
     Ok(producers)
+}
+
+/// Whether a replay from a snapshot could miss how a transaction in this copy of the log ended.
+fn may_miss_outcomes(snapshot: &ProducerSnapshot, log: &LogReader) -> bool {
+    let whole_from = log.start().max(log.cleaned_to());
+    // Retention or compaction may have removed the marker that would end one of its transactions.
+    let lacks_marker = snapshot.has_undecided() && snapshot.end < whole_from;
+    // Another replica's copy may have replaced the log, with aborted records that compaction had removed here.
+    let lacks_aborts = (snapshot.aborts()).is_some_and(|it| it.compacted_to() > whole_from);
+    lacks_marker || lacks_aborts
 }
 
 /// Whether compaction has removed the `Begin` of a transaction that is open in the table.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use felix_engine::transactions::AbortList;
 use felix_engine::{BatchKind, KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
 use felix_model::forms::Commit;
@@ -10,16 +11,24 @@ use felix_model::{BatchHeader, Offset, Records};
 
 use crate::logs::log::{RecoveryError, replay_all};
 
-/// Adds every idempotent batch and transaction in `range` to the table. Returns whether there is a commit in the range.
+/// Adds every idempotent batch and transaction in `range` to the table, and gives `archive` the aborts that leave memory.
+/// Returns whether there is a commit in the range.
 pub(super) fn rebuild(
     log: &LogReader,
     range: Range<Offset>,
     producers: &mut ProducerTable,
+    archive: impl Fn(&AbortList),
 ) -> Result<bool, RecoveryError> {
     let mut has_commits = false;
     replay_all(log, range, |bytes| {
         let batch = felix_engine::Batch::from_log(bytes.clone())?;
         producers.transactions.observe(&batch);
+        while batch.is_transactional
+            && let Some(list) = producers.transactions.aborts_to_archive()
+        {
+            archive(&list);
+            producers.transactions.archive_aborts(list.block());
+        }
         if observe_kafka(bytes, &batch, producers)? || batch.kind == BatchKind::Control {
             return Ok(());
         }

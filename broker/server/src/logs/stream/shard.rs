@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use felix_engine::groups::{FeedId, limits::PULL_BYTES};
 use felix_engine::state::{CommitRefused, Committed, StateAnswer, StateView};
 use felix_engine::{
-    AckWhen, Append, AppendRefused, Appended, Batch, Draft, Effect, Input, Produced,
+    AckWhen, Append, AppendRefused, Appended, Batch, Draft, Effect, Input, Page, Produced,
     ProducerSnapshot, ReaderId, ReaderView, Shard, Start, Ticket,
 };
 use felix_journal::compact::Emptied;
@@ -18,6 +18,7 @@ use slab::Slab;
 use tokio::sync::Notify;
 
 pub(crate) use self::commits::{KeptState, Saved, read_commit};
+use super::aborts::{AbortFiles, committed_page};
 use crate::clock::now;
 use crate::logs::driver::{self, Driver, Io, Link, StateMachine};
 use crate::logs::log::{Log, Marks};
@@ -102,8 +103,10 @@ pub(crate) struct Stream {
     pub(in crate::logs) owes_groups: bool,
     /// Whether the broker has logged that this shard's commits suspend retention.
     pub(super) has_warned_of_commits: bool,
-    /// The transactions whose control records a later compaction drops.
-    pub(super) emptied: Emptied,
+    /// The transactions whose control records a later compaction drops. `None` before the first pass.
+    pub(super) emptied: Option<Emptied>,
+    /// `None` for a shard in memory.
+    pub(super) abort_files: Option<Arc<AbortFiles>>,
 }
 
 impl StateMachine for Stream {
@@ -197,6 +200,10 @@ impl Readable for Stream {
         self.perform_effects(io);
     }
 
+    fn page(driver: &StreamActor, log: &Log, read: impl Fn() -> Page) -> Page {
+        committed_page(driver, log, read)
+    }
+
     fn group_log(driver: &StreamActor) -> Option<Log> {
         let groups = driver.groups()?;
         groups.catch_up();
@@ -229,7 +236,8 @@ impl Stream {
             groups: None,
             owes_groups: false,
             has_warned_of_commits: false,
-            emptied: Emptied::default(),
+            emptied: None,
+            abort_files: None,
             core,
         }
     }

@@ -16,6 +16,7 @@ use super::subscribe::open_shard;
 use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::log::Log;
+use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::permissions::check_stream;
 use crate::protocol::events::{NotDeliverable, micros};
@@ -98,7 +99,10 @@ async fn read_page(
         let read = blocking(move || page.fill(&actor, &log).map(|()| page)).await?;
         page = match read {
             Ok(page) => page,
-            Err(PageFailed::Read(ReadRefused::BelowStart { oldest })) => {
+            Err(
+                PageFailed::Read(ReadRefused::BelowStart { oldest })
+                | PageFailed::Outcome(OutcomeUnknown::BelowStart { oldest }),
+            ) => {
                 return Ok(cursor(CursorReason::TooOld, oldest));
             }
             Err(PageFailed::Read(ReadRefused::Damaged(damage))) => {
@@ -141,18 +145,18 @@ enum PageFailed {
     Read(#[from] ReadRefused),
     #[error(transparent)]
     Batch(#[from] NotDeliverable),
+    #[error(transparent)]
+    Outcome(#[from] OutcomeUnknown),
 }
 
 impl Page {
     fn fill(&mut self, actor: &StreamActor, log: &Log) -> Result<(), PageFailed> {
+        let mut lookup = AbortLookup::for_log(actor, log);
         let page = log.reader().read(self.next, self.bytes_left, self.stable)?;
         for batch in page.batches {
             let runs = payloads_from_records(&batch, self.next).map_err(NotDeliverable::from)?;
             let end = runs.header().next_offset();
-            let is_aborted = actor.is_aborted(runs.header()).ok_or_else(|| {
-                let oldest = actor.marks().start;
-                ReadRefused::BelowStart { oldest }
-            })?;
+            let is_aborted = lookup.is_aborted(runs.header())?;
             for run in runs.filter(|_| !is_aborted) {
                 let run = run.map_err(NotDeliverable::from)?;
                 for (index, payload) in run.payloads.iter().enumerate() {

@@ -1,14 +1,15 @@
 //! Shows a stream shard's transactions to readers, operators and compaction.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use felix_engine::KafkaProduced;
-use felix_engine::transactions::Begun;
-use felix_journal::compact::Decisions;
+use felix_engine::transactions::{Aborts, Begun};
 use felix_model::transaction::Control;
-use felix_model::{BatchHeader, Offset, ProducerId};
+use felix_model::{Offset, ProducerId};
 
 use super::StreamActor;
+use crate::logs::stream::aborts::AbortFiles;
 
 /// A Kafka or transactional producer of one shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,14 +21,29 @@ pub(crate) struct ProducerView {
 }
 
 impl StreamActor {
-    /// Whether a batch below the stable mark is aborted. `None` if it lies below the start, where that is not known.
-    pub(crate) fn is_aborted(&self, batch: &BatchHeader) -> Option<bool> {
-        if !batch.is_transactional() || batch.is_control() {
-            return Some(false);
-        }
+    /// Calls `look` with the aborted transactions and the shard's start, under the shard's lock.
+    pub(crate) fn with_aborts<T>(&self, look: impl FnOnce(&Aborts, Offset) -> T) -> T {
         let core = &self.lock().core;
-        let is_known = batch.next_offset() > core.start();
-        is_known.then(|| core.transactions().visibility().is_aborted(batch))
+        look(core.transactions().aborts(), core.start())
+    }
+
+    pub(in crate::logs::stream) fn abort_files(&self) -> Option<Arc<AbortFiles>> {
+        self.lock().abort_files.clone()
+    }
+
+    /// Moves the oldest aborts from memory to files. Only one call may run at a time. Blocking.
+    pub(in crate::logs::stream) fn archive_aborts(&self, files: &AbortFiles) {
+        let next = || self.lock().core.aborts_to_archive();
+        while let Some(list) = next() {
+            files.write(&list);
+            self.lock().core.archive_aborts(list.block());
+        }
+    }
+
+    /// Whether a marker is its coordinator's newest.
+    pub(crate) fn is_fence(&self, marker: &Control) -> bool {
+        let core = &self.lock().core;
+        marker.position >= core.transactions().committed().fence(marker.coordinator)
     }
 
     /// Whether the log has a trace of a transaction.
@@ -35,9 +51,9 @@ impl StreamActor {
         !self.lock().core.transactions().is_unused()
     }
 
-    /// See [`felix_engine::Shard::forget_aborted`].
-    pub(crate) fn forget_aborted(&self, offset: Offset) {
-        self.lock().core.forget_aborted(offset);
+    /// See [`felix_engine::Shard::forget_compacted`].
+    pub(crate) fn forget_compacted(&self, offset: Offset) {
+        self.lock().core.forget_compacted(offset);
     }
 
     /// The transactions whose `Begin` is committed and whose marker is not.
@@ -60,17 +76,5 @@ impl StreamActor {
             view.first_record = core.transactions().visibility().first_record(producer);
         }
         views
-    }
-}
-
-impl Decisions for StreamActor {
-    fn is_aborted(&self, batch: &BatchHeader) -> bool {
-        // No reader sees a batch below the start, so it can go whatever its outcome was.
-        Self::is_aborted(self, batch).unwrap_or(true)
-    }
-
-    fn is_fence(&self, marker: &Control) -> bool {
-        let core = &self.lock().core;
-        marker.position >= core.transactions().committed().fence(marker.coordinator)
     }
 }

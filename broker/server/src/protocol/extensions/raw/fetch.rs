@@ -25,6 +25,7 @@ use super::watch::Watch;
 use crate::errors::check_generation;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
 use crate::logs::log::Marks;
+use crate::logs::stream::aborts::AbortLookup;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::events::log;
@@ -370,14 +371,15 @@ fn read_memory(
     if from < marks.start || from > marks.committed {
         return Some(Err(RawError::OffsetOutOfRange));
     }
+    let lookup = AbortLookup::for_memory(actor);
     if from >= view.until(&marks) || budget.is_none() {
-        return Some(found(actor, (marks, view), &[], budget));
+        return Some(found(lookup, (marks, view), &[], budget));
     }
-    Some(found(actor, (marks, view), &recent?, budget))
+    Some(found(lookup, (marks, view), &recent?, budget))
 }
 
 fn found(
-    actor: &StreamActor,
+    lookup: AbortLookup<'_>,
     (marks, view): (Marks, View),
     batches: &[Arc<Batch>],
     budget: Budget,
@@ -396,7 +398,7 @@ fn found(
     let mut batches = budget.cut(raw);
     Ok(ShardBatches {
         marks,
-        aborted: view.aborted(actor, &mut batches)?,
+        aborted: view.aborted(lookup, &mut batches)?,
         batches,
     })
 }
@@ -433,9 +435,10 @@ async fn read(
     let actor = Arc::clone(actor);
     let (from, max_bytes) = (Offset(ask.offset), budget.bytes as u32);
     let reading = tokio::task::spawn_blocking(move || {
+        let lookup = AbortLookup::for_log(&actor, &log);
         match log.page(from, max_bytes, view.until(&actor.marks())) {
             Page::Batches(batches) | Page::Sparse { batches, .. } => {
-                found(&actor, (actor.marks(), view), &batches, budget)
+                found(lookup, (actor.marks(), view), &batches, budget)
             }
             Page::BelowStart { .. } => Err(RawError::OffsetOutOfRange),
             Page::Unreadable => Err(RawError::StorageError),

@@ -8,7 +8,7 @@ use felix_model::{BatchHeader, Offset, ProducerId};
 use felix_wire::extension::raw::RawError;
 
 use crate::logs::log::Marks;
-use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
 
 /// A reader's way of seeing transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl View {
     /// no other is: a client drops a listed producer's records until its next abort marker.
     pub(super) fn aborted(
         self,
-        actor: &StreamActor,
+        mut lookup: AbortLookup<'_>,
         batches: &mut [Bytes],
     ) -> Result<Vec<(ProducerId, Offset)>, RawError> {
         let (mut listed, mut open) = (Vec::new(), BTreeSet::new());
@@ -75,10 +75,7 @@ impl View {
             let Some(producer) = header.producer() else {
                 continue;
             };
-            if !actor
-                .is_aborted(&header)
-                .ok_or(RawError::OffsetOutOfRange)?
-            {
+            if !lookup.is_aborted(&header).map_err(|it| refusal(&it))? {
                 open.remove(&producer);
             } else if self == Self::Filtered {
                 *batch = placeholder(&header)
@@ -90,4 +87,12 @@ impl View {
         }
         Ok(listed)
     }
+}
+
+fn refusal(error: &OutcomeUnknown) -> RawError {
+    if let OutcomeUnknown::BelowStart { .. } = error {
+        return RawError::OffsetOutOfRange;
+    }
+    tracing::warn!(%error, "a fetch failed");
+    RawError::StorageError
 }

@@ -1,0 +1,293 @@
+//! Lists a shard's aborted transactions. The newest are in memory, and the older ones in files.
+//!
+//! ```text
+//! file:  magic "FXA1" | block | entries, sorted | crc32c u32                                     (big-endian)
+//! block: first u64 | first marker u64 | end u64 | id u32
+//! entry: producer u64 | the marker's offset u64 | the offset at which the transaction began u64
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use felix_model::batch::checksum;
+use felix_model::transaction::{Control, Outcome, Step};
+use felix_model::{BatchHeader, Offset, ProducerId, TimeMs};
+
+use super::gate::Gate;
+
+/// How many aborts move to a file at once. They take 192 KiB, which each read of their part of the log loads.
+pub const BLOCK_ABORTS: usize = 8192;
+
+const MAGIC: &[u8] = b"FXA1";
+
+type Entry = [u64; 3];
+
+/// The aborted transactions of a log that have records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Aborts {
+    /// The offset at which each began, by its producer and the offset of its marker.
+    recent: BTreeMap<(ProducerId, Offset), Offset>,
+    /// The older ones, in order. Each block comes with the lowest `first` of itself and all later blocks.
+    blocks: Vec<(AbortBlock, Offset)>,
+    compacted_to: Offset,
+}
+
+/// Stands for the aborts that have left memory for one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AbortBlock {
+    first: Offset,
+    first_marker: Offset,
+    end: Offset,
+    /// Tells its file from that of a log which had other records at these offsets.
+    id: u32,
+}
+
+/// The aborts of one block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AbortList {
+    block: AbortBlock,
+    entries: Vec<Entry>,
+}
+
+/// Rebuilds a block's list from the log.
+///
+/// It looks only at control records. Compaction may remove aborted records that a reader has already loaded, but keeps
+/// their markers for much longer.
+#[derive(Debug)]
+pub struct AbortReplay {
+    list: AbortList,
+    gate: Gate,
+    /// The offset of each producer's last `Begin` or marker.
+    last_control: BTreeMap<ProducerId, Offset>,
+}
+
+impl Aborts {
+    /// Whether a batch belongs to an abort that is in memory. That is the whole answer unless [`Self::blocks_over`]
+    /// finds a block, which it never does for a batch that the shard has in memory.
+    pub fn is_recent(&self, batch: &BatchHeader) -> bool {
+        let Some(producer) = writer(batch) else {
+            return false;
+        };
+        let later = (producer, batch.base())..=(producer, Offset::MAX);
+        let next = self.recent.range(later).next();
+        next.is_some_and(|(_, first)| *first <= batch.base())
+    }
+
+    /// The blocks that may list the batch at `offset`.
+    pub fn blocks_over(&self, offset: Offset) -> impl Iterator<Item = AbortBlock> {
+        let earlier = self.blocks.partition_point(|(it, _)| it.end <= offset);
+        let later = self.blocks.iter().skip(earlier);
+        let near = later.take_while(move |(_, lowest)| *lowest <= offset);
+        near.map(|it| it.0).filter(move |it| it.first <= offset)
+    }
+
+    /// All blocks, oldest first.
+    pub fn blocks(&self) -> impl Iterator<Item = AbortBlock> {
+        self.blocks.iter().map(|it| it.0)
+    }
+
+    /// The aborts below this offset may be missing, because compaction has removed their records. The list is wrong for
+    /// a copy of the log that still has those.
+    pub fn compacted_to(&self) -> Offset {
+        self.compacted_to
+    }
+
+    /// The oldest aborts in memory, if enough for a block ended below `offset`.
+    pub(crate) fn next_list(&self, offset: Offset) -> Option<AbortList> {
+        if self.recent.len() < BLOCK_ABORTS {
+            return None;
+        }
+        let all = self.recent.iter();
+        let ended = all.filter(|((_, marker), _)| *marker < offset);
+        let entries = ended.map(|((producer, marker), first)| [producer.0, marker.0, first.0]);
+        let mut entries: Vec<Entry> = entries.collect();
+        if entries.len() < BLOCK_ABORTS {
+            return None;
+        }
+        let (_, &mut [_, last_marker, _], _) =
+            entries.select_nth_unstable_by_key(BLOCK_ABORTS - 1, |[_, marker, _]| *marker);
+        entries.truncate(BLOCK_ABORTS);
+        entries.sort_unstable();
+        let mut bytes = Vec::new();
+        put_entries(&entries, &mut bytes);
+        let block = AbortBlock {
+            first: Offset(entries.iter().map(|[_, _, first]| *first).min()?),
+            first_marker: Offset(entries.iter().map(|[_, marker, _]| *marker).min()?),
+            end: Offset(last_marker).plus(1),
+            id: checksum(&bytes),
+        };
+        Some(AbortList { block, entries })
+    }
+
+    /// Replaces the aborts of the last [`Self::next_list`] by their block.
+    pub(super) fn archive(&mut self, block: AbortBlock) {
+        self.recent.retain(|(_, marker), _| *marker >= block.end);
+        let earlier = self.blocks.iter_mut().rev().map(|(_, lowest)| lowest);
+        for lowest in earlier.take_while(|lowest| **lowest > block.first) {
+            *lowest = block.first;
+        }
+        self.blocks.push((block, block.first));
+    }
+
+    pub(super) fn insert(&mut self, producer: ProducerId, first: Offset, marker: Offset) {
+        self.recent.insert((producer, marker), first);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.recent.is_empty() && self.blocks.is_empty()
+    }
+
+    /// Forgets the aborts that ended below `offset`.
+    pub(super) fn forget(&mut self, offset: Offset) {
+        self.recent.retain(|(_, marker), _| *marker >= offset);
+        self.blocks.retain(|(block, _)| block.end > offset);
+    }
+
+    pub(super) fn forget_compacted(&mut self, offset: Offset) {
+        self.compacted_to = self.compacted_to.max(offset);
+        self.forget(offset);
+    }
+
+    /// Appends it to a snapshot: `compacted to u64 | count u64, each: entry | count u64, each: block`.
+    pub(super) fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64(self.compacted_to.0);
+        to.put_u64(self.recent.len() as u64);
+        for ((producer, marker), first) in &self.recent {
+            put_entries(&[[producer.0, marker.0, first.0]], to);
+        }
+        to.put_u64(self.blocks.len() as u64);
+        self.blocks().for_each(|block| block.put(to));
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let compacted_to = Offset(from.try_get_u64().ok()?);
+        let mut recent = BTreeMap::new();
+        for _ in 0..from.try_get_u64().ok()? {
+            let [producer, marker, first] = read_entry(from)?;
+            recent.insert((ProducerId(producer), Offset(marker)), Offset(first));
+        }
+        let mut read = Self::default();
+        for _ in 0..from.try_get_u64().ok()? {
+            read.archive(AbortBlock::read(from)?);
+        }
+        Some(Self {
+            recent,
+            compacted_to,
+            ..read
+        })
+    }
+}
+
+impl AbortBlock {
+    /// The part of the log that holds all batches of its transactions.
+    pub fn offsets(&self) -> Range<Offset> {
+        self.first..self.end
+    }
+
+    fn put(&self, to: &mut Vec<u8>) {
+        put_entries(&[[self.first.0, self.first_marker.0, self.end.0]], to);
+        to.put_u32(self.id);
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        let [first, first_marker, end] = read_entry(from)?.map(Offset);
+        Some(Self {
+            first,
+            first_marker,
+            end,
+            id: from.try_get_u32().ok()?,
+        })
+    }
+}
+
+impl AbortList {
+    /// The block that stands for it.
+    pub fn block(&self) -> AbortBlock {
+        self.block
+    }
+
+    /// Whether a batch belongs to one of its transactions.
+    pub fn contains(&self, batch: &BatchHeader) -> bool {
+        let Some(ProducerId(writer)) = writer(batch) else {
+            return false;
+        };
+        let base = batch.base().0;
+        let earlier = self.entries.partition_point(|it| *it < [writer, base, 0]);
+        let next = self.entries.get(earlier);
+        next.is_some_and(|[producer, _, first]| *producer == writer && *first <= base)
+    }
+
+    /// The list as a file.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut to = MAGIC.to_vec();
+        self.block.put(&mut to);
+        put_entries(&self.entries, &mut to);
+        to.put_u32(checksum(&to));
+        to
+    }
+
+    /// Reads a block's file. `None` if it is damaged or belongs to another block.
+    pub fn decode(block: AbortBlock, file: &[u8]) -> Option<Self> {
+        let (body, sum) = file.split_last_chunk()?;
+        let mut from = body.strip_prefix(MAGIC)?;
+        if checksum(body) != u32::from_be_bytes(*sum) || AbortBlock::read(&mut from)? != block {
+            return None;
+        }
+        let entries = std::iter::from_fn(|| read_entry(&mut from)).collect();
+        Some(Self { block, entries })
+    }
+}
+
+impl AbortReplay {
+    /// Starts a replay of [`AbortBlock::offsets`].
+    pub fn new(block: AbortBlock) -> Self {
+        let entries = Vec::new();
+        Self {
+            list: AbortList { block, entries },
+            gate: Gate::default(),
+            last_control: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the log's next batch.
+    pub fn observe(&mut self, header: &BatchHeader, batch: &Bytes) {
+        if !header.is_control() {
+            return;
+        }
+        let (block, offset) = (self.list.block, header.base());
+        let applies = |it: &Control| self.gate.apply(*it, offset, TimeMs::ZERO);
+        let Some(control) = Control::parse(batch).filter(applies) else {
+            return;
+        };
+        let producer = control.producer.id;
+        // Retention may have removed the `Begin`.
+        let first = self.last_control.insert(producer, offset);
+        let first = first.unwrap_or(block.first);
+        if control.step == Step::Marker(Outcome::Abort) && offset >= block.first_marker {
+            self.list.entries.push([producer.0, offset.0, first.0]);
+        }
+    }
+
+    /// Returns the list.
+    pub fn finish(mut self) -> AbortList {
+        self.list.entries.sort_unstable();
+        self.list
+    }
+}
+
+/// The producer of a batch that holds a transaction's records.
+fn writer(batch: &BatchHeader) -> Option<ProducerId> {
+    let is_write = batch.is_transactional() && !batch.is_control();
+    batch.producer().filter(|_| is_write)
+}
+
+fn put_entries(entries: &[Entry], to: &mut Vec<u8>) {
+    let numbers = entries.as_flattened();
+    numbers.iter().for_each(|number| to.put_u64(*number));
+}
+
+fn read_entry(from: &mut &[u8]) -> Option<Entry> {
+    let mut next = || from.try_get_u64().ok();
+    Some([next()?, next()?, next()?])
+}

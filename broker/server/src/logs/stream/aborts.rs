@@ -1,0 +1,226 @@
+//! Finds out which batches are aborted, and keeps a shard's older aborts in files beside its log.
+//!
+//! The shard's table of transactions names each file that it needs. A missing or damaged one is rebuilt from the log, so
+//! a failed write costs only time. If that fails too, the read fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use felix_engine::transactions::{AbortBlock, AbortList, AbortReplay, Aborts};
+use felix_engine::{Batch, BatchKind, Page};
+use felix_journal::{Disk, DiskError, LogReader, durable};
+use felix_model::transaction::placeholder;
+use felix_model::{BatchHeader, Offset};
+use parking_lot::Mutex;
+
+use super::shard::StreamActor;
+use crate::logs::log::{Log, RecoveryError, replay_all};
+
+const EXTENSION: &str = ".aborted";
+
+/// How often a read is attempted while compaction or retention overtakes it.
+const ATTEMPTS: usize = 3;
+
+/// Why it is not known whether a batch is aborted. The batch must not be shown.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutcomeUnknown {
+    #[error("the records below offset {oldest} were deleted")]
+    BelowStart { oldest: Offset },
+    #[error("compaction or retention changed the log during the read; try again")]
+    Overtaken,
+    #[error("cannot find the aborted transactions: {0}")]
+    Unreadable(#[from] RecoveryError),
+}
+
+/// The files of one shard. Its methods block.
+#[derive(Debug)]
+pub(super) struct AbortFiles {
+    disk: Arc<dyn Disk>,
+    log_directory: PathBuf,
+    /// The list that was loaded last. It is locked during a load, so that only one reader rebuilds a list.
+    last: Mutex<Option<Arc<AbortList>>>,
+}
+
+impl AbortFiles {
+    pub(super) fn new(disk: &Arc<dyn Disk>, log_directory: &Path) -> Self {
+        Self {
+            disk: Arc::clone(disk),
+            log_directory: log_directory.to_owned(),
+            last: Mutex::default(),
+        }
+    }
+
+    /// The disk, and the directory of the shard's log.
+    pub(super) fn place(&self) -> (&dyn Disk, &Path) {
+        (self.disk.as_ref(), &self.log_directory)
+    }
+
+    pub(super) fn write(&self, list: &AbortList) {
+        let path = self.path(list.block());
+        if let Err(error) = durable::replace(self.disk.as_ref(), &path, &list.encode()) {
+            tracing::warn!(%error, "failed to save a list of aborted transactions; a reader will rebuild it from the log");
+        }
+    }
+
+    /// Removes the files that `aborts` does not name.
+    pub(super) fn remove_unused(&self, aborts: &Aborts) -> Result<(), DiskError> {
+        let used: BTreeSet<_> = aborts.blocks().map(|block| self.path(block)).collect();
+        let directory = self.log_directory.parent().unwrap_or(&self.log_directory);
+        let listed = self.disk.list(directory);
+        for entry in listed.map_err(|error| DiskError::new("list", directory, &error))? {
+            let path = directory.join(&entry.name);
+            if entry.name.contains(EXTENSION) && !used.contains(&path) {
+                durable::unlink(self.disk.as_ref(), &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&self, block: AbortBlock, log: &LogReader) -> Result<Arc<AbortList>, OutcomeUnknown> {
+        let mut last = self.last.lock();
+        if let Some(list) = last.as_ref().filter(|list| list.block() == block) {
+            return Ok(Arc::clone(list));
+        }
+        let file = durable::read(self.disk.as_ref(), &self.path(block));
+        let saved = (file.ok().flatten()).and_then(|file| AbortList::decode(block, &file));
+        let list = saved.map_or_else(|| self.rebuild(block, log), Ok)?;
+        Ok(Arc::clone(last.insert(Arc::new(list))))
+    }
+
+    fn rebuild(&self, block: AbortBlock, log: &LogReader) -> Result<AbortList, OutcomeUnknown> {
+        let path = self.path(block);
+        tracing::warn!(path = %path.display(), "a list of aborted transactions is missing or damaged; rebuilding it from the log");
+        let (mut replay, offsets) = (AbortReplay::new(block), block.offsets());
+        let from = offsets.start.max(log.start());
+        replay_all(log, from..offsets.end, |batch| {
+            replay.observe(&BatchHeader::parse(batch)?, batch);
+            Ok(())
+        })?;
+        // The replay may have seen a `Begin`, and then skipped its marker.
+        if log.start() > from {
+            return Err(OutcomeUnknown::Overtaken);
+        }
+        let list = replay.finish();
+        self.write(&list);
+        Ok(list)
+    }
+
+    fn path(&self, block: AbortBlock) -> PathBuf {
+        let name = format!("{:020}{EXTENSION}", block.offsets().end.0);
+        self.log_directory.with_file_name(name)
+    }
+}
+
+/// Judges the batches of one read, in offset order.
+pub(crate) struct AbortLookup<'a> {
+    actor: &'a StreamActor,
+    /// The batches come from a log that had no aborted records below this offset.
+    cleaned_to: Offset,
+    loaded: BTreeMap<AbortBlock, Arc<AbortList>>,
+}
+
+impl<'a> AbortLookup<'a> {
+    /// A lookup for batches that come from the shard's memory.
+    pub(crate) fn for_memory(actor: &'a StreamActor) -> Self {
+        Self {
+            actor,
+            cleaned_to: Offset::ZERO,
+            loaded: BTreeMap::new(),
+        }
+    }
+
+    /// A lookup for batches that are read from the log after this call. It may block.
+    pub(crate) fn for_log(actor: &'a StreamActor, log: &Log) -> Self {
+        Self {
+            cleaned_to: log.reader().cleaned_to(),
+            ..Self::for_memory(actor)
+        }
+    }
+
+    /// Whether a batch is aborted. Its transaction must be decided.
+    pub(crate) fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool, OutcomeUnknown> {
+        if !batch.is_transactional() || batch.is_control() {
+            return Ok(false);
+        }
+        let base = batch.base();
+        // Check everything again after each load, because the shard moves on meanwhile.
+        loop {
+            let missing = self.actor.with_aborts(|aborts, oldest| {
+                if batch.next_offset() <= oldest {
+                    return Err(OutcomeUnknown::BelowStart { oldest });
+                }
+                if (self.cleaned_to..aborts.compacted_to()).contains(&base) {
+                    return Err(OutcomeUnknown::Overtaken);
+                }
+                let mut blocks = aborts.blocks_over(base);
+                let missing = blocks.find(|block| !self.loaded.contains_key(block));
+                Ok((missing, aborts.is_recent(batch)))
+            });
+            match missing? {
+                (_, true) => return Ok(true),
+                (None, false) => return Ok(self.loaded.values().any(|it| it.contains(batch))),
+                (Some(block), false) => self.load(block, batch)?,
+            }
+        }
+    }
+
+    fn load(&mut self, block: AbortBlock, batch: &BatchHeader) -> Result<(), OutcomeUnknown> {
+        let (files, log) = (self.actor.abort_files(), self.actor.log());
+        let missing = || RecoveryError::from("the shard has no log");
+        let (files, log) = files.zip(log).ok_or_else(missing)?;
+        let list = files.load(block, &log.reader())?;
+        // A shard that has closed no longer follows its log's start.
+        let oldest = log.reader().start();
+        if batch.next_offset() <= oldest {
+            return Err(OutcomeUnknown::BelowStart { oldest });
+        }
+        self.loaded.retain(|it, _| it.offsets().end > batch.base());
+        self.loaded.insert(block, list);
+        Ok(())
+    }
+
+    /// Replaces each aborted batch by a control batch with the same offsets. It cuts the page at the first control batch
+    /// after a record, because a delivery ends there.
+    fn hide(&mut self, batches: &mut Vec<Arc<Batch>>) -> Result<(), OutcomeUnknown> {
+        let (mut used, mut has_records) = (0, false);
+        for batch in batches.iter_mut() {
+            if let Some(bytes) = batch.log().filter(|_| batch.is_transactional) {
+                let header = BatchHeader::parse(bytes).map_err(RecoveryError::from)?;
+                if self.is_aborted(&header)? {
+                    let hidden = placeholder(&header).map_err(RecoveryError::from)?.freeze();
+                    *batch = Arc::new(Batch::from_log(hidden).map_err(RecoveryError::from)?);
+                }
+            }
+            if has_records && batch.kind == BatchKind::Control {
+                break;
+            }
+            has_records = batch.kind == BatchKind::Data;
+            used += 1;
+        }
+        batches.truncate(used);
+        Ok(())
+    }
+}
+
+/// Reads a page without aborted records. The shard itself hides only those whose abort is in memory. Blocking.
+pub(super) fn committed_page(actor: &StreamActor, log: &Log, read: impl Fn() -> Page) -> Page {
+    let mut attempts = 0;
+    loop {
+        let mut lookup = AbortLookup::for_log(actor, log);
+        let mut page = read();
+        let (Page::Batches(batches) | Page::Sparse { batches, .. }) = &mut page else {
+            return page;
+        };
+        attempts += 1;
+        match lookup.hide(batches) {
+            Ok(()) => return page,
+            Err(OutcomeUnknown::BelowStart { oldest }) => return Page::BelowStart { oldest },
+            Err(OutcomeUnknown::Overtaken) if attempts < ATTEMPTS => {}
+            Err(error) => {
+                tracing::error!(%error, "a reader cannot be served from the log");
+                return Page::Unreadable;
+            }
+        }
+    }
+}
