@@ -7,13 +7,19 @@ use std::collections::BTreeSet;
 use felix_engine::Ticket;
 use felix_engine::transactions::{
     Call, Coordinator, Delivery, Effect, Input, Options, PAUSE_MS_MAX, Participant,
-    ParticipantKind, Record, State, TransactionalId,
+    ParticipantKind, Record, Refused, State, TransactionalId,
 };
-use felix_model::transaction::{Outcome, Stamp};
+use felix_model::transaction::{Outcome, ProducerEpoch, Stamp};
 use felix_model::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
 
 const BACKUP: u64 = 7;
 const TIMEOUT_MS: u32 = 10_000;
+const OPTIONS: Options = Options {
+    wait_ms: 5_000,
+    markers_wait_ms: 1_000,
+    idle_ms: 1_000_000,
+    ids_of_tenant_max: 10,
+};
 
 /// A coordinator with one open transaction, and its effects that were not carried out yet.
 struct World {
@@ -32,15 +38,9 @@ fn id() -> TransactionalId {
 
 impl World {
     fn new() -> Self {
-        let options = Options {
-            wait_ms: 5_000,
-            markers_wait_ms: 1_000,
-            idle_ms: 1_000_000,
-            ids_of_tenant_max: 10,
-        };
         let (now, shard) = (TimeMs(0), (ShardIndex(0), Stamp::default()));
         let mut world = Self {
-            core: Coordinator::open(now, options, shard, [], &mut Vec::new()),
+            core: Coordinator::open(now, OPTIONS, shard, [], &mut Vec::new()),
             effects: Vec::new(),
             now,
             end: Offset::ZERO,
@@ -187,12 +187,43 @@ fn a_transaction_adds_participants_during_a_pause() {
 }
 
 #[test]
-fn a_backups_record_aborts_the_open_transaction_and_fences_its_producer() {
+fn a_backups_record_aborts_only_an_open_transaction() {
     let mut world = World::new();
-    let aborted = world.record().aborted(world.now).unwrap();
-    assert_eq!(aborted.decision(), Some(Outcome::Abort));
-    assert!(aborted.producer > world.record().producer);
+    let open = world.record().for_backup(world.now);
+    assert_eq!(open.decision(), Some(Outcome::Abort));
     world.commit();
     world.settle();
-    assert_eq!(world.record().aborted(world.now), None);
+    let finished = world.record().for_backup(world.now);
+    assert_eq!(finished.transaction, world.record().transaction);
+    assert_eq!(finished.stamp, world.record().stamp);
+}
+
+#[test]
+fn no_epoch_of_a_producer_is_valid_after_a_restore() {
+    let mut world = World::new();
+    world.commit();
+    world.settle();
+    let old = world.record().producer.id;
+    let records = [(id(), world.record().for_backup(world.now))];
+    let shard = (ShardIndex(0), world.record().stamp);
+    world.core = Coordinator::open(world.now, OPTIONS, shard, records, &mut world.effects);
+    for epoch in 0..=i16::MAX {
+        world.call(Call::Add {
+            producer: ProducerEpoch { id: old, epoch },
+            stamp: None,
+            participants: BTreeSet::new(),
+        });
+        let effects = std::mem::take(&mut world.effects);
+        assert!(
+            matches!(&effects[..], [Effect::Answer { answer, .. }] if answer.result == Err(Refused::Fenced)),
+            "{effects:?}"
+        );
+    }
+    world.call(Call::Init {
+        timeout_ms: TIMEOUT_MS,
+        current: None,
+        fresh: ProducerId(2),
+    });
+    world.settle();
+    assert_eq!(world.record().producer.id, ProducerId(2));
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use felix_model::TimeMs;
+use felix_model::transaction::Outcome;
 
 use super::calls::Effect;
-use super::plan::fenced;
+use super::plan::decided;
 use super::record::{Record, State, TransactionalId};
 
 /// The longest that decisions wait for a backup, in milliseconds.
@@ -55,9 +56,17 @@ impl Pause {
 }
 
 impl Record {
-    /// The record that a backup adds to abort the open transaction, if there is one. The backup may lack some of that
-    /// transaction's writes.
-    pub fn aborted(&self, now: TimeMs) -> Option<Self> {
-        (self.state() == State::Open).then(|| fenced(self, now))
+    /// The record that replaces this one in a backup. It aborts the open transaction, whose writes the backup may lack.
+    ///
+    /// It also uses up the producer id's epochs, so the id's next owner gets a new producer id. A producer that outlives
+    /// the restore may have any later epoch, and would otherwise commit its remaining writes without the lost ones.
+    #[must_use]
+    pub fn for_backup(&self, now: TimeMs) -> Self {
+        let mut record = match self.state() {
+            State::Open => decided(self, Outcome::Abort, now),
+            State::Empty | State::Decided(_) | State::Finished(_) => self.clone(),
+        };
+        (record.producer.epoch, record.previous) = (i16::MAX, None);
+        record
     }
 }

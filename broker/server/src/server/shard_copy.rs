@@ -22,7 +22,7 @@ use crate::logs::spec::Spec;
 use crate::logs::stream::StreamSpec;
 use crate::logs::stream::log_start::{copy_earlier_start, copy_start};
 use crate::logs::stream::marker::Marker;
-use crate::logs::transactions::upkeep::abort_in_copy;
+use crate::logs::transactions::upkeep::fence_in_copy;
 use crate::operations::shared::Shared;
 
 /// The copy of a shard's data log.
@@ -201,7 +201,7 @@ impl Job {
             None => self.copy_current(log, &to)?,
             Some(noted) if noted.resource == ResourceId::Stream(StreamId::transactions()) => {
                 let copied = self.copy_noted(log, (noted, noted.data), &to)?;
-                abort_in_copy((&self.store.disk, &to), noted.generation, copied).map_err(failed)?
+                fence_in_copy((&self.store.disk, &to), noted.generation, copied).map_err(failed)?
             }
             Some(noted) => self.copy_noted(log, (noted, noted.data), &to)?,
         };

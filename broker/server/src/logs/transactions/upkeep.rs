@@ -89,9 +89,9 @@ pub(crate) fn resource(tenant: &str, participant: &Participant) -> Option<Resour
     })
 }
 
-/// Appends an abort of each open transaction to a copy of a shard of `_transactions`. Any coordinator that starts from
-/// the copy then sends the markers. Blocking.
-pub(crate) fn abort_in_copy(
+/// Fences every producer and aborts each open transaction in a copy of a shard of `_transactions`. Any coordinator that
+/// starts from the copy then sends the markers. Blocking.
+pub(crate) fn fence_in_copy(
     (disk, directory): (&Arc<dyn Disk>, &Path),
     generation: Generation,
     copied: Copied,
@@ -102,11 +102,9 @@ pub(crate) fn abort_in_copy(
     let (mut log, recovered) = Log::open(Arc::clone(disk), directory, LogOptions::default())?;
     let generation = generation.max(recovered.last_generation);
     for (id, record) in newest(&log.reader(), log.start()..log.end())? {
-        if let Some(aborted) = record.aborted(steady()) {
-            let mut batch = encode(&id, Some(&aborted))?;
-            patch(&mut batch, log.end(), generation);
-            log.append(&[batch.freeze()])?;
-        }
+        let mut batch = encode(&id, Some(&record.for_backup(steady())))?;
+        patch(&mut batch, log.end(), generation);
+        log.append(&[batch.freeze()])?;
     }
     let (end, bytes) = (log.end(), log.bytes());
     log.close()?;
