@@ -20,14 +20,31 @@ const RANDOM_IDS_MAX: usize = 64;
 /// The longest pause that a commit takes for a quota. If that is too short, the coordinator refuses it.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
-/// The pools of one client, by the id or pattern in the options.
+/// Beyond this many pools, the unused ones are freed.
+const POOLS_MAX: usize = 1024;
+
+/// The client remembers the producers of at least this many freed ids, and of at most twice as many.
+const REMEMBERED: usize = 50_000;
+
+/// The transactional ids of one client.
 #[derive(Debug, Default)]
-pub(crate) struct Ids(Mutex<HashMap<Arc<str>, Arc<Pool>>>);
+pub(crate) struct Ids(Mutex<Pools>);
+
+#[derive(Debug, Default)]
+struct Pools {
+    /// By the id or pattern in the options.
+    pools: HashMap<Arc<str>, Arc<Pool>>,
+    /// The producers of fixed ids whose pools were freed. Without them, a fenced client would take its id back.
+    recent: HashMap<Arc<str>, ProducerEpoch>,
+    older: HashMap<Arc<str>, ProducerEpoch>,
+}
 
 /// One fixed id, or the random ids with one prefix.
 #[derive(Debug)]
 pub(super) struct Pool {
     pattern: Arc<str>,
+    /// The producer that a fixed id had in its previous pool.
+    remembered: Option<ProducerEpoch>,
     permits: Semaphore,
     idle: Mutex<Vec<Session>>,
 }
@@ -60,16 +77,44 @@ impl Session {
 
 impl Ids {
     pub(super) fn pool(&self, pattern: &Arc<str>) -> Arc<Pool> {
-        let mut pools = self.0.lock();
-        let pool = pools.entry(Arc::clone(pattern)).or_insert_with(|| {
-            let is_random = pattern.ends_with('*');
-            Arc::new(Pool {
-                pattern: Arc::clone(pattern),
-                permits: Semaphore::new(if is_random { RANDOM_IDS_MAX } else { 1 }),
-                idle: Mutex::default(),
-            })
+        let mut ids = self.0.lock();
+        if let Some(pool) = ids.pools.get(pattern) {
+            return Arc::clone(pool);
+        }
+        let permits = if pattern.ends_with('*') {
+            RANDOM_IDS_MAX
+        } else {
+            1
+        };
+        let pool = Arc::new(Pool {
+            pattern: Arc::clone(pattern),
+            remembered: (ids.recent.remove(pattern)).or_else(|| ids.older.remove(pattern)),
+            permits: Semaphore::new(permits),
+            idle: Mutex::default(),
         });
-        Arc::clone(pool)
+        if ids.pools.len() >= POOLS_MAX {
+            ids.free_unused();
+        }
+        ids.pools.insert(Arc::clone(pattern), Arc::clone(&pool));
+        pool
+    }
+}
+
+impl Pools {
+    fn free_unused(&mut self) {
+        for (id, pool) in self
+            .pools
+            .extract_if(|_, pool| Arc::strong_count(pool) == 1)
+        {
+            let fixed = pool.idle.lock().pop().filter(|it| !it.is_random);
+            let Some(producer) = fixed.and_then(|it| it.producer) else {
+                continue;
+            };
+            if self.recent.len() >= REMEMBERED {
+                self.older = std::mem::take(&mut self.recent);
+            }
+            self.recent.insert(id, producer);
+        }
     }
 }
 
@@ -92,7 +137,7 @@ impl Pool {
         let session = Session {
             id,
             is_random: prefix.is_some(),
-            producer: None,
+            producer: self.remembered,
             timeout_ms: None,
             stamp: None,
             sequences: HashMap::new(),
@@ -109,4 +154,49 @@ impl Pool {
 fn not_sent(error: impl std::fmt::Display) -> CallFailed {
     let why = format!("cannot get a transactional id: {error}");
     CallFailed::NotSent { why }
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_model::ProducerId;
+
+    use super::*;
+
+    const PRODUCER: ProducerEpoch = ProducerEpoch {
+        id: ProducerId(7),
+        epoch: 3,
+    };
+
+    /// Uses an id as a commit does. Returns the producer that it had before.
+    async fn commit(ids: &Ids, id: &str) -> Option<ProducerEpoch> {
+        let pool = ids.pool(&id.into());
+        let (mut session, _permit) = pool.take().await.unwrap();
+        let before = session.producer.replace(PRODUCER);
+        pool.give_back(session);
+        before
+    }
+
+    #[tokio::test]
+    async fn many_fixed_ids_take_bounded_memory() {
+        let ids = Ids::default();
+        for number in 0..3 * REMEMBERED {
+            commit(&ids, &number.to_string()).await;
+        }
+        let ids = ids.0.lock();
+        assert!(ids.pools.len() <= POOLS_MAX);
+        assert!(ids.recent.len() + ids.older.len() <= 2 * REMEMBERED);
+    }
+
+    #[tokio::test]
+    async fn a_freed_id_keeps_its_producer_and_a_busy_one_keeps_its_pool() {
+        let ids = Ids::default();
+        let busy = ids.pool(&"busy".into());
+        commit(&ids, "freed").await;
+        for number in 0..POOLS_MAX {
+            commit(&ids, &number.to_string()).await;
+        }
+        assert!(!ids.0.lock().pools.contains_key("freed"));
+        assert_eq!(commit(&ids, "freed").await, Some(PRODUCER));
+        assert!(Arc::ptr_eq(&busy, &ids.pool(&"busy".into())));
+    }
 }
