@@ -150,6 +150,15 @@ test("a transaction runs again after a changed key, and one with a bad write cha
   }
 });
 
+test("a transaction finishes a job only for the group that delivered it", async () => {
+  const stream = create("stream", "--shards", "1");
+  await client.publish(stream, "job");
+  const [job] = await client.group(stream, "g").poll(0, { waitMs: 120_000 });
+  const finish = (group) => client.transact((txn) => txn.ack(client.group(stream, group), job));
+  await assert.rejects(finish("other"), { code: "invalid_request" });
+  await finish("g");
+});
+
 test("a token function is asked again, and its error is reported", async () => {
   const tokens = ["nonsense", JSON.parse(readFileSync(process.env.READY, "utf8")).token];
   const token = async () => tokens.shift() ?? Promise.reject(new Error("none left"));

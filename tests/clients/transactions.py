@@ -53,6 +53,26 @@ def test_transact_runs_again_after_a_changed_key_but_not_after_its_own_error(dev
         assert (seen, client.cache(cache).get("k")) == ([None, b"other", "failed"], b"other+own")
 
 
+def test_a_job_is_finished_only_for_the_group_and_stream_that_delivered_it(dev):
+    stream = dev.stream("--shards", 1)
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        client.publish(stream, "old")
+        (old,) = group.poll(wait=PATIENCE)
+        with raises(felix.FelixError, "is not from group"), client.transaction() as txn:
+            txn.ack(client.group(stream, "other"), old)
+        dev.felixctl("stream", "rm", stream, "--yes")
+        dev.felixctl("stream", "create", stream)
+        client.publish(stream, "new")
+        (new,) = group.poll(wait=PATIENCE)
+        with raises(felix.FelixError, "recreated"), client.transaction() as txn:
+            txn.ack(group, old)
+        with raises(felix.FelixError, "stale_claim"):
+            group.ack(old)
+        with client.transaction() as txn:
+            txn.ack(group, new)
+
+
 async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev):
     stream, cache = dev.stream(), dev.cache()
 

@@ -1,6 +1,8 @@
 //! Serves the calls on consumer groups.
 
-use felix_client::{Claim, Client, DeadLetter, Group, GroupRecord, PollOptions, Rate, RetryPolicy};
+use felix_client::{
+    Claim, Client, DeadLetter, Group, GroupRecord, Origin, PollOptions, Rate, RetryPolicy,
+};
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
@@ -22,7 +24,8 @@ pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome 
     }
 }
 
-/// Converts a record to the row `shard, offset, attempts, payload, key, headers, time, skipped`.
+/// Converts a record to the row `shard, offset, attempts, payload, key, headers, time, skipped`, followed by the two
+/// fields of its origin.
 pub(crate) fn record(record: GroupRecord) -> Value {
     row![
         record.shard,
@@ -33,7 +36,14 @@ pub(crate) fn record(record: GroupRecord) -> Value {
         Value::headers(record.headers),
         Value::Int(record.timestamp_ms),
         Value::int(record.skipped_before),
+        record.origin.group,
+        record.origin.incarnation,
     ]
+}
+
+pub(crate) fn origin(args: &mut Args) -> Outcome<Origin> {
+    let (group, incarnation) = args.or_default("origin")?;
+    Ok(Origin { group, incarnation })
 }
 
 async fn poll(group: &Group, mut args: Args) -> Outcome {
@@ -53,7 +63,7 @@ async fn poll(group: &Group, mut args: Args) -> Outcome {
 
 /// Settles `claims`, which are pairs of offset and attempts.
 async fn settle(group: &Group, name: &str, mut args: Args) -> Outcome {
-    let shard = args.required("shard")?;
+    let (group, shard) = (group.pinned(origin(&mut args)?), args.required("shard")?);
     let claims = args.required::<Vec<(u64, u32)>>("claims")?.into_iter();
     let claims: Vec<_> = claims
         .map(|(offset, attempts)| Claim { offset, attempts })

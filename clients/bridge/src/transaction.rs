@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
-use crate::groups::group;
+use crate::groups::{group, origin};
 use crate::publish::records;
 use crate::results::Reply;
 use crate::value::Value;
@@ -74,7 +74,8 @@ impl Transaction {
         if name == "ack" {
             let (group, shard) = (group(&self.client, &mut args)?, args.required("shard")?);
             let (offset, attempts) = args.required("claim")?;
-            return Ok(txn.ack_claim(&group, shard, Claim { offset, attempts })?);
+            let (origin, claim) = (origin(&mut args)?, Claim { offset, attempts });
+            return Ok(txn.ack_claim(&group, origin, shard, claim)?);
         }
         let (cache, key) = (args.text("cache")?, args.text("key")?);
         Ok(match name {

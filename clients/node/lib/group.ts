@@ -149,7 +149,8 @@ export class Group {
   }
 
   async #settle(name: string, job: Job, args: Args, options: CallOptions | undefined): Promise<void> {
-    await this.#call(name, { shard: job.shard, claims: [[job.offset, job.attempts]], ...args }, options);
+    const claims = [[job.offset, job.attempts]];
+    await this.#call(name, { origin: job.origin, shard: job.shard, claims, ...args }, options);
   }
 
   async #move(name: string, letter: DeadLetter | undefined, options: CallOptions | undefined): Promise<number> {

@@ -39,7 +39,7 @@ type HeaderList = [string, Bytes | null][] | null;
 export type EventRow = [bigint | null, Bytes, Bytes | null, HeaderList, number | null, number, boolean];
 
 /** @internal */
-export type JobRow = [number, bigint, number, Bytes, Bytes | null, HeaderList, number];
+export type JobRow = [number, bigint, number, Bytes, Bytes | null, HeaderList, number, number, number, bigint];
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
@@ -99,11 +99,18 @@ export class Job extends StoredRecord {
   declare readonly offset: bigint;
   /** 1 for the first attempt. */
   declare readonly attempts: number;
+  readonly #origin: [number, bigint];
 
   /** @internal */
   constructor(row: JobRow) {
     super(row[0], row[3], row[4], row[5], row[6]);
     this.offset = row[1];
     this.attempts = row[2];
+    this.#origin = [row[8], row[9]];
+  }
+
+  /** @internal */
+  get origin(): [number, bigint] {
+    return this.#origin;
   }
 }

@@ -47,7 +47,7 @@ export class Transaction {
 
   /** Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`. */
   ack(group: Group, job: Job): void {
-    this.#write("ack", { ...group.where, shard: job.shard, claim: [job.offset, job.attempts] });
+    this.#write("ack", { ...group.where, origin: job.origin, shard: job.shard, claim: [job.offset, job.attempts] });
   }
 
   /** Reads a key, or this transaction's own write. The commit throws `ConflictError` if the key changes. */

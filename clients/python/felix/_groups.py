@@ -46,7 +46,8 @@ class _Group(Generic[H, W]):
     def _settle(self, name: str, record: GroupRecord, **args: Any) -> None:
         if not isinstance(record, GroupRecord):
             raise TypeError("record must come from poll")
-        return self._call(name, nothing, shard=record.shard, claims=[(record.offset, record.attempts)], **args)
+        claims = [(record.offset, record.attempts)]
+        return self._call(name, nothing, origin=record._origin, shard=record.shard, claims=claims, **args)
 
     def worker(
         self, handler: H, *, concurrency: int = 1, name: str | None = None, visibility: float = 30, grace: float = 25

@@ -95,7 +95,7 @@ def events_of(source: Source, shard: int, rows: Any) -> list[Event]:
 class GroupRecord(_Record):
     """A job: a record that a group has handed out."""
 
-    __slots__ = ("attempts", "offset", "shard")
+    __slots__ = ("_origin", "attempts", "offset", "shard")
 
     shard: int
     offset: int
@@ -104,7 +104,8 @@ class GroupRecord(_Record):
 
     def __init__(self, row: Any) -> None:
         self.shard, self.offset, self.attempts, self.payload, self.key = row[:5]
-        self._headers, self.time_ms, self.skipped_before = row[5:]
+        self._headers, self.time_ms, self.skipped_before = row[5:8]
+        self._origin = row[8:]
 
     def __repr__(self) -> str:
         return f"GroupRecord(shard={self.shard}, offset={self.offset}, attempts={self.attempts})"

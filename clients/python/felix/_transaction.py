@@ -58,7 +58,7 @@ class _Transaction:
         """Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`."""
         if not isinstance(job, GroupRecord):
             raise TypeError("job must come from a worker or from poll")
-        self._write("ack", **group._where, shard=job.shard, claim=(job.offset, job.attempts))
+        self._write("ack", **group._where, origin=job._origin, shard=job.shard, claim=(job.offset, job.attempts))
 
     @operation
     def get(self, cache: str, key: str) -> bytes | None:

@@ -70,8 +70,8 @@ pub use self::error::{
 };
 pub use self::groups::{
     AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupMember,
-    GroupRecord, GroupStanding, Job, KeyOrder, LettersMoved, PollOptions, Position, Settled,
-    Unsettled, Worker, WorkerOptions,
+    GroupRecord, GroupStanding, Job, KeyOrder, LettersMoved, Origin, PollOptions, Position,
+    Settled, Unsettled, Worker, WorkerOptions,
 };
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{

@@ -85,6 +85,7 @@ impl Wants {
                 (self.positions, Extension::Positions),
                 (self.goaway, Extension::Goaway),
                 (self.early_acks, Extension::EarlyAcks),
+                (self.requests, Extension::Incarnations),
             ]
             .into_iter()
             .filter_map(|(wanted, extension)| wanted.then_some(extension))

@@ -7,6 +7,8 @@ use felix_e2e::Home;
 use felix_e2e::cluster::{Outcome, PATIENCE, until};
 use futures_util::future::try_join_all;
 
+use crate::transactions::Producer;
+
 const WORKERS: [&str; 4] = ["ann", "bob", "cy", "di"];
 
 #[tokio::test]
@@ -76,6 +78,41 @@ async fn a_restore_into_a_non_empty_directory_is_refused() {
     let node = home.start().await.unwrap();
     assert_eq!(home.payloads("orders").await.unwrap(), ["x"]);
     node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_producer_that_outlives_a_restore_cannot_commit_the_rest_of_its_work() -> Outcome {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    let client = node.client().await?;
+    let mut producers = Vec::new();
+    for id in ["idle", "restarted"] {
+        producers.push(Producer::init(&client, id, 600_000).await?);
+    }
+    let copy = home.path().join("copy").display().to_string();
+    home.ok(&["backup", &copy]).await?;
+    for id in ["restarted", "new"] {
+        producers.push(Producer::init(&client, id, 600_000).await?);
+    }
+    node.kill().await?;
+
+    let other = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let data = other.data().display().to_string();
+    other.ok(&["restore", &copy, "--data-dir", &data]).await?;
+    let node = other.start().await?;
+    let client = node.client().await?;
+    // Without a new producer id, this would repeat the epoch that the id had after the backup.
+    let mut successor = Producer::init(&client, "restarted", 600_000).await?;
+    for mut producer in producers {
+        producer.reconnect(&client);
+        let refused = producer.write_to("orders", "half").await.err();
+        let refused = refused.ok_or("an old producer could write")?.to_string();
+        assert!(["producer_fenced", "invalid_producer_id_mapping"].contains(&&*refused));
+    }
+    successor.write_to("orders", "whole").await?;
+    assert_eq!(successor.end(true).await?, None);
+    assert_eq!(other.payloads("orders").await?, ["whole"]);
+    Ok(())
 }
 
 /// Runs transactions for ever. Each finishes a job in the worker's own group, counts it, and publishes it twice.

@@ -7,14 +7,11 @@ use felix_client::raw::{List, Raw};
 use felix_client::{CallFailed, Client, WatchFrom};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
-use felix_model::routing::transaction_shard;
-use rustix::process::Signal;
 use serde_json::json;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The coordinator's decision: `None` for a commit.
-type Decision = Option<TransactionError>;
+pub(crate) type Decision = Option<TransactionError>;
 
 fn home() -> Outcome<Home> {
     Ok(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?)
@@ -31,10 +28,11 @@ fn write(kind: u16, cache: &str, key: &str) -> CacheWrite {
         delta: 0,
         condition: CacheWrite::ALWAYS,
         version: 0,
+        incarnation: None,
     }
 }
 
-fn put(cache: &str, key: &str, value: &str) -> CacheWrite {
+pub(crate) fn put(cache: &str, key: &str, value: &str) -> CacheWrite {
     CacheWrite {
         value: value.to_owned().into(),
         ..write(CacheWrite::PUT, cache, key)
@@ -48,7 +46,7 @@ fn add(cache: &str, key: &str, delta: i64) -> CacheWrite {
     }
 }
 
-fn at_version(write: CacheWrite, version: u64) -> CacheWrite {
+pub(crate) fn at_version(write: CacheWrite, version: u64) -> CacheWrite {
     CacheWrite {
         condition: CacheWrite::IF_VERSION,
         version,
@@ -57,11 +55,21 @@ fn at_version(write: CacheWrite, version: u64) -> CacheWrite {
 }
 
 /// Opens a transaction, and returns the call that commits it with these writes.
-async fn open(raw: &Raw, id: &str, writes: &[CacheWrite]) -> Outcome<TransactionEnd> {
+pub(crate) async fn open(raw: &Raw, id: &str, writes: &[CacheWrite]) -> Outcome<TransactionEnd> {
+    open_for(raw, id, 3_600_000, writes).await
+}
+
+/// Like [`open`], with a timeout.
+pub(crate) async fn open_for(
+    raw: &Raw,
+    id: &str,
+    timeout_ms: u32,
+    writes: &[CacheWrite],
+) -> Outcome<TransactionEnd> {
     let opened = until(async || {
         let init = TransactionInit {
             id: id.into(),
-            timeout_ms: 3_600_000,
+            timeout_ms,
             producer: None,
             epoch: 0,
         };
@@ -93,16 +101,16 @@ async fn open(raw: &Raw, id: &str, writes: &[CacheWrite]) -> Outcome<Transaction
     })
 }
 
-async fn end(raw: Raw, end: TransactionEnd) -> Result<Decision, CallFailed> {
+pub(crate) async fn end(raw: Raw, end: TransactionEnd) -> Result<Decision, CallFailed> {
     let answer = raw.transaction(end).await?;
     Ok(TransactionError::from_number(answer.error))
 }
 
-async fn commit(client: &Client, id: &str, writes: &[CacheWrite]) -> Outcome<Decision> {
+pub(crate) async fn commit(client: &Client, id: &str, writes: &[CacheWrite]) -> Outcome<Decision> {
     Ok(end(client.raw(), open(&client.raw(), id, writes).await?).await?)
 }
 
-async fn value(client: &Client, cache: &str, key: &str) -> Outcome<Option<String>> {
+pub(crate) async fn value(client: &Client, cache: &str, key: &str) -> Outcome<Option<String>> {
     let entry = client.cache(cache)?.get(key).await?;
     Ok(entry.map(|it| String::from_utf8_lossy(&it.value).into()))
 }
@@ -233,89 +241,4 @@ async fn compaction_drops_intents_and_a_restart_keeps_their_writes() -> Outcome 
     assert_eq!(value(&client, "c", "k").await?, Some(large));
     assert_eq!(client.counter("c")?.get("n").await?, Some(21));
     Ok(())
-}
-
-const COORDINATOR: usize = 0;
-const LEADER: usize = 1;
-const STALLED: usize = 2;
-
-/// Starts a commit that locks key `k` of cache `c`, and then waits for cache `lone`, whose only broker is paused.
-async fn lock() -> Outcome<(Cluster, JoinHandle<Result<Decision, CallFailed>>)> {
-    let cluster = Cluster::start(home()?).await?;
-    cluster.run("cache create c").await?;
-    cluster.run("cache create lone --replication 1").await?;
-    let shard = transaction_shard("dev", "t");
-    let transactions = format!("_felix/_system/_transactions --shard {}", shard.0);
-    for (name, broker) in [
-        (transactions.as_str(), COORDINATOR),
-        ("c --cache", LEADER),
-        ("lone --cache", STALLED),
-    ] {
-        let to = &cluster.brokers.get(broker).ok_or("no such broker")?.name;
-        let line = format!("shard move {name} --to {to} --wait");
-        until(async || match cluster.run(&line).await {
-            Err(error) if !error.to_string().contains("leads the shard already") => Err(error),
-            _ => Ok(()),
-        })
-        .await?;
-    }
-    let client = cluster.client(COORDINATOR).await?;
-    let old = [put("c", "k", "old"), put("lone", "k", "old")];
-    assert_eq!(commit(&client, "t", &old).await?, None);
-    let new = [put("c", "k", "new"), put("lone", "k", "new")];
-    let call = open(&client.raw(), "t", &new).await?;
-
-    (cluster
-        .brokers
-        .get(STALLED)
-        .ok_or("no such broker")?
-        .pause())
-    .await?;
-    let ending = tokio::spawn(end(client.raw(), call));
-    // The probe's condition never holds, so it takes no lock itself.
-    let mut ids = (0..).map(|number| format!("probe-{number}"));
-    let id = ids.find(|id| transaction_shard("dev", id) == shard);
-    let (id, probe) = (id.ok_or("no id")?, at_version(put("c", "k", ""), u64::MAX));
-    until(
-        async || match commit(&client, &id, std::slice::from_ref(&probe)).await? {
-            Some(TransactionError::Conflict) => Ok(()),
-            other => Err(format!("the key is not locked: {other:?}").into()),
-        },
-    )
-    .await?;
-    Ok((cluster, ending))
-}
-
-/// Asserts that both caches have this value, and that the key is free again.
-async fn assert_settled(client: &Client, expected: &str) -> Outcome {
-    for cache in ["c", "lone"] {
-        let found = until(async || value(client, cache, "k").await).await?;
-        assert_eq!(found.as_deref(), Some(expected), "{cache}");
-    }
-    assert_eq!(commit(client, "t", &[put("c", "k", "next")]).await?, None);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_intent_survives_the_kill_of_its_shards_leader() -> Outcome {
-    let (mut cluster, ending) = lock().await?;
-    cluster.brokers[LEADER].kill().await?;
-    cluster.brokers[STALLED].signal(Signal::CONT)?;
-    // The coordinator aborts if a very busy machine makes it wait too long for the paused broker.
-    let expected = match ending.await?? {
-        None => "new",
-        Some(TransactionError::Conflict) => "old",
-        Some(other) => return Err(other.word().into()),
-    };
-    println!("the outcome is {expected}");
-    assert_settled(&cluster.client(COORDINATOR).await?, expected).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_coordinator_unlocks_the_keys_of_an_undecided_commit() -> Outcome {
-    let (mut cluster, ending) = lock().await?;
-    ending.abort();
-    cluster.brokers[COORDINATOR].kill().await?;
-    cluster.brokers[STALLED].signal(Signal::CONT)?;
-    assert_settled(&cluster.client(LEADER).await?, "old").await
 }

@@ -38,18 +38,19 @@ async fn decide(mut producer: Producer, commit: bool) -> Outcome {
     .await
 }
 
-fn ack(offset: u64, attempts: u32) -> Outcome<List<ClaimsOf>> {
+pub(crate) fn ack(offset: u64, attempts: u32) -> Outcome<List<ClaimsOf>> {
     Ok(List::build([ClaimsOf {
         namespace: "default".into(),
         stream: "jobs".into(),
         shard: 0,
         group: "g".into(),
         claims: List::build([Claim { offset, attempts }])?,
+        incarnation: None,
     }])?)
 }
 
 /// Waits for the group's next record.
-async fn claim(group: &Group, visibility: Duration) -> Outcome<GroupRecord> {
+pub(crate) async fn claim(group: &Group, visibility: Duration) -> Outcome<GroupRecord> {
     let options = PollOptions {
         max_records: 1,
         wait: Duration::from_secs(1),
@@ -68,7 +69,7 @@ async fn finish_next(group: &Group) -> Outcome<String> {
     Ok(String::from_utf8(record.value.unwrap_or_default().into())?)
 }
 
-async fn assert_caught_up(group: &Group) -> Outcome {
+pub(crate) async fn assert_caught_up(group: &Group) -> Outcome {
     let standing = until(async || Ok(group.describe(0).await?)).await?;
     assert_eq!((standing.lag, standing.in_flight, standing.owed), (0, 0, 0));
     assert!(group.poll(0, &PollOptions::default()).await?.is_empty());

@@ -49,6 +49,7 @@ mod revocation;
 mod schedules;
 mod shared_connections;
 mod slow_reader;
+mod stalled_transactions;
 mod strangers;
 mod tcp;
 mod tenant_transactions;

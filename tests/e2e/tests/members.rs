@@ -153,6 +153,7 @@ async fn work(asks: &mut Stream, shards: &[u32], done: &mut BTreeSet<String>) {
             group: "workers".into(),
             claims: List::build(claims).unwrap(),
             consumer: None,
+            incarnation: None,
         };
         match asks.call("jobs", ack).await.unwrap() {
             Answer::Reply(Reply::GroupAck(settled)) => assert!(settled.unsettled.is_empty()),

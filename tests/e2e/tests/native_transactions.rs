@@ -169,6 +169,84 @@ async fn a_lost_claim_a_fenced_id_and_a_missing_stream_write_nothing() -> Outcom
 }
 
 #[tokio::test]
+async fn nothing_from_before_a_stream_or_cache_was_recreated_changes_the_new_one() -> Outcome {
+    let (cluster, client, _) = start().await?;
+    let (cache, group) = (client.cache("bank")?, client.group("jobs", "g")?);
+    let mut worker = group.worker("w").await?;
+    client.publish("jobs", "old").await?;
+    let old = worker.next().await?;
+    worker.close().await;
+    let version = cache.put("k", "old").await?;
+    let reader = client.transactions().begin();
+    reader.get("bank", "k").await?;
+    reader.publish("events", "stale")?;
+
+    for line in [
+        "stream rm jobs --yes",
+        "cache rm bank --yes",
+        "stream create jobs",
+        "cache create bank --shards 3",
+    ] {
+        cluster.run(line).await?;
+    }
+    cluster.in_sync("jobs").await?;
+    until(async || Ok(client.publish("jobs", "new").await?)).await?;
+    let mut worker = group.worker("w").await?;
+    let new = worker.next().await?;
+    assert_eq!((new.offset, new.attempts), (old.offset, old.attempts));
+    assert_eq!(
+        until(async || Ok(cache.put("k", "new").await?)).await?,
+        version
+    );
+
+    let zombie = client.transactions().begin();
+    zombie.ack(&group, &old)?;
+    for (txn, code) in [(zombie, "claim_lost"), (reader, "condition_failed")] {
+        assert_eq!(txn.commit().await.err().ok_or("committed")?.code(), code);
+    }
+    assert_eq!(
+        old.ack().await.err().ok_or("acknowledged")?.code(),
+        "stale_claim"
+    );
+    assert_eq!(group.describe(0).await?.in_flight, 1);
+    new.ack().await?;
+    assert_eq!(group.describe(0).await?.in_flight, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_mistake_in_a_transaction() -> Outcome {
+    let (_cluster, client, _) = start().await?;
+    client.publish("jobs", "job").await?;
+    let job = claim(&client.group("jobs", "g")?).await?;
+    for other in [client.group("jobs", "h")?, client.group("events", "g")?] {
+        let refused = client.transactions().begin().ack(&other, &job);
+        assert_eq!(refused.err().ok_or("accepted")?.code(), "invalid_request");
+    }
+
+    let [plain, keyed, put, get, wide] = [(); 5].map(|()| client.transactions().begin());
+    plain.publish("evnts", "x")?;
+    keyed.publish("evnts", Record::new("x").key("k"))?;
+    put.put("bnk", "k", "x")?;
+    for (outcome, meant) in [
+        (plain.commit().await, "events"),
+        (keyed.commit().await, "events"),
+        (put.commit().await, "bank"),
+        (get.get("bnk", "k").await.map(drop), "bank"),
+    ] {
+        let failed = outcome.err().ok_or("accepted")?;
+        assert_eq!(failed.code(), "not_found");
+        let suggestion = format!("did you mean `{meant}`?");
+        assert!(failed.to_string().contains(&suggestion), "{failed}");
+    }
+
+    (0..=4096).try_for_each(|shard| wide.publish_to("events", shard, "x"))?;
+    let failed = wide.commit().await.err().ok_or("committed")?;
+    assert_eq!(failed.code(), "transaction_limit");
+    Ok(())
+}
+
+#[tokio::test]
 async fn more_records_than_fit_in_a_frame_commit_in_order() -> Outcome {
     let (cluster, client, _) = start().await?;
     cluster.run("stream create large").await?;

@@ -18,6 +18,7 @@ use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
 use felix_model::batch::{BatchBuilder, BatchOptions, ProducerStamp};
 use felix_model::transaction::set_transactional;
 use felix_model::{BatchHeader, ProducerId, Records};
+use serde_json::json;
 use tokio::time::timeout;
 
 /// Longer than any test, so that only the tests that ask for a timeout get one.
@@ -63,6 +64,11 @@ impl Producer {
             stamp,
             sequence: 0,
         })
+    }
+
+    /// Makes the producer's further calls through another client.
+    pub(crate) fn reconnect(&mut self, client: &Client) {
+        self.raw = client.raw();
     }
 
     fn note(&mut self, answer: &TransactionAnswer) -> Option<TransactionError> {
@@ -432,6 +438,35 @@ async fn a_timeout_a_new_producer_and_an_operator_each_abort_and_fence() -> Outc
         assert_eq!(fenced.end(true).await?, Some(TransactionError::Fenced));
     }
     assert_eq!(cluster.home.payloads("s").await?, ["plain"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_open_transaction_outlives_the_token_that_opened_it() -> Outcome {
+    let (cluster, _, client) = start().await?;
+    let mut producer = until(async || {
+        let token = cluster.node.token(&cluster.home, json!({"ttl_seconds": 3}));
+        let expiring = cluster.node.client_with(&token.await?).await?;
+        let mut producer = Producer::init(&expiring, "resumed", HOUR_MS).await?;
+        producer.write("before").await?;
+        let mut abandoned = Producer::init(&expiring, "abandoned", 4_000).await?;
+        abandoned.write("abandoned").await?;
+        Ok(producer)
+    })
+    .await?;
+    until(async || match producer.add(&[], None).await {
+        Ok(_) => Err("the token is still valid".into()),
+        Err(_) => Ok(()),
+    })
+    .await?;
+    assert!(producer.end(true).await.is_err());
+    assert_eq!(cluster.home.payloads("s").await?, [""; 0]);
+
+    producer.reconnect(&client);
+    producer.write("after").await?;
+    assert_eq!(producer.end(true).await?, None);
+    settled(&client).await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["before", "after"]);
     Ok(())
 }
 

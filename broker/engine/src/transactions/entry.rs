@@ -12,7 +12,7 @@ use super::calls::{
     Answer, Call, Delivery, Effect, Message, Options, Refused, Rejection, RejectionKind,
 };
 use super::plan::{Goal, decided, fenced, plan};
-use super::record::{Participant, Record, State, Transaction, TransactionalId};
+use super::record::{Participant, ParticipantKind, Record, State, Transaction, TransactionalId};
 use crate::input::Ticket;
 
 /// The most calls that wait for one id. A correct client sends one at a time.
@@ -200,8 +200,11 @@ impl Entry {
                 }
             }
             Delivery::Gone if participant.kind.is_prepared() => self.reject(Rejection {
-                kind: RejectionKind::WriteRefused,
-                message: format!("`{}` was deleted", participant.name),
+                kind: match participant.kind == ParticipantKind::Groups {
+                    true => RejectionKind::ClaimLost,
+                    false => RejectionKind::ConditionFailed,
+                },
+                message: format!("`{}` was deleted or recreated", participant.name),
             }),
             Delivery::Rejected(rejection) if !is_marker && participant.kind.is_prepared() => {
                 self.reject(rejection);

@@ -151,6 +151,24 @@ impl TransactionalId {
     }
 }
 
+impl Participant {
+    /// One shard of the stream or cache with this namespace and name.
+    pub fn new(
+        kind: ParticipantKind,
+        (namespace, name): (&str, &str),
+        incarnation: Incarnation,
+        shard: ShardIndex,
+    ) -> Self {
+        Self {
+            kind,
+            namespace: namespace.into(),
+            name: name.into(),
+            incarnation,
+            shard,
+        }
+    }
+}
+
 impl ParticipantKind {
     /// The kind with this stored number.
     pub fn from_number(number: u16) -> Option<Self> {

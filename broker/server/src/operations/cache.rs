@@ -29,18 +29,7 @@ impl submit::Request for Vec<Request> {
     }
 
     fn bytes(&self) -> usize {
-        let bytes = |request: &Request| match &request.op {
-            CacheOp::Put { key, value, .. } => key.len() + value.len(),
-            CacheOp::Add { key, id, .. } => key.len() + id.as_ref().map_or(0, Bytes::len),
-            CacheOp::Get { key }
-            | CacheOp::Delete { key, .. }
-            | CacheOp::Sum { key }
-            | CacheOp::DeleteCounter { key } => key.len(),
-            CacheOp::List { prefix, after, .. } | CacheOp::ListCounters { prefix, after, .. } => {
-                prefix.len() + after.as_ref().map_or(0, Bytes::len)
-            }
-        };
-        self.iter().map(bytes).sum::<usize>() + size_of_val(self.as_slice())
+        self.iter().map(bytes_of).sum::<usize>() + size_of_val(self.as_slice())
     }
 
     fn may_forward(&self) -> bool {
@@ -69,6 +58,41 @@ impl submit::Request for Vec<Request> {
     fn refuse(self, _: Target<'_, CacheSpec>, failure: Failure) {
         for request in self {
             (request.done)(Err(failure.clone()));
+        }
+    }
+}
+
+/// An operation that is never forwarded.
+impl submit::Request for Request {
+    type Spec = CacheSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Caches> {
+        &shared.caches
+    }
+
+    fn bytes(&self) -> usize {
+        bytes_of(self) + size_of::<Self>()
+    }
+
+    async fn serve(self, _: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+        actor.ask(vec![self]);
+    }
+
+    fn refuse(self, _: Target<'_, CacheSpec>, failure: Failure) {
+        (self.done)(Err(failure));
+    }
+}
+
+fn bytes_of(request: &Request) -> usize {
+    match &request.op {
+        CacheOp::Put { key, value, .. } => key.len() + value.len(),
+        CacheOp::Add { key, id, .. } => key.len() + id.as_ref().map_or(0, Bytes::len),
+        CacheOp::Get { key }
+        | CacheOp::Delete { key, .. }
+        | CacheOp::Sum { key }
+        | CacheOp::DeleteCounter { key } => key.len(),
+        CacheOp::List { prefix, after, .. } | CacheOp::ListCounters { prefix, after, .. } => {
+            prefix.len() + after.as_ref().map_or(0, Bytes::len)
         }
     }
 }
@@ -211,6 +235,18 @@ pub(crate) async fn ask(
         )
         .await;
     }
+}
+
+/// Like [`ask`], but fails with `not_leader` if another broker leads the shard. That broker may know another incarnation
+/// of the cache than `handle`.
+pub(crate) async fn ask_here(client: &Arc<Client>, handle: &Arc<CacheHandle>, request: Request) {
+    let shard = shard_of(&request.op, handle.spec().shards);
+    let to = Target {
+        client,
+        handle,
+        shard,
+    };
+    submit(to, request).await;
 }
 
 /// The shards that a list covers.

@@ -8,7 +8,7 @@ use felix_engine::groups::{Answer, GroupName, GroupRequest, Holder};
 use felix_engine::{AppendRefused, CloseReason};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::{Reply, ScheduleCancel};
+use felix_wire::extension::requests::{Reply, ScheduleCancel, Text};
 use serde::Serialize;
 
 use super::client::Client;
@@ -177,6 +177,14 @@ impl<D: Done> Request for Call<D> {
     fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
         (self.1)(Err(failure));
     }
+}
+
+/// Checks a group's name.
+pub(crate) fn name(group: &Text) -> Result<GroupName, Failure> {
+    GroupName::new(group.as_str()).map_err(|error| {
+        let message = format!("invalid group name: {error}");
+        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
+    })
 }
 
 pub(super) fn check_durable(spec: &StreamSpec) -> Result<(), Failure> {

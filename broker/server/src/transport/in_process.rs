@@ -78,12 +78,12 @@ impl InProcess {
 }
 
 fn offer() -> Offer {
-    let extensions: Extensions = [Extension::Requests, Extension::Raw].into_iter().collect();
+    let extensions = [Extension::Requests, Extension::Raw, Extension::Incarnations];
     Offer {
         flags: Some(Flags::ALL),
         features: Features::ALL,
         reads_second_word: true,
-        extensions,
+        extensions: Extensions::from_iter(extensions),
     }
 }
 

@@ -50,11 +50,13 @@ pub enum Extension {
     Goaway,
     /// The acknowledgement of a stored publish does not wait for the answers to earlier ones.
     EarlyAcks,
+    /// Claims name the incarnation of their stream.
+    Incarnations,
 }
 
 impl Extension {
     /// Every extension this library knows.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Records,
         Self::Requests,
         Self::Raw,
@@ -62,6 +64,7 @@ impl Extension {
         Self::Positions,
         Self::Goaway,
         Self::EarlyAcks,
+        Self::Incarnations,
     ];
 
     /// The name it is negotiated by.
@@ -74,6 +77,7 @@ impl Extension {
             Self::Positions => "positions",
             Self::Goaway => "goaway",
             Self::EarlyAcks => "early_acks",
+            Self::Incarnations => "incarnations",
         }
     }
 
@@ -86,6 +90,7 @@ impl Extension {
             Self::Positions => 0x0010,
             Self::Goaway => 0x0020,
             Self::EarlyAcks => 0x0040,
+            Self::Incarnations => 0x0080,
         }
     }
 }

@@ -309,6 +309,7 @@ fn unknown_extension_names_are_ignored() {
         "positions",
         "goaway",
         "early_acks",
+        "incarnations",
         "raw",
         "requests",
         "records",
@@ -325,7 +326,8 @@ fn unknown_extension_names_are_ignored() {
             "reauth",
             "positions",
             "goaway",
-            "early_acks"
+            "early_acks",
+            "incarnations"
         ]
     );
     assert!(Extensions::from_names(&names[..1]).is_empty());

@@ -86,7 +86,7 @@ impl Parts {
         self.maybe(self.wide)
     }
 
-    fn entry(&self) -> Entry {
+    pub(crate) fn entry(&self) -> Entry {
         Entry {
             version: self.wide,
             expires_at_ms: self.wide,
@@ -286,6 +286,7 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             group: group.clone(),
             claims: p.claims(),
             consumer: consumer.clone(),
+            incarnation: p.number(),
         }
         .into(),
         GroupNack {
@@ -294,6 +295,7 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             delay_ms: p.wide,
             claims: p.claims(),
             consumer: consumer.clone(),
+            incarnation: p.number(),
         }
         .into(),
         GroupExtend {
@@ -302,6 +304,7 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             extend_ms: p.wide,
             claims: p.claims(),
             consumer: consumer.clone(),
+            incarnation: p.number(),
         }
         .into(),
         GroupSetAside {
@@ -310,6 +313,7 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             reason: p.text(),
             claims: p.claims(),
             consumer,
+            incarnation: p.number(),
         }
         .into(),
         GroupDeadLetters {
@@ -503,6 +507,7 @@ fn group_replies(p: &Parts) -> Vec<Reply> {
     vec![
         Reply::GroupPoll(GroupPolled {
             records: p.list(claimed),
+            incarnation: p.number(),
         }),
         Reply::GroupAck(settled.clone()),
         Reply::GroupNack(settled.clone()),
@@ -579,6 +584,7 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
             group: p.text(),
             claims: p.claims(),
             consumer: p.maybe(p.text()),
+            incarnation: p.number(),
         }
         .into(),
         GroupFail {
@@ -591,6 +597,7 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
             reason: p.text(),
             consumer: p.maybe(p.text()),
             delay_ms: p.number(),
+            incarnation: p.number(),
         }
         .into(),
         GroupPolicyGet {
@@ -663,6 +670,7 @@ fn worker_replies(p: &Parts) -> Vec<Reply> {
         Reply::GroupPolicySet(GroupPolicy { policy }),
         Reply::GroupClaim(GroupPolled {
             records: List::default(),
+            incarnation: p.number(),
         }),
         Reply::GroupSettingsGet(configured.clone()),
         Reply::GroupSettingsSet(configured),

@@ -9,8 +9,9 @@ use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
     ParticipantControl, ParticipantListing, ProducerListing, ShardAbort, ShardProducers,
     ShardProducersListed, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionInit, TransactionKnown,
-    TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionGet, TransactionGot,
+    TransactionInit, TransactionKnown, TransactionList, TransactionListed, TransactionListing,
+    TransactionOffsets,
 };
 
 use crate::raw_samples::{error, shards_of};
@@ -45,6 +46,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
         delta: p.signed,
         condition: CacheWrite::IF_ABSENT,
         version: p.wide,
+        incarnation: p.number(),
     });
     let claims = p.list(ClaimsOf {
         namespace: p.text(),
@@ -55,6 +57,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             offset: p.wide,
             attempts: p.narrow,
         }),
+        incarnation: p.number(),
     });
     let offsets = p.list(OffsetsOf {
         namespace: p.text(),
@@ -155,6 +158,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             committed: p.set,
         }
         .into(),
+        TransactionGet { key: p.text() }.into(),
         ParticipantControl {
             kind: 3,
             incarnation: p.wide,
@@ -265,6 +269,10 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
             batches: p.value().into(),
         }),
         Reply::KafkaListOffsets(RawOffsetsFound { found }),
+        Reply::TransactionGet(TransactionGot {
+            incarnation: p.wide,
+            entry: p.maybe(p.entry()),
+        }),
         Reply::ParticipantControl(of_participant.clone()),
         Reply::TransactionKnown(of_participant),
     ]

@@ -77,6 +77,12 @@ impl TransactionFailed {
 
     /// Converts a call that failed before the commit was sent. The transaction cannot commit, whatever the call did.
     pub(crate) fn before_commit(failed: CallFailed) -> Self {
+        let over_limit = TransactionError::LimitExceeded.word();
+        if let CallFailed::Refused(refused) = &failed
+            && refused.reason.as_deref() == Some(over_limit)
+        {
+            return Self::refused(over_limit, refused.message.clone());
+        }
         let is_stale = matches!(
             failed.raw_error(),
             RawError::InvalidProducerEpoch | RawError::OutOfOrderSequence

@@ -84,24 +84,11 @@ impl Delivery {
     }
 
     fn settle(self, settle: Settle) -> Settled {
-        let claim = self.claim();
-        let Self {
-            settler,
-            outstanding,
-            ..
-        } = self;
-        push(&settler, claim, settle, outstanding)
+        push(&self.settler, &self.record, settle, self.outstanding)
     }
 
     fn push(&self, settle: Settle, outstanding: Outstanding) -> Settled {
-        push(&self.settler, self.claim(), settle, outstanding)
-    }
-
-    fn claim(&self) -> Claim {
-        Claim {
-            offset: self.record.offset,
-            attempts: self.record.attempts,
-        }
+        push(&self.settler, &self.record, settle, outstanding)
     }
 }
 
@@ -125,16 +112,23 @@ impl Acks {
         Arc::new(Self { settler, _alive })
     }
 
-    pub(super) fn ack(&self, claim: Claim) -> Settled {
+    pub(super) fn ack(&self, record: &GroupRecord) -> Settled {
         let outstanding = Outstanding::new(&self.settler);
-        push(&self.settler, claim, Settle::Ack, outstanding)
+        push(&self.settler, record, Settle::Ack, outstanding)
     }
 }
 
-fn push(settler: &Settler, claim: Claim, settle: Settle, outstanding: Outstanding) -> Settled {
+fn push(
+    settler: &Settler,
+    record: &GroupRecord,
+    settle: Settle,
+    outstanding: Outstanding,
+) -> Settled {
+    let (offset, attempts) = (record.offset, record.attempts);
     let (done, settled) = oneshot::channel();
     settler.push(Op {
-        claim,
+        claim: Claim { offset, attempts },
+        origin: record.origin,
         settle,
         done,
         outstanding,

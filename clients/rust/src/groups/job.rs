@@ -11,7 +11,7 @@ use super::assignment::ShardGuard;
 use super::delivery::Acks;
 use super::retry::{AfterFailure, settled};
 use super::worker::{PAUSE, WorkerOptions};
-use super::{Claim, GroupRecord};
+use super::{Claim, Group, GroupRecord, Origin};
 use crate::error::{Retry, SettleFailed};
 
 /// The longest time between renewals of a claim. After a failover, a group whose workers share shards keeps unrenewed
@@ -41,7 +41,12 @@ impl Job {
     ) -> Self {
         let (offset, attempts) = (record.offset, record.attempts);
         let claim = Claim { offset, attempts };
-        let renewal = tokio::spawn(renew(Arc::clone(&worker), record.shard, claim));
+        let renewal = tokio::spawn(renew(
+            Arc::clone(&worker),
+            record.origin,
+            record.shard,
+            claim,
+        ));
         Self {
             record,
             claim,
@@ -54,7 +59,7 @@ impl Job {
 
     /// Acknowledges the record, so that it is not delivered again. Concurrent acknowledgements share a request.
     pub async fn ack(self) -> Result<(), SettleFailed> {
-        self.settle(|| self.acks.ack(self.claim)).await
+        self.settle(|| self.acks.ack(&self.record)).await
     }
 
     /// Reports that the attempt failed. The group's retry policy decides what follows.
@@ -68,14 +73,14 @@ impl Job {
         reason: &str,
         delay: Option<Duration>,
     ) -> Result<AfterFailure, SettleFailed> {
-        let WorkerOptions { group, name, .. } = &*self.worker;
+        let (group, name) = self.holder();
         self.settle(|| group.fail(self.shard, self.claim, reason, delay, Some(name)))
             .await
     }
 
     /// Returns the record for immediate redelivery. This delivery does not count towards the attempt limit.
     pub async fn release(self) -> Result<(), SettleFailed> {
-        let WorkerOptions { group, name, .. } = &*self.worker;
+        let (group, name) = self.holder();
         self.settle(|| async {
             settled(group.release(self.shard, &[self.claim], Some(name)).await?)
         })
@@ -84,7 +89,7 @@ impl Job {
 
     /// Makes the record a dead letter at once. Use this when retrying cannot help.
     pub async fn set_aside(self, reason: &str) -> Result<(), SettleFailed> {
-        let WorkerOptions { group, name, .. } = &*self.worker;
+        let (group, name) = self.holder();
         self.settle(|| async {
             settled(
                 group
@@ -93,6 +98,11 @@ impl Job {
             )
         })
         .await
+    }
+
+    /// The group as it delivered this job, and the worker's name.
+    fn holder(&self) -> (Group, &str) {
+        (self.worker.group.pinned(self.origin), &self.worker.name)
     }
 
     pub(super) fn is_acked_by_handler(&self) -> bool {
@@ -119,7 +129,7 @@ impl Job {
 }
 
 /// Renews a claim at least three times per claim duration, so that one lost renewal does not let it expire.
-async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
+async fn renew(worker: Arc<WorkerOptions>, origin: Origin, shard: u32, claim: Claim) {
     let WorkerOptions {
         group,
         name,
@@ -130,7 +140,11 @@ async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
     loop {
         sleep(pause.min(RENEWAL_MAX)).await;
         // Boxed, because most jobs end before their first renewal.
-        pause = match Box::pin(group.extend(shard, &[claim], *visibility, Some(name))).await {
+        let extended = Box::pin(async {
+            let group = group.pinned(origin);
+            group.extend(shard, &[claim], *visibility, Some(name)).await
+        });
+        pause = match extended.await {
             Ok((granted, stale)) if stale.is_empty() => granted / 3,
             // The handler's transaction has finished the record, or will report the lost claim.
             Ok(_) if worker.handler_acks => return,

@@ -16,6 +16,7 @@ mod settle;
 mod types;
 mod worker;
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use felix_wire::extension::requests::{
@@ -34,7 +35,8 @@ pub use self::retry::AfterFailure;
 pub(crate) use self::retry::is_unsupported;
 pub(crate) use self::run::terminated;
 pub use self::types::{
-    Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
+    Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, Origin, PollOptions, Position,
+    Unsettled,
 };
 pub use self::worker::{KeyOrder, Worker, WorkerOptions};
 use crate::calls::{How, Repeat, millis_u32};
@@ -48,8 +50,9 @@ use crate::subscribe::Start;
 pub struct Group {
     client: Client,
     names: Names,
-    stream: String,
     name: Text,
+    /// The only incarnation of the stream whose claims this handle settles.
+    incarnation: Option<u64>,
 }
 
 impl Client {
@@ -62,8 +65,8 @@ impl Client {
         Ok(Group {
             client: self.clone(),
             names: self.named(stream)?,
-            stream: stream.to_owned(),
             name: group.into(),
+            incarnation: None,
         })
     }
 
@@ -111,9 +114,26 @@ impl Group {
         &self.names
     }
 
+    /// Returns a handle that settles claims only while the stream is the one that `origin` names. If the stream was
+    /// deleted and created again, they are `stale_claim`. A [`Job`] or [`Delivery`] does this itself.
+    #[must_use]
+    pub fn pinned(&self, origin: Origin) -> Self {
+        Self {
+            incarnation: origin.known_incarnation(),
+            ..self.clone()
+        }
+    }
+
+    /// The value of [`Origin::group`] in this group's records.
+    pub(crate) fn fingerprint(&self) -> u32 {
+        let mut hasher = DefaultHasher::new();
+        (self.names.raw(), &self.name).hash(&mut hasher);
+        hasher.finish() as u32
+    }
+
     /// How many shards its stream has.
     pub async fn shards(&self) -> Result<u32, CallFailed> {
-        Ok(self.client.stream_shards(&self.stream).await?.shards)
+        Ok(self.client.stream_shards(self.names.stream()).await?.shards)
     }
 
     /// Claims records of a shard. The result is empty if none arrive within the wait. If an answer is lost, the poll is
@@ -138,7 +158,7 @@ impl Group {
             ..How::new(Repeat::Always)
         };
         let polled = self.client.inner.ask(&self.names, ask, how).await?;
-        Ok(records(shard, &polled))
+        Ok(records(self, shard, &polled))
     }
 
     /// Acknowledges records durably. Returns the claims that are no longer valid.
@@ -156,6 +176,7 @@ impl Group {
             group: self.name.clone(),
             claims: claim_list(claims)?,
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
         };
         Ok(unsettled(&self.ask(ask).await?.unsettled))
     }
@@ -174,6 +195,7 @@ impl Group {
             delay_ms: millis(delay),
             claims: claim_list(claims)?,
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
         };
         Ok(unsettled(&self.ask(ask).await?.unsettled))
     }
@@ -192,6 +214,7 @@ impl Group {
             extend_ms: millis(visibility),
             claims: claim_list(claims)?,
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
         };
         let extended = self.ask(ask).await?;
         let granted = Duration::from_millis(extended.visible_ms);
@@ -213,6 +236,7 @@ impl Group {
             reason: reason.into(),
             claims: claim_list(claims)?,
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
         };
         let settled = self.ask_with(ask, Repeat::Conditional).await?;
         Ok(unsettled(&settled.unsettled))
@@ -318,7 +342,7 @@ impl Group {
             Start::Position(position) => {
                 let checked = match self
                     .client
-                    .subscribe(&self.stream)
+                    .subscribe(self.names.stream())
                     .shard(shard)
                     .from(to)
                     .await
@@ -330,7 +354,9 @@ impl Group {
                 message::Start::Offset(checked.unwrap_or(position.offset))
             }
             Start::Time(time) => {
-                let found = self.client.offset_for_time(&self.stream, shard, time);
+                let found = self
+                    .client
+                    .offset_for_time(self.names.stream(), shard, time);
                 // No record is that recent, so start at the end.
                 found
                     .await?
@@ -377,7 +403,11 @@ fn repeat_move(offsets: Option<&[u64]>) -> Repeat {
     }
 }
 
-fn records(shard: u32, polled: &wire::GroupPolled) -> Vec<GroupRecord> {
+fn records(group: &Group, shard: u32, polled: &wire::GroupPolled) -> Vec<GroupRecord> {
+    let origin = Origin {
+        group: group.fingerprint(),
+        incarnation: polled.incarnation.unwrap_or(0),
+    };
     polled
         .records
         .iter()
@@ -390,6 +420,7 @@ fn records(shard: u32, polled: &wire::GroupPolled) -> Vec<GroupRecord> {
             key: record.key,
             headers: headers(&record.headers),
             value: record.value,
+            origin,
         })
         .collect()
 }

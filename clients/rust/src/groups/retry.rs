@@ -61,6 +61,7 @@ impl Group {
             group: self.name.clone(),
             claims: claim_list(claims)?,
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
         };
         match self.ask(release).await {
             Err(failed) if is_unsupported(&failed) => {
@@ -88,6 +89,7 @@ impl Group {
             claim: wire::Claim { offset, attempts },
             reason: reason.as_str().into(),
             consumer: consumer.map(Text::from),
+            incarnation: self.incarnation,
             delay_ms: delay.map(millis),
         };
         match self.ask(fail).await {

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Claim, Group, Unsettled};
+use super::{Claim, Group, Origin, Unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
 /// The most claims to settle in one request.
@@ -30,6 +30,7 @@ pub(super) enum Settle {
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) claim: Claim,
+    pub(super) origin: Origin,
     pub(super) settle: Settle,
     pub(super) done: oneshot::Sender<Result<(), SettleFailed>>,
     /// Keeps the delivery counted as outstanding until the broker answers.
@@ -182,10 +183,11 @@ impl Settler {
                 if waiting.is_empty() {
                     break;
                 }
-                for (settle, ops) in by_kind(waiting) {
+                for (settle, origin, ops) in by_kind(waiting) {
+                    let group = group.pinned(origin);
                     for ops in chunks(ops) {
                         let count = ops.len();
-                        self.settle_all(group, shard, consumer, &settle, ops).await;
+                        self.settle_all(&group, shard, consumer, &settle, ops).await;
                         self.answered(count);
                     }
                 }
@@ -239,12 +241,13 @@ impl Settler {
 }
 
 /// Groups together the operations that can share a request, in order of first appearance.
-fn by_kind(ops: Vec<Op>) -> Vec<(Settle, Vec<Op>)> {
-    let mut kinds: Vec<(Settle, Vec<Op>)> = Vec::new();
+fn by_kind(ops: Vec<Op>) -> Vec<(Settle, Origin, Vec<Op>)> {
+    let mut kinds: Vec<(Settle, Origin, Vec<Op>)> = Vec::new();
     for op in ops {
-        match kinds.iter_mut().find(|(settle, _)| *settle == op.settle) {
-            Some((_, same)) => same.push(op),
-            None => kinds.push((op.settle.clone(), vec![op])),
+        let mut known = kinds.iter_mut();
+        match known.find(|(settle, origin, _)| *settle == op.settle && *origin == op.origin) {
+            Some((.., same)) => same.push(op),
+            None => kinds.push((op.settle.clone(), op.origin, vec![op])),
         }
     }
     kinds
@@ -308,6 +311,7 @@ mod tests {
         let outstanding = Outstanding::new(settler);
         let op = Op {
             claim,
+            origin: Origin::default(),
             settle,
             done,
             outstanding,
@@ -324,7 +328,7 @@ mod tests {
         let ops = ops.map(|(offset, settle)| op(&settler, offset as u64, settle).0);
         let kinds: Vec<_> = by_kind(ops.collect())
             .into_iter()
-            .map(|(settle, ops)| (settle, ops.iter().map(|op| op.claim.offset).collect()))
+            .map(|(settle, _, ops)| (settle, ops.iter().map(|op| op.claim.offset).collect()))
             .collect();
         assert_eq!(kinds, [(Settle::Ack, vec![0, 2]), (nack, vec![1])]);
     }

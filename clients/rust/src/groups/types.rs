@@ -54,6 +54,24 @@ pub struct GroupRecord {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// Its value; `None` for a deletion.
     pub value: Option<Bytes>,
+    /// The group and stream that delivered it.
+    pub origin: Origin,
+}
+
+/// Identifies the group and stream that delivered a record. Offsets and attempts repeat in other groups, and in a
+/// stream that was deleted and created again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// A hash of the names of the group and its stream.
+    pub group: u32,
+    /// The stream's incarnation; 0 if the broker does not report it.
+    pub incarnation: u64,
+}
+
+impl Origin {
+    pub(crate) fn known_incarnation(self) -> Option<u64> {
+        Some(self.incarnation).filter(|it| *it != 0)
+    }
 }
 
 /// Identifies one delivery of one record, for acknowledging or otherwise settling it.

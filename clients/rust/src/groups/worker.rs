@@ -115,7 +115,7 @@ impl WorkerOptions {
             reclaim: poll.reclaim,
             sequential: order == KeyOrder::WithinBatch,
         };
-        Ok(records(shard, &self.group.ask(claim).await?))
+        Ok(records(&self.group, shard, &self.group.ask(claim).await?))
     }
 
     async fn join(self) -> Result<Worker, CallFailed> {

@@ -96,12 +96,6 @@ impl Cache {
         Ok(got.entry.map(Entry::from))
     }
 
-    /// Like [`Self::get`], with the error of the call itself.
-    pub(crate) async fn entry(&self, key: Text) -> Result<Option<Entry>, CallFailed> {
-        let got = self.ask(CacheGet { key }, Repeat::Always).await?;
-        Ok(got.entry.map(Entry::from))
-    }
-
     /// Reads many keys and returns their entries in the same order. This takes one request, or a few if the values are
     /// large. A broker that speaks only the published protocol needs one request per key.
     pub async fn get_many<K>(

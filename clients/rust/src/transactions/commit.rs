@@ -108,7 +108,8 @@ async fn route(
                     None => Box::pin(width(inner, &stream)).await?,
                 };
                 widths.insert(stream.clone(), width);
-                width.routing.shard(Some(key), width.shards).0
+                // No stream has this shard, so the coordinator refuses it, and suggests similar names.
+                width.map_or(u32::MAX, |it| it.routing.shard(Some(key), it.shards).0)
             }
         };
         shards.entry((stream, shard)).or_default().push(record);
@@ -116,17 +117,20 @@ async fn route(
     Ok(shards.into_iter().collect())
 }
 
-async fn width(inner: &Inner, stream: &Names) -> Result<Width, TransactionFailed> {
+/// `None` if the stream does not exist.
+async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, TransactionFailed> {
     let known = inner.widths.0.lock().get(stream).copied();
     if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
-        return Ok(width);
+        return Ok(Some(width));
     }
-    let width = ask_width(&inner.brokers, stream).await;
-    let width = width.map_err(TransactionFailed::before_commit)?;
+    let width = match ask_width(&inner.brokers, stream).await {
+        Err(failed) if failed.code() == Code::NotFound.name() => return Ok(None),
+        width => width.map_err(TransactionFailed::before_commit)?,
+    };
     let (mut widths, now) = (inner.widths.0.lock(), Instant::now());
     widths.retain(|_, (_, until)| *until > now);
     widths.insert(stream.clone(), (width, now + METADATA_TTL));
-    Ok(width)
+    Ok(Some(width))
 }
 
 impl Commit<'_> {
@@ -260,10 +264,10 @@ impl Commit<'_> {
             if answer.error != 0 {
                 return Err(TransactionFailed::answered(&answer));
             }
-            let mut errors = answer.errors.iter().zip(&plan.shards);
+            let mut errors = answer.errors.iter();
             let skipped = [0, TransactionError::NotAttempted.number()];
-            if let Some((error, (shard, _))) = errors.find(|(error, _)| !skipped.contains(error)) {
-                return Err(shard_refused(error, shard));
+            if let Some(error) = errors.find(|error| !skipped.contains(error)) {
+                return Err(shard_refused(error, answer.message.to_string()));
             }
             let what = "the coordinator opened a transaction without a number".to_owned();
             return Ok(stamp_of(&answer).ok_or(CallFailed::Protocol { what })?);
@@ -379,21 +383,14 @@ fn encode(
 }
 
 /// Converts the Kafka error code with which the coordinator refused a shard.
-fn shard_refused(error: i16, (names, shard): &(Names, u32)) -> TransactionFailed {
-    let (namespace, stream) = (names.namespace(), names.stream());
-    let error = RawError::from_number(error);
-    let (code, why) = match error {
-        Some(RawError::UnknownTopicOrPartition) => (Code::NotFound, "it does not exist"),
-        Some(RawError::TopicAuthorizationFailed) => (Code::Forbidden, "it needs stream.publish"),
+fn shard_refused(error: i16, message: String) -> TransactionFailed {
+    let code = match RawError::from_number(error) {
+        Some(RawError::UnknownTopicOrPartition) => Code::NotFound,
+        Some(RawError::TopicAuthorizationFailed) => Code::Forbidden,
         Some(RawError::NotLeader | RawError::LeaderNotAvailable | RawError::RequestTimedOut) => {
-            return TransactionFailed::Aborted(format!("shard {shard} of {stream} is unavailable"));
+            return TransactionFailed::Aborted(message);
         }
-        _ => (
-            Code::InvalidRequest,
-            "only durable streams take part in transactions",
-        ),
+        _ => Code::InvalidRequest,
     };
-    let word = error.map_or("unknown", RawError::word);
-    let message = format!("cannot write to shard {shard} of {namespace}/{stream}: {why} ({word})");
     TransactionFailed::refused(code.name(), message)
 }

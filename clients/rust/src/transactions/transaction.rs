@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_wire::error::Code;
+use felix_wire::extension::transactions::TransactionGet;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::writes::{GroupShard, Key, Publish, Writes};
 use super::{Transactions, commit};
 use crate::backoff::{self, Backoff, ReconnectPolicy};
+use crate::calls::{How, Repeat};
 use crate::error::{CallFailed, Retry, TransactionFailed};
-use crate::groups::{Claim, Group, GroupRecord};
+use crate::groups::{Claim, Group, GroupRecord, Origin};
 use crate::keyed::Condition;
 use crate::record::Record;
 
@@ -82,27 +84,40 @@ impl Transaction {
     /// claim is gone by then. After the commit, drop the [`Job`](crate::Job) or [`Delivery`](crate::Delivery).
     pub fn ack(&self, group: &Group, record: &GroupRecord) -> Result<(), TransactionFailed> {
         let (offset, attempts) = (record.offset, record.attempts);
-        self.ack_claim(group, record.shard, Claim { offset, attempts })
+        self.ack_claim(
+            group,
+            record.origin,
+            record.shard,
+            Claim { offset, attempts },
+        )
     }
 
-    /// Like [`ack`](Self::ack), given only the record's shard and claim.
+    /// Like [`ack`](Self::ack), given only the record's origin, shard and claim.
     pub fn ack_claim(
         &self,
         group: &Group,
+        origin: Origin,
         shard: u32,
         claim: Claim,
     ) -> Result<(), TransactionFailed> {
         let names = group.names();
+        let invalid = |message| TransactionFailed::refused(Code::InvalidRequest.name(), message);
         if names.tenant() != self.options.client.inner.brokers.config.tenant.as_str() {
-            let message = "the group belongs to another tenant than the transaction".to_owned();
-            let code = Code::InvalidRequest.name();
-            return Err(TransactionFailed::refused(code, message));
+            let message = "the group belongs to another tenant than the transaction";
+            return Err(invalid(message.to_owned()));
+        }
+        if origin.group != group.fingerprint() {
+            let (group, stream) = (group.name(), names.stream());
+            return Err(invalid(format!(
+                "the job is not from group `{group}` of `{stream}`; acknowledge it for the group that delivered it"
+            )));
         }
         let at = GroupShard {
             namespace: names.namespace().into(),
             stream: names.stream().into(),
             group: group.name().into(),
             shard,
+            incarnation: origin.known_incarnation(),
         };
         self.edit(|writes| writes.ack(at, claim))
     }
@@ -115,19 +130,13 @@ impl Transaction {
         if let Some(value) = self.edit(|writes| writes.value(&key))? {
             return Ok(value);
         }
-        let cache = self.options.client.cache(cache)?;
-        let entry = cache.entry(key.key.clone()).await?;
-        let condition = match entry.as_ref().map(|entry| entry.version) {
-            None => Condition::Absent,
-            Some(Some(version)) => Condition::Version(version),
-            Some(None) => {
-                return Err(CallFailed::Unsupported {
-                    feature: "requests",
-                }
-                .into());
-            }
+        let client = &self.options.client;
+        let (names, how) = (client.named(cache)?, How::new(Repeat::Always));
+        let get = TransactionGet {
+            key: key.key.clone(),
         };
-        self.edit(|writes| writes.read(key, entry.map(|entry| entry.value), condition))
+        let got = client.inner.ask(&names, get, how).await?;
+        self.edit(|writes| writes.read(key, got))
     }
 
     /// Sets a key with no expiry.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use felix_model::transaction::WRITES_BYTES_MAX;
 use felix_wire::error::Code;
 use felix_wire::extension::requests::{self as wire, List, Text};
-use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, TransactionError};
+use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, TransactionError, TransactionGot};
 use felix_wire::publish::Names;
 
 use crate::error::TransactionFailed;
@@ -47,11 +47,14 @@ pub(super) struct GroupShard {
     pub(super) stream: Text,
     pub(super) group: Text,
     pub(super) shard: u32,
+    pub(super) incarnation: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     condition: Option<Condition>,
+    /// The incarnation of the cache that the key was first read from.
+    incarnation: Option<u64>,
     /// The value that the transaction last read or wrote. `Some(None)` means that the key holds nothing.
     value: Option<Option<Bytes>>,
     is_written: bool,
@@ -72,14 +75,14 @@ impl Writes {
     }
 
     /// Records a read, and returns the value that the transaction sees. A write made meanwhile wins.
-    pub(super) fn read(
-        &mut self,
-        key: Key,
-        value: Option<Bytes>,
-        condition: Condition,
-    ) -> Option<Bytes> {
+    pub(super) fn read(&mut self, key: Key, got: TransactionGot) -> Option<Bytes> {
+        let (condition, value) = match got.entry {
+            Some(found) => (Condition::Version(found.version), Some(found.value)),
+            None => (Condition::Absent, None),
+        };
         self.check(key.clone(), condition);
         let entry = self.entries.entry(key).or_default();
+        entry.incarnation.get_or_insert(got.incarnation);
         entry.value.get_or_insert(value).clone()
     }
 
@@ -137,6 +140,7 @@ impl Writes {
                 shard: at.shard,
                 group: at.group.clone(),
                 claims: List::build(claims).map_err(unsendable)?,
+                incarnation: at.incarnation,
             });
         }
         within_limit(List::build(groups).map_err(unsendable)?, "acknowledgements")
@@ -155,6 +159,7 @@ impl Key {
             delta: 0,
             condition: CacheWrite::ALWAYS,
             version: 0,
+            incarnation: None,
         }
     }
 }
@@ -177,6 +182,7 @@ impl Entry {
             ttl_ms: self.ttl.map(millis),
             condition,
             version,
+            incarnation: self.incarnation,
             ..key.change(kind)
         }
     }

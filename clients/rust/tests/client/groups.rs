@@ -33,7 +33,10 @@ fn claimed(offset: u64) -> wire::Claimed {
 
 pub(super) fn polled(offsets: impl IntoIterator<Item = u64>) -> Reply {
     let records = List::build(offsets.into_iter().map(claimed)).unwrap();
-    Reply::GroupPoll(GroupPolled { records })
+    Reply::GroupPoll(GroupPolled {
+        records,
+        incarnation: None,
+    })
 }
 
 pub(super) fn settled(unsettled: Vec<Unsettled>) -> Settled {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use felix_client::raw::transactions::{
     CacheWrite, Stamp, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd,
-    TransactionError, TransactionInit, TransactionListed, TransactionListing,
+    TransactionError, TransactionGot, TransactionInit, TransactionListed, TransactionListing,
 };
 use felix_client::raw::{List, RawAppended};
 use felix_client::{Client, Condition, TransactionFailed, Transactions};
@@ -13,7 +13,7 @@ use felix_model::verify;
 use felix_wire::Owner;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
-use felix_wire::extension::requests::{Ask, CacheGot, Entry, Reply};
+use felix_wire::extension::requests::{Ask, Entry, Reply};
 
 use super::fake::{Authority, FakeBroker, FakeStream, serving_calls};
 
@@ -204,7 +204,13 @@ async fn a_key_that_was_read_is_written_once_and_on_the_condition_of_its_version
         });
         broker
             .0
-            .reply(id, Reply::CacheGet(CacheGot { entry }))
+            .reply(
+                id,
+                Reply::TransactionGet(TransactionGot {
+                    incarnation: 9,
+                    entry,
+                }),
+            )
             .await;
         broker.init(None, 0).await;
         broker.add(None, 10).await;

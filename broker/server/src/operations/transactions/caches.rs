@@ -18,8 +18,8 @@ use felix_wire::extension::transactions::{
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
-use super::failure;
 use super::participant::{NotDone, done, rejected};
+use super::{failure, meant_incarnation};
 use crate::errors::cache_refused;
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::{CacheSpec, Kind};
@@ -48,13 +48,12 @@ pub(crate) async fn admit(
             return Err(failure(Code::InvalidRequest, error, message));
         }
         (write.check(spec.max_record_bytes)).map_err(|why| cache_refused(&why))?;
-        let participant = Participant {
-            kind: ParticipantKind::Cache,
-            namespace: namespace.into(),
-            name: name.into(),
-            incarnation: spec.incarnation,
-            shard: shard_of_key(&write.key, spec.shards),
-        };
+        let participant = Participant::new(
+            ParticipantKind::Cache,
+            (namespace, name),
+            meant_incarnation(sent.incarnation, spec.incarnation),
+            shard_of_key(&write.key, spec.shards),
+        );
         into.entry(participant).or_default().caches.push(sent);
     }
     Ok(())
@@ -140,14 +139,11 @@ pub(super) async fn control(
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
     let name = names.stream();
     let record = shared.names.cache(names.tenant(), names.namespace(), name);
-    let is_meant = |incarnation| incarnation == Incarnation(ask.incarnation);
-    let Some(record) = record.await.filter(|it| is_meant(it.incarnation)) else {
+    let handle = (record.await).map(|it| shared.caches.handle(CacheSpec::of(&it, &shared.config)));
+    let Some(handle) = handle.filter(|it| it.spec().incarnation == Incarnation(ask.incarnation))
+    else {
         return Ok(None);
     };
-    let handle = shared.caches.handle(CacheSpec::of(&record, &shared.config));
-    if !is_meant(handle.spec().incarnation) {
-        return Ok(None);
-    }
     let writes = ask.caches.iter().map(|sent| decode(&sent));
     let writes = writes.collect::<Result<Vec<_>, _>>()?;
     let shard = handle.index(ask.shard)?;

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_engine::CloseReason;
-use felix_engine::groups::{
-    Acks, Answer, ControlRefused, GroupName, GroupRequest, Item, Settle, Verb,
-};
+use felix_engine::groups::{Acks, Answer, ControlRefused, GroupRequest, Item, Settle, Verb};
 use felix_engine::transactions::{Participant, ParticipantKind};
 use felix_model::transaction::Control;
 use felix_model::{Offset, ShardIndex};
@@ -16,12 +14,13 @@ use felix_wire::extension::transactions::{ClaimsOf, ParticipantAnswer, Participa
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
+use super::meant_incarnation;
 use super::participant::{self, NotDone, done, rejected};
 use crate::errors::{append_failure, closed};
 use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
-use crate::operations::group::check_durable;
+use crate::operations::group::{self, check_durable};
 use crate::operations::permissions::check_group;
 use crate::operations::shared::Shared;
 
@@ -35,15 +34,19 @@ pub(crate) async fn admit(
         let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
         let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;
         let plain_ack = GroupRequest::Settle(Settle {
-            group: group_name(&of)?,
+            group: group::name(&of.group)?,
             verb: Verb::Ack,
             items: Vec::new(),
             holder: None,
         });
         check_group(&client.principal, &id, &plain_ack)?;
         let handle = client.shared.stream(&id, &client.principal).await?;
-        let (spec, shard) = (handle.spec(), handle.index(of.shard)?);
-        check_durable(&spec)?;
+        let incarnation = meant_incarnation(of.incarnation, handle.spec().incarnation);
+        // A new incarnation may have fewer shards, or be in memory. The claims are lost all the same.
+        if incarnation == handle.spec().incarnation {
+            handle.index(of.shard)?;
+            check_durable(&handle.spec())?;
+        }
         // Attempt 0 names whichever delivery is current, so it would not fence a stalled worker.
         if of.claims.iter().any(|claim| claim.attempts == 0) {
             let message =
@@ -53,23 +56,11 @@ pub(crate) async fn admit(
         if of.claims.is_empty() {
             continue;
         }
-        let participant = Participant {
-            kind: ParticipantKind::Groups,
-            namespace: namespace.into(),
-            name: name.into(),
-            incarnation: spec.incarnation,
-            shard,
-        };
+        let (kind, shard) = (ParticipantKind::Groups, ShardIndex(of.shard));
+        let participant = Participant::new(kind, (namespace, name), incarnation, shard);
         into.entry(participant).or_default().claims.push(of);
     }
     Ok(())
-}
-
-fn group_name(of: &ClaimsOf) -> Result<GroupName, Failure> {
-    GroupName::new(of.group.as_str()).map_err(|error| {
-        let message = format!("invalid group name: {error}");
-        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
-    })
 }
 
 /// Carries out a `Begin` or a marker. `None` if the catalogue lacks that incarnation.
@@ -88,7 +79,9 @@ pub(super) async fn control(
             offset: Offset(claim.offset),
             attempts: claim.attempts,
         });
-        acks.entry(group_name(&of)?).or_default().extend(items);
+        acks.entry(group::name(&of.group)?)
+            .or_default()
+            .extend(items);
     }
     let shard = handle.index(ask.shard)?;
     send(shared, (&handle, shard), control, acks)

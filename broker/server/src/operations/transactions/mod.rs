@@ -13,7 +13,7 @@ use felix_auth::{Action, Principal, Resource};
 use felix_engine::transactions::{RejectionKind, TransactionalId, Writer};
 use felix_meta::TRANSACTIONS;
 use felix_model::transaction::{ID_BYTES_MAX, ProducerEpoch, Stamp};
-use felix_model::{ShardIndex, StreamId};
+use felix_model::{Incarnation, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::transactions::TransactionError;
 
@@ -41,6 +41,15 @@ pub(crate) fn error_of(kind: RejectionKind) -> TransactionError {
 /// Builds a failure whose reason names this error.
 pub(crate) fn failure(code: Code, error: TransactionError, message: impl Into<String>) -> Failure {
     Failure::new(code, message).with_reason(error.word())
+}
+
+/// The incarnation that a commit's write is meant for. If the client read from another than the current one, this
+/// returns one that never exists, so the coordinator aborts. A refusal here would be wrong for a repeated commit.
+fn meant_incarnation(read_from: Option<u64>, current: Incarnation) -> Incarnation {
+    match read_from {
+        Some(other) if other != current.0 => Incarnation(0),
+        Some(_) | None => current,
+    }
 }
 
 /// Refuses until the cluster has enabled transactions.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, LIST_MAX, Tell};
-use felix_model::{CacheId, Offset};
+use felix_model::{CacheId, Incarnation, Offset};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
@@ -13,6 +13,7 @@ use felix_wire::extension::requests::{
     Condition as Demanded, CounterListed, CounterListing, CounterValue, Entry, List, Listed, Reply,
     Slot, Text,
 };
+use felix_wire::extension::transactions::TransactionGot;
 
 use super::calls::{Caller, Turn};
 use crate::logs::cache::CacheHandle;
@@ -33,6 +34,7 @@ const AHEAD_BYTES: u64 = 16 * 1024 * 1024;
 #[derive(Debug)]
 enum Kind {
     Get,
+    TransactionGet(Incarnation),
     /// A put. The key is kept for the version mismatch error.
     Put(Text),
     Delete(Text),
@@ -49,6 +51,7 @@ enum Call {
     /// Lists one shard, or all shards for `None`.
     List(CacheOp, Kind, Option<u32>),
     GetMany(CacheGetMany),
+    TransactionGet(CacheOp),
 }
 
 /// Carries out the calls on one cache that were read together.
@@ -87,6 +90,10 @@ pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
                     Err(failure) => caller.fail(failure),
                 }
             }
+            (Ok(handle), Call::TransactionGet(op)) => {
+                let done = done(caller, Kind::TransactionGet(handle.spec().incarnation));
+                Box::pin(cache::ask_here(client, handle, Request { op, done })).await;
+            }
             (Ok(handle), Call::GetMany(many)) => {
                 let (client, handle) = (Arc::clone(client), Arc::clone(handle));
                 tokio::spawn(async move { caller.answer(get_many(&client, &handle, many).await) });
@@ -101,7 +108,7 @@ pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
 fn allow(client: &Client, id: &CacheId, call: Call) -> Result<Call, Failure> {
     let check = |op: &CacheOp| check_cache(&client.principal, id, op);
     match &call {
-        Call::One(op, _) | Call::List(op, ..) => check(op)?,
+        Call::One(op, _) | Call::List(op, ..) | Call::TransactionGet(op) => check(op)?,
         Call::GetMany(many) => {
             for key in many.keys.iter().map(|key| text_bytes(&key)) {
                 check(&CacheOp::Get { key })?;
@@ -120,6 +127,10 @@ fn decode(ask: Ask) -> Result<Call, Failure> {
         Ask::CacheGet(get) => {
             let key = text_bytes(&get.key);
             Call::One(CacheOp::Get { key }, Kind::Get)
+        }
+        Ask::TransactionGet(get) => {
+            let key = text_bytes(&get.key);
+            Call::TransactionGet(CacheOp::Get { key })
         }
         Ask::CacheGetMany(many) => Call::GetMany(many),
         Ask::CachePut(put) => {
@@ -207,6 +218,10 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
             let entry = found.map(entry);
             Reply::CacheGet(CacheGot { entry })
         }
+        (&Kind::TransactionGet(Incarnation(incarnation)), CacheAnswer::Value(found)) => {
+            let entry = found.map(entry);
+            Reply::TransactionGet(TransactionGot { incarnation, entry })
+        }
         (Kind::Put(_), CacheAnswer::Put { version }) => {
             let version = version.0;
             Reply::CachePut(CacheStored { version })
@@ -251,6 +266,7 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
         }
         (
             Kind::Get
+            | Kind::TransactionGet(_)
             | Kind::Put(_)
             | Kind::Delete(_)
             | Kind::Add

@@ -172,6 +172,7 @@ impl Family {
             | Ask::CounterAdd(_)
             | Ask::CounterDelete(_)
             | Ask::CounterList(_)
+            | Ask::TransactionGet(_)
             | Ask::CounterGet(_) => Self::Caches,
             Ask::StateGet(_) | Ask::StateList(_) | Ask::Commit(_) => Self::Commits,
             Ask::GroupPoll(_)

@@ -13,13 +13,15 @@ use felix_wire::extension::requests::{
     GroupWaited, Header, LettersMoved, List, RecurringListed, RecurringListing, Reply,
     ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text, Unsettled, Waiting,
 };
+use felix_wire::publish::PublishTooLong;
 
 use crate::protocol::group_errors::{refused, unsettled};
 
 /// The kind of reply that a call gets, with the request fields that the reply repeats.
 pub(crate) enum Form {
-    Polled,
-    Claimed,
+    /// With the stream's incarnation, if the client has the extension for it.
+    Polled(Option<u64>),
+    Claimed(Option<u64>),
     Settings {
         shards: u32,
         reply: fn(GroupConfigured) -> Reply,
@@ -68,9 +70,7 @@ pub(crate) enum Moves {
 
 /// Converts a group's answer to a reply of the given form.
 pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
-    let too_long = |error: felix_wire::publish::PublishTooLong| {
-        Failure::new(Code::LimitExceeded, error.to_string())
-    };
+    let too_long = |error: PublishTooLong| Failure::new(Code::LimitExceeded, error.to_string());
     Ok(match (answer, form) {
         (Answer::Refused(why), _) => return Err(refused(why)),
         (Answer::Records(_), Form::Waited) => Reply::GroupWait(GroupWaited {}),
@@ -88,13 +88,11 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
             let schedules = List::build(schedules).map_err(too_long)?;
             Reply::RecurringList(RecurringListed { schedules })
         }
-        (Answer::Records(deliveries), form) => {
-            let records = List::build(deliveries.into_iter().map(claimed)).map_err(too_long)?;
-            if matches!(form, Form::Claimed) {
-                Reply::GroupClaim(GroupPolled { records })
-            } else {
-                Reply::GroupPoll(GroupPolled { records })
-            }
+        (Answer::Records(deliveries), Form::Polled(incarnation)) => {
+            Reply::GroupPoll(polled(deliveries, incarnation).map_err(too_long)?)
+        }
+        (Answer::Records(deliveries), Form::Claimed(incarnation)) => {
+            Reply::GroupClaim(polled(deliveries, incarnation).map_err(too_long)?)
         }
         (Answer::Settled(results), Form::Settled(by, items)) => {
             return settled(&results, by, &items);
@@ -149,7 +147,8 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
             Reply::ScheduleList(ScheduleListed { records, cursor })
         }
         (
-            Answer::Settled(_)
+            Answer::Records(_)
+            | Answer::Settled(_)
             | Answer::Settings(_)
             | Answer::Moved { .. }
             | Answer::Scheduled { .. }
@@ -162,6 +161,24 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
                 "the group's answer does not match the request",
             ));
         }
+    })
+}
+
+/// The reply to a call whose claims are from another incarnation of the stream.
+pub(crate) fn all_stale(form: Form) -> Result<Reply, Failure> {
+    let Form::Settled(by, items) = form else {
+        return Err(unsettled(SettleRefused::Stale));
+    };
+    settled(&vec![Err(SettleRefused::Stale); items.len()], by, &items)
+}
+
+fn polled(
+    deliveries: Vec<Delivery>,
+    incarnation: Option<u64>,
+) -> Result<GroupPolled, PublishTooLong> {
+    Ok(GroupPolled {
+        records: List::build(deliveries.into_iter().map(claimed))?,
+        incarnation,
     })
 }
 

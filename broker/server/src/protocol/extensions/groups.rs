@@ -9,21 +9,21 @@ use felix_engine::groups::{
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
-use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
     Ask as Wire, Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
 };
+use felix_wire::extension::{Extension, Refused};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Start;
 use tokio::sync::oneshot;
 
 use super::calls::{Caller, Turn};
-use super::group_replies::{Form, Moves, Settles, reply};
+use super::group_replies::{Form, Moves, Settles, all_stale, reply};
 use crate::clock::now;
 use crate::logs::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
-use crate::operations::group::{self, holder};
+use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
 use crate::protocol::stream::StreamState;
 
@@ -64,7 +64,7 @@ pub(crate) async fn calls(state: &StreamState, turn: Turn) {
     }
 }
 
-async fn one(state: &StreamState, handle: &Arc<StreamHandle>, ask: Wire, caller: Caller) {
+async fn one(state: &StreamState, handle: &Arc<StreamHandle>, mut ask: Wire, caller: Caller) {
     if let Wire::ScheduleCancel(cancel) = &ask
         && cancel.shard.is_none()
     {
@@ -73,10 +73,19 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, ask: Wire, caller:
             Err(failure) => caller.fail(failure),
         };
     }
-    let admitted = read(state, &handle.spec(), ask).and_then(|Question { shard, ask, form }| {
-        Ok((group::admit(&state.client, handle, shard, ask)?, form))
-    });
+    let (admitted, is_stale) = {
+        let spec = handle.spec();
+        let claimed_from = ask.take_incarnation();
+        let admitted = read(state, &spec, ask).and_then(|Question { shard, ask, form }| {
+            Ok((group::admit(&state.client, handle, shard, ask)?, form))
+        });
+        (
+            admitted,
+            claimed_from.is_some_and(|it| it != spec.incarnation.0),
+        )
+    };
     match admitted {
+        Ok((_, form)) if is_stale => caller.answer(all_stale(form).map_err(Refused::from)),
         Ok((admitted, form)) => {
             let done = move |outcome| caller.answer(encode(outcome, form).map_err(Refused::from));
             admitted.submit(&state.client, handle, done).await;
@@ -139,6 +148,8 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
     reason = "the next function decodes the other calls"
 )]
 fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+    let is_granted = state.peer.extensions.contains(Extension::Incarnations);
+    let incarnation = is_granted.then_some(spec.incarnation.0);
     match ask {
         Wire::GroupPoll(poll) => {
             let ask = GroupRequest::Poll(Poll {
@@ -151,7 +162,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 bytes_max: poll.max_bytes as usize,
                 record_bytes_max: RECORD_BYTES_MAX,
             });
-            Ok(question(poll.shard, ask, Form::Polled))
+            Ok(question(poll.shard, ask, Form::Polled(incarnation)))
         }
         Wire::GroupClaim(claim) => {
             let poll = Poll {
@@ -168,7 +179,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             Ok(question(
                 claim.shard,
                 GroupRequest::Claim { poll, sequential },
-                Form::Claimed,
+                Form::Claimed(incarnation),
             ))
         }
         Wire::GroupWait(wait) => {
@@ -460,13 +471,6 @@ impl Settling {
         });
         (ask, items)
     }
-}
-
-fn name(group: &Text) -> Result<GroupName, Failure> {
-    GroupName::new(group.as_str()).map_err(|error| {
-        let message = format!("invalid group name: {error}");
-        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
-    })
 }
 
 fn holder_of(state: &StreamState, consumer: Option<&Text>) -> Result<Holder, Failure> {

@@ -67,6 +67,8 @@ layout! {
     GroupPolled {
         /// Redeliveries first, then new records, each in offset order.
         records: List<Claimed>,
+        /// The stream's incarnation. Sent only with the `incarnations` extension.
+        incarnation: Option<u64> = 0x0001,
     }
 }
 
@@ -91,6 +93,8 @@ layout! {
         claims: List<Claim>,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
+        /// The stream's incarnation when the claims were made.
+        incarnation: Option<u64> = 0x0002,
     }
 }
 
@@ -107,6 +111,8 @@ layout! {
         claims: List<Claim>,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
+        /// The stream's incarnation when the claims were made.
+        incarnation: Option<u64> = 0x0002,
     }
 }
 
@@ -123,6 +129,8 @@ layout! {
         claims: List<Claim>,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
+        /// The stream's incarnation when the claims were made.
+        incarnation: Option<u64> = 0x0002,
     }
 }
 
@@ -159,6 +167,8 @@ layout! {
         claims: List<Claim>,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
+        /// The stream's incarnation when the claims were made.
+        incarnation: Option<u64> = 0x0002,
     }
 }
 

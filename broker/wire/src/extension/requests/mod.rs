@@ -64,8 +64,8 @@ use super::raw::{
 use super::transactions::{
     KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl, ShardAbort,
     ShardProducers, ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionInit, TransactionKnown,
-    TransactionList, TransactionListed, TransactionOffsets,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionGet, TransactionGot,
+    TransactionInit, TransactionKnown, TransactionList, TransactionListed, TransactionOffsets,
 };
 use super::{Extension, HEADER_BYTES, known_flags, put_header};
 use crate::cursor::{Cursor, Malformed};
@@ -337,10 +337,31 @@ calls! {
     0x036b KafkaFetch => KafkaFetched,
     /// Looks up offsets as Kafka counts them.
     0x036c KafkaListOffsets => RawOffsetsFound,
+    /// Reads one key of a cache for a transaction.
+    0x036d TransactionGet => TransactionGot,
     /// Begins or ends a transaction on a participant.
     0x0371 ParticipantControl => ParticipantAnswer,
     /// Asks whether a transaction is unfinished.
     0x0372 TransactionKnown => ParticipantAnswer,
+}
+
+impl Ask {
+    /// Removes and returns the incarnation of a call that settles claims.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "other calls settle no claims"
+    )]
+    pub fn take_incarnation(&mut self) -> Option<u64> {
+        match self {
+            Self::GroupAck(GroupAck { incarnation, .. })
+            | Self::GroupNack(GroupNack { incarnation, .. })
+            | Self::GroupExtend(GroupExtend { incarnation, .. })
+            | Self::GroupSetAside(GroupSetAside { incarnation, .. })
+            | Self::GroupRelease(GroupRelease { incarnation, .. })
+            | Self::GroupFail(GroupFail { incarnation, .. }) => incarnation.take(),
+            _ => None,
+        }
+    }
 }
 
 impl CallKind {

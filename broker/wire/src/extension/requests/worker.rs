@@ -38,6 +38,8 @@ layout! {
         claims: List<Claim>,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
+        /// The stream's incarnation when the claims were made.
+        incarnation: Option<u64> = 0x0002,
     }
 }
 
@@ -56,6 +58,8 @@ layout! {
         consumer: Option<Text> = 0x0001,
         /// Replaces the backoff of the retry policy, in milliseconds.
         delay_ms: Option<u64> = 0x0002,
+        /// The stream's incarnation when the claim was made.
+        incarnation: Option<u64> = 0x0004,
     }
 }
 

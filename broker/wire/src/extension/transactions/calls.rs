@@ -4,8 +4,8 @@ use bytes::Bytes;
 use felix_model::{Generation, Offset, transaction};
 
 use crate::extension::raw::{OffsetsOf, ShardsOf};
-use crate::extension::requests::Claim;
 use crate::extension::requests::field::{List, Text, item, layout};
+use crate::extension::requests::{Claim, Entry};
 
 item! {
     /// The position at which an id last opened or decided a transaction. While one is open, this is its number.
@@ -69,6 +69,24 @@ layout! {
     }
 }
 
+layout! {
+    /// Reads one key of the cache that the names identify. Only the leader of the key's shard answers.
+    TransactionGet {
+        /// The key.
+        key: Text,
+    }
+}
+
+layout! {
+    /// The entry of one key, and the cache that it was read from.
+    TransactionGot {
+        /// The cache's incarnation.
+        incarnation: u64,
+        /// Absent when the key has no live entry.
+        entry: Option<Entry> = 0x0001,
+    }
+}
+
 item! {
     /// One change to a cache in a transaction.
     CacheWrite {
@@ -90,6 +108,8 @@ item! {
         condition: u16,
         /// The version that [`CacheWrite::IF_VERSION`] requires.
         version: u64,
+        /// The incarnation that the key was read from. With any other, the transaction aborts.
+        incarnation: Option<u64>,
     }
 }
 
@@ -124,6 +144,8 @@ item! {
         group: Text,
         /// The claims, as the worker got them.
         claims: List<Claim>,
+        /// The incarnation that delivered them. With any other, the transaction aborts.
+        incarnation: Option<u64>,
     }
 }
 
@@ -169,6 +191,7 @@ layout! {
         /// The id's current stamp, if the coordinator knows the id.
         stamp: Option<Stamp> = 0x0001,
         /// If `TransactionAdd` refused a shard: a Kafka error code for each one, in request order. None was added.
+        /// `message` then explains the first refusal.
         errors: List<i16>,
         /// How long a quota asks the sender to wait before it opens its next transaction, in milliseconds.
         throttle_ms: Option<u64> = 0x0002,

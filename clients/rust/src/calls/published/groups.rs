@@ -88,7 +88,10 @@ impl Asking<'_> {
             value: Some(record.payload),
         });
         let records = list(records)?;
-        Ok(Reply::GroupPoll(GroupPolled { records }))
+        Ok(Reply::GroupPoll(GroupPolled {
+            records,
+            incarnation: None,
+        }))
     }
 
     /// Settles claims one at a time, and returns those that were refused.

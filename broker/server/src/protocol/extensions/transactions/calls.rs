@@ -75,9 +75,12 @@ pub(super) async fn add(client: &Arc<Client>, ask: &TransactionAdd, caller: Call
         Ok(admitted) => admitted,
         Err(failure) => return caller.fail(failure),
     };
-    let mut errors = Vec::new();
+    let (mut errors, mut message) = (Vec::new(), None);
     for of in ask.streams.iter() {
-        let found = stream(client, &of).await;
+        let found = stream(client, &of).await.map_err(|(error, why)| {
+            message.get_or_insert(why);
+            error
+        });
         for shard in of.shards.iter().map(ShardIndex) {
             errors.push(match &found {
                 Ok((stream, width)) if shard.0 < *width => {
@@ -87,7 +90,10 @@ pub(super) async fn add(client: &Arc<Client>, ask: &TransactionAdd, caller: Call
                     });
                     TransactionError::NotAttempted.number()
                 }
-                Ok(_) => RawError::UnknownTopicOrPartition.number(),
+                Ok(_) => {
+                    message.get_or_insert_with(|| format!("`{}` has no shard {shard}", of.stream));
+                    RawError::UnknownTopicOrPartition.number()
+                }
                 Err(error) => error.number(),
             });
         }
@@ -99,6 +105,7 @@ pub(super) async fn add(client: &Arc<Client>, ask: &TransactionAdd, caller: Call
         let errors = List::build(errors).unwrap_or_default();
         return caller.answer(Ok(Reply::TransactionAdd(TransactionAnswer {
             errors,
+            message: message.unwrap_or_default().into(),
             ..empty()
         })));
     }
@@ -128,31 +135,31 @@ fn admit_add(
     }
     let group = ask.group.as_ref();
     let group = group.map(|it| kafka_groups::allow(client, it, Action::GroupConsume));
-    let offsets = group.transpose()?.map(|group| Participant {
-        kind: ParticipantKind::Offsets,
-        namespace: "".into(),
-        name: "".into(),
-        incarnation: Incarnation(1),
-        shard: shard_of(&group),
+    let offsets = group.transpose()?.map(|group| {
+        Participant::new(
+            ParticipantKind::Offsets,
+            ("", ""),
+            Incarnation(1),
+            shard_of(&group),
+        )
     });
     Ok((id, offsets.into_iter().collect()))
 }
 
-/// The first shard of a stream that the client may publish to, and the stream's width.
-async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), RawError> {
+/// The first shard of a stream that the client may publish to, and the stream's width. An error comes with its message.
+async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), (RawError, String)> {
     let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
     let named = StreamName::Text(client.principal.tenant.as_str(), namespace, name);
     let found = client.stream_to_publish(named).await;
-    let spec = found.map_err(|it| RawError::of(&it.into()))?.spec();
+    let found = found.map_err(|it| (RawError::of(&it.clone().into()), it.message));
+    let spec = found?.spec();
     // An in-memory shard would forget its transactions.
-    spec.sync().ok_or(RawError::PolicyViolation)?;
-    let participant = Participant {
-        kind: ParticipantKind::Stream,
-        namespace: namespace.into(),
-        name: name.into(),
-        incarnation: spec.incarnation,
-        shard: ShardIndex::ZERO,
-    };
+    if spec.sync().is_none() {
+        let message = format!("stream `{name}` is in memory; a transaction needs a durable stream");
+        return Err((RawError::PolicyViolation, message));
+    }
+    let (kind, shard) = (ParticipantKind::Stream, ShardIndex::ZERO);
+    let participant = Participant::new(kind, (namespace, name), spec.incarnation, shard);
     Ok((participant, spec.shards))
 }
 
