@@ -13,12 +13,12 @@ use felix_model::{Generation, Offset, TimeMs};
 use crate::kafka_producers::KafkaProduced;
 use crate::transactions::Writer;
 
-/// How many encoded forms of a batch are cached. Each combination of features that readers negotiate takes one, and few
-/// are in use.
+/// How many encodings of a batch are cached. Each combination of features that readers negotiate
+/// needs its own encoding, and only a few combinations are in use.
 pub const BATCH_FRAME_SLOTS: usize = 4;
 
-/// Added to every batch's size, so that a million empty records are not free. It covers the struct, its reference
-/// counts, its queue entries and its framing.
+/// Added to every batch's size, so that empty batches count against the limits too. It covers the
+/// struct, its reference counts, its queue entries and its framing.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
 
 /// Whether readers see a batch.
@@ -45,7 +45,7 @@ pub struct Draft {
     part: Option<Box<Part>>,
 }
 
-/// A batch's part in a transaction.
+/// A batch's role in a transaction.
 #[derive(Debug)]
 pub(crate) enum Part {
     Control(Control),
@@ -172,7 +172,8 @@ impl Draft {
         KafkaProduced::of(&header.flatten()?)
     }
 
-    /// Whether it ends a transaction in a cache's log. No limit may refuse it.
+    /// Whether the batch ends a transaction in a cache's log. Such a batch is exempt from all
+    /// limits.
     #[cold]
     pub(crate) fn is_cache_marker(&self) -> bool {
         self.part.is_none()

@@ -1,9 +1,9 @@
 //! One shard of a cache. It stores keys and counters in the same kind of log as a stream.
 //!
 //! [`CacheShard`] wraps a [`Shard`], which orders and commits the records, and keeps an index of the committed ones.
-//! All writes of one turn become one batch. Reads see only committed records. Conditions and sums are evaluated at the
-//! tail, which includes writes in flight, so their answers wait until those writes commit. If a write fails, every
-//! operation that depended on it fails too.
+//! All writes of one turn become one batch. Reads see only committed records. Conditional writes
+//! and counter adds also see uncommitted writes, so their answers wait until those writes commit.
+//! If a write fails, every operation that depended on it fails too.
 //!
 //! ```text
 //!            ops                              committed
@@ -170,8 +170,9 @@ pub enum CacheAnswer {
         rows: Vec<(Key, Found)>,
         /// Whether more entries may follow.
         more: bool,
-        /// The last key that the page covers, if more may follow. `rows` has every live entry up to this key. Because
-        /// expired entries are skipped, it can be greater than the last row's key, and `rows` can be empty.
+        /// The last key that the page covers, if more may follow. `rows` has every live entry up to
+        /// this key. Expired entries are skipped, so this key can be greater than the last row's
+        /// key, and `rows` can be empty.
         upto: Option<Key>,
         /// Whether the caller asked for values. If so, the driver must read those that are not in memory.
         with_values: bool,
@@ -181,8 +182,8 @@ pub enum CacheAnswer {
         /// The entry's new version.
         version: Offset,
     },
-    /// Answers a delete with the removed entry. It is `None` if the caller did not ask for it, or if the key had no
-    /// live entry, in which case nothing was written.
+    /// Answers a delete with the removed entry. `None` means that the caller did not ask for the
+    /// entry, or that the key had no live entry. In the second case nothing was written.
     Deleted(Option<Found>),
     /// Answers a conditional put or delete whose condition failed. Nothing was written.
     Unmet {

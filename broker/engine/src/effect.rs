@@ -77,7 +77,8 @@ pub enum Effect {
     Deliver {
         /// The reader.
         reader: ReaderId,
-        /// The first record to deliver. The first batch may begin below it and is cut there.
+        /// The first offset to deliver. The driver must skip any earlier records in the first
+        /// batch.
         from: Offset,
         /// One or more contiguous batches, possibly shared with other readers.
         batches: Run,
@@ -95,7 +96,7 @@ pub enum Effect {
         from: Offset,
         /// The page's size limit in bytes. A single batch may exceed it.
         max_bytes: u32,
-        /// The stable mark: nothing at or beyond it may be in the page. Exclusive.
+        /// The stable mark. The page must contain only records below it.
         until: Offset,
     },
     /// End a subscription. The shard forgets the reader.

@@ -29,7 +29,7 @@ pub enum AckWhen {
     Committed,
     /// Once the batch is queued. It may still be lost, so the answer carries no offsets.
     Accepted,
-    /// Not at all, not even when it is refused.
+    /// Never, even if the append is refused.
     Never,
 }
 
@@ -66,7 +66,7 @@ pub enum Start {
     Latest,
     /// With the oldest retained record.
     Earliest,
-    /// With this offset, which must not lie below the oldest nor above the committed mark.
+    /// With this offset, which must be between the oldest offset and the committed mark.
     Offset(Offset),
 }
 

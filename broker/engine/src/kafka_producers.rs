@@ -31,8 +31,8 @@ pub struct KafkaProduced {
 }
 
 impl KafkaProduced {
-    /// Reads them from a header. `None` unless an idempotent Kafka producer sent the batch, or it is the stub of such
-    /// a batch.
+    /// Reads the producer and sequence numbers from a header. Returns `None` unless the header is
+    /// from an idempotent Kafka producer's batch, or from the stub of such a batch.
     pub fn of(header: &BatchHeader) -> Option<Self> {
         let producer = header.producer().filter(|_| !header.is_internal())?;
         (header.base_sequence >= 0).then(|| Self {

@@ -6,7 +6,7 @@
 
 use felix_model::{Generation, TimeMs};
 
-/// How long a broker may serve after it last knew that its catalogue was current.
+/// How long a broker may keep serving after the last confirmation that its catalogue is current.
 pub const LEASE_MS: u64 = 2_000;
 
 /// How long a new leader waits for a broker that does not answer. It exceeds [`LEASE_MS`] to allow for clock drift and

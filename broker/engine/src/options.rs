@@ -14,7 +14,8 @@ pub enum CommitWhen {
 /// The policy of an in-memory stream for a reader that is slower than its publishers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Overflow {
-    /// The reader keeps its backlog, up to its limit, and loses new records until it has read that backlog.
+    /// The reader keeps its backlog. Once the backlog is full, the reader loses new records until
+    /// it has read the whole backlog.
     #[default]
     DropNew,
     /// The reader loses the oldest records of its backlog.
@@ -33,8 +34,9 @@ pub enum Storage {
     },
     /// Only in memory. A batch is committed as soon as it is admitted.
     Memory {
-        /// The most that the stream holds for all readers together, in [`Batch::bytes_len`](crate::Batch::bytes_len).
-        /// It holds at least one batch, whatever its size.
+        /// The stream's capacity for all readers together, in
+        /// [`Batch::bytes_len`](crate::Batch::bytes_len). The stream always holds at least one
+        /// batch, whatever its size.
         ring_bytes: u64,
         /// The largest backlog of one reader, in bytes. It is capped at `ring_bytes`. Under `drop_new` the cap is half
         /// of that, because the stream must hold both the slow readers' backlogs and the new records.
@@ -56,9 +58,9 @@ pub struct Limits {
     pub readers_max: u32,
     /// Idempotent producers remembered; the one that appended least recently is forgotten first.
     pub producers_max: u32,
-    /// Batches that may wait for slow readers under [`Overflow::Block`].
+    /// The most batches that may wait for slow readers under [`Overflow::Block`].
     pub held_max: u32,
-    /// How long they may wait, in milliseconds, before they are refused.
+    /// How long a batch may wait for slow readers before it is refused, in milliseconds.
     pub held_ms_max: u64,
 }
 

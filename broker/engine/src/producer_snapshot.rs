@@ -54,7 +54,8 @@ impl ProducerSnapshot {
         }
     }
 
-    /// Whether a transaction was undecided at its end. Its marker must then still be in the log.
+    /// Whether a transaction was undecided at the snapshot's end. If so, the log must still hold
+    /// that transaction's marker.
     pub fn has_undecided(&self) -> bool {
         let table = self.transactions.as_ref();
         table.is_some_and(|table| table.visibility().oldest_undecided().is_some())

@@ -13,9 +13,9 @@ use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
 use crate::transactions::{TransactionTable, Writer};
 
-/// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
-/// flight. Uncommitted batches do not count, so a rollback still leaves this many; the limit on bytes in flight bounds
-/// their number.
+/// How many committed batches are remembered for each producer. This is more than any existing
+/// Felix client has in flight. Uncommitted batches are remembered in addition, so a rollback still
+/// leaves this many. The limit on bytes in flight bounds the uncommitted ones.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
 
 /// A producer's batch and its offsets in the log.
@@ -132,8 +132,8 @@ impl ProducerTable {
         self.kafka.judge(produced, Offset::ZERO)
     }
 
-    /// Checks a transaction's write. Only a batch of the open transaction can be its original, because kafkajs reuses
-    /// the sequence of a failed batch after an abort.
+    /// Checks a transaction's write. The write can be a duplicate only of a batch in the same
+    /// transaction, because kafkajs reuses a failed batch's sequence number after an abort.
     pub(crate) fn judge_write(&self, writer: &Writer, produced: Option<KafkaProduced>) -> Verdict {
         match (self.transactions.admitted().admit(writer), produced) {
             (Err(refused), _) => Verdict::Refuse(refused),
@@ -144,8 +144,8 @@ impl ProducerTable {
 
     /// Records a batch that is in the log. Call it in offset order.
     ///
-    /// An unexpected sequence resets the producer: it was evicted at that point, or retention removed its earlier
-    /// batches.
+    /// An unexpected sequence number resets the producer's entry. It means that the producer had
+    /// been evicted, or that retention removed its earlier batches.
     pub fn observe(&mut self, seen: Observed) {
         self.admit(seen, seen.end);
     }

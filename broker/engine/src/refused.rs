@@ -7,7 +7,8 @@ use crate::input::CloseReason;
 /// How the journal failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteFailure {
-    /// No space. Nothing of the batch remains and the journal goes on once there is space again.
+    /// The disk is full. No part of the batch was stored, and the journal resumes once there is
+    /// space.
     Full,
     /// A write failed and was undone. The shard still stops and goes through recovery, because a disk that fails writes
     /// cannot be trusted.
@@ -85,7 +86,8 @@ pub enum AppendRefused {
     /// The batch is not part of the transaction that its producer has open on this shard.
     #[error("the producer has a transaction open on this shard, and must end it first")]
     TransactionOpen,
-    /// A `Begin` is older than a marker from its coordinator, which sends a new one if it is still needed.
+    /// The `Begin` is older than a marker from the same coordinator. The coordinator sends a new
+    /// `Begin` if the transaction still needs one.
     #[error("the transaction may have been decided since its coordinator asked to begin it")]
     LateBegin,
     /// Try again: too much is in flight to the journal.
@@ -98,8 +100,8 @@ pub enum AppendRefused {
         /// The shard's limit.
         limit: u64,
     },
-    /// Try again: readers of this in-memory stream are too slow and it was created to wait for
-    /// them (`overflow: block`).
+    /// Try again: this in-memory stream waits for slow readers (`overflow: block`), and they have
+    /// not caught up.
     #[error("the stream is full, and {held} batches are waiting for slow readers")]
     Blocked {
         /// Batches that wait for readers.

@@ -64,14 +64,15 @@ impl<R> Route<R> {
         self.decide(location)
     }
 
-    /// Queues a request. Returns true if the caller must now take [`Route::next_held`] until that returns nothing.
+    /// Queues a request. If this returns true, the caller must call [`Route::next_held`] until the
+    /// queue is empty.
     pub fn hold(&mut self, request: R) -> bool {
         self.held.push_back(request);
         !std::mem::replace(&mut self.is_holding, true)
     }
 
-    /// Takes the oldest held request. Before taking the next, call [`Route::decide`] until it stops returning
-    /// [`Decision::Hold`].
+    /// Takes the oldest held request. Call [`Route::decide`] for it until the result is not
+    /// [`Decision::Hold`], and only then take the next one.
     pub fn next_held(&mut self) -> Option<R> {
         let next = self.held.pop_front();
         self.is_holding = next.is_some();

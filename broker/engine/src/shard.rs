@@ -95,8 +95,9 @@ impl Shard {
         }
     }
 
-    /// Sets the end of the last data batch, for a recovered log that holds only control batches from `visible_end` on.
-    /// A log with transactions ignores it, because its table knows that end.
+    /// Sets the end of the last data batch, for a recovered log that holds only control batches
+    /// from `visible_end` on. This has no effect on a log with transactions, whose transaction
+    /// table already knows that end.
     #[must_use]
     pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
         (self.producers.transactions).start_at(visible_end.min(self.end));

@@ -271,8 +271,9 @@ impl StateView {
         }
     }
 
-    /// Whether a commit's record is still needed. It is if it holds a current value, holds a deletion without which an
-    /// older value would return, or has an idempotency key that is still remembered.
+    /// Whether a commit's record is still needed. That is the case if the commit holds a current
+    /// value, deletes a value that would otherwise return, or has an idempotency key that is still
+    /// remembered.
     #[must_use]
     pub fn keeps(&self, offset: Offset, commit: &Commit) -> bool {
         let is_remembered = |id: &Bytes| self.once.needs(id, offset);

@@ -5,9 +5,9 @@
 pub struct Stats {
     /// Batches admitted.
     pub appended_batches: u64,
-    /// Records in them.
+    /// Records in the admitted batches.
     pub appended_records: u64,
-    /// Bytes in them.
+    /// Bytes in the admitted batches.
     pub appended_bytes: u64,
     /// Records that became visible to readers.
     pub committed_records: u64,
@@ -18,9 +18,9 @@ pub struct Stats {
     /// Batches whose write failed without their publisher being told, because it had asked for an early ack or for
     /// none.
     pub unacknowledged_lost_batches: u64,
-    /// Batches handed to readers, counted once for each.
+    /// Batches delivered, counted once for each reader.
     pub delivered_batches: u64,
-    /// Bytes handed to readers, counted once for each.
+    /// Bytes delivered, counted once for each reader.
     pub delivered_bytes: u64,
     /// Pages read from the journal.
     pub reads: u64,

@@ -178,7 +178,8 @@ pub(crate) fn next_run<'a>(
 
 /// Whether a page is valid: its batches are contiguous and committed, and the first holds `position`.
 ///
-/// A page with a gap ends the reader. Accepting the page would present lost records as offsets that never held any.
+/// An invalid page ends the subscription. If a page with a gap were accepted, the reader would take
+/// the missing records for offsets that never held any.
 pub(crate) fn is_page_at(batches: &[Arc<Batch>], position: Offset, committed: Offset) -> bool {
     let Some(first) = batches.first() else {
         return false;

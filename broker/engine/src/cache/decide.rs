@@ -301,7 +301,8 @@ impl CacheShard {
         self.answer_with_batch(ticket, answer);
     }
 
-    /// Adds a transaction's add to this turn's batch. Its intent has made sure that it cannot overflow.
+    /// Stages a transaction's counter add in this turn's batch. The transaction's `Begin` has
+    /// already checked that the sum cannot overflow.
     pub(super) fn stage_reserved_add(&mut self, now: TimeMs, key: Key, delta: i64) {
         let sum = self.sum_at_tail(&key).0.unwrap_or(0).wrapping_add(delta);
         let adding = Adding { delta, once: None };
@@ -338,7 +339,7 @@ impl CacheShard {
         self.answer_with_batch(ticket, answer);
     }
 
-    /// A counter's sum with the writes in flight, and the offset of the newest of them.
+    /// A counter's sum including uncommitted writes, and the offset of the newest such write.
     pub(super) fn sum_at_tail(&self, key: &[u8]) -> (Option<i64>, Option<Offset>) {
         match self.overlay.sum(key) {
             Some((sum, offset)) => (sum, Some(offset)),
@@ -374,7 +375,7 @@ impl CacheShard {
         }
     }
 
-    /// The version of a key's live entry, with the writes in flight.
+    /// The version of a key's live entry, taking uncommitted writes into account.
     pub(super) fn version_at_tail(&mut self, now: TimeMs, key: &[u8]) -> Option<Offset> {
         self.at_tail(now, key).found.map(|found| found.version)
     }
@@ -463,12 +464,13 @@ impl CacheShard {
         offset
     }
 
-    /// Adds a record other than an add to this turn's batch, however large that is, and returns its offset.
+    /// Adds a record to this turn's batch without checking the batch's size, and returns the
+    /// record's offset. Not for counter adds.
     pub(super) fn stage_record(&mut self, now: TimeMs, record: Staged) -> Offset {
         self.stage(now, record, None)
     }
 
-    /// Adds a record that no client requested to this turn's batch.
+    /// Adds an internal record, such as an expiry or a checkpoint, to this turn's batch.
     pub(super) fn stage_own(
         &mut self,
         now: TimeMs,
@@ -486,8 +488,8 @@ impl CacheShard {
         }
     }
 
-    /// Answers an operation once the uncommitted record that it read, at `seen`, commits, or at once if `seen` is
-    /// `None`. If the write of that record fails, the operation fails too.
+    /// Answers an operation. `seen` is the offset of the uncommitted record that the operation
+    /// read, if any. The answer waits until that record commits, and fails if its write fails.
     pub(super) fn answer(
         &mut self,
         ticket: CacheTicket,

@@ -17,8 +17,9 @@ const EVICTED_PER_BATCH: usize = 1024;
 /// The state of one compaction pass, which starts at the log's first record.
 #[derive(Debug, Default)]
 pub struct Compaction {
-    /// Counters that have an add whose idempotency key is still remembered, so compaction keeps that add. It must also
-    /// keep the counter's deletion, or a replay would bring the counter back.
+    /// Counters with an add that compaction keeps because its idempotency key is still remembered.
+    /// Compaction must also keep such a counter's deletion, or a replay would bring the counter
+    /// back.
     pinned: HashSet<Key>,
 }
 
@@ -90,8 +91,9 @@ impl CacheShard {
         }
     }
 
-    /// Writes checkpoint records, which hold a counter's sum, so that compaction can drop the earlier adds. A counter
-    /// gets one if it has adds after its last checkpoint, unless that checkpoint is at or above `below`.
+    /// Writes checkpoint records, which hold a counter's sum, so that compaction can drop the
+    /// earlier adds. Skips a counter if its last checkpoint covers all its adds or is at or above
+    /// `below`.
     ///
     /// Each call examines a limited number of counters, starting after the key `after`. It returns the key to pass to
     /// the next call, or `None` when no counters are left.
@@ -121,9 +123,11 @@ impl CacheShard {
         last
     }
 
-    /// Whether compaction must keep a record. Only a [`Compaction`] drops the last deletion of a counter.
+    /// Whether compaction must keep a record. This always keeps a counter's last deletion;
+    /// [`Compaction`] decides when to drop that.
     ///
-    /// The record that replaces it need not be on disk yet, because the journal flushes before it drops anything.
+    /// A record can be dropped before its replacement is on disk, because the journal flushes
+    /// before it drops anything.
     #[must_use]
     pub fn keeps(&self, record: &Keyed, offset: Offset, time: TimeMs, now: TimeMs) -> bool {
         // The index does not include uncommitted records.

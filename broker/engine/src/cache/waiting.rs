@@ -1,4 +1,4 @@
-//! Holds plain operations on locked keys until the transaction's marker is committed.
+//! Delays non-transactional operations on locked keys until the transaction's marker is committed.
 //!
 //! The transaction may be committed on other shards already, and a client that saw its event must read the new value.
 //! An operation waits only for the transactions that had begun when it arrived, so a busy counter or prefix cannot
@@ -30,9 +30,9 @@ pub(super) struct Waiting {
 struct WaitingOp {
     ticket: CacheTicket,
     op: CacheOp,
-    /// The log's end when it arrived.
+    /// The end of the log when the operation arrived.
     arrived: Offset,
-    /// The offset of an intent that it waits for.
+    /// The offset of the intent whose lock the operation waits for.
     holder: Offset,
     deadline: TimeMs,
 }
@@ -46,7 +46,7 @@ impl Waiting {
         self.is_woken = true;
     }
 
-    /// The keys of the puts and deletes.
+    /// The keys of the waiting puts and deletes.
     pub(super) fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.ops.iter().filter_map(|waiting| {
             let (CacheOp::Put { key, .. } | CacheOp::Delete { key, .. }) = &waiting.op else {
@@ -58,7 +58,8 @@ impl Waiting {
 }
 
 impl CacheShard {
-    /// When the oldest operation stops waiting for a lock. Pass in any input then, such as `Expire`.
+    /// When the oldest waiting operation times out. The driver must then pass in some input, such
+    /// as `Expire`.
     #[must_use]
     pub fn next_lock_timeout(&self) -> Option<TimeMs> {
         self.waiting.ops.front().map(|waiting| waiting.deadline)
@@ -122,14 +123,16 @@ impl CacheShard {
     fn holder(&self, op: &CacheOp, arrived: Offset) -> Option<Offset> {
         let intents = &self.intents;
         let is_earlier = |holder: &Offset| *holder < arrived;
-        // A write to a counter also waits for later transactions if their adds might no longer fit.
+        // A write to a counter also waits for a later transaction if the write could make that
+        // transaction's adds overflow.
         let counter = |key: &[u8], new_sum: Option<i64>| {
             let is_tight = || new_sum.is_some_and(|sum| !intents.swing(key).fits(sum));
             let holder = intents.find(|intent| intent.counters.contains_key(key));
             holder.filter(|holder| is_earlier(holder) || is_tight())
         };
         match op {
-            // A get shares a check's lock, but must not overtake a write that waits for that lock.
+            // A get may read a key that a transaction has only checked, but it must not overtake a
+            // write that waits for that key.
             CacheOp::Get { key } => intents.holder(key, Lock::Shared).or_else(|| {
                 let is_behind = |_: &Offset| self.waiting.written_keys().any(|it| *it == **key);
                 intents.holder(key, Lock::Exclusive).filter(is_behind)

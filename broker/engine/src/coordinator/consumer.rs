@@ -175,8 +175,8 @@ impl Consumer {
         held
     }
 
-    /// Checks that a member may commit offsets. Its previous epoch is accepted too, because it commits before it gives
-    /// up partitions and may not know its new epoch yet.
+    /// Checks that a member may commit offsets. The member's previous epoch is accepted too: a
+    /// member commits before it gives up partitions, when it may not know its new epoch yet.
     pub fn may_commit(&self, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         if epoch < 0 && who.member.is_empty() {
             return match self.members.is_empty() {
@@ -364,7 +364,7 @@ impl Consumer {
         self.epoch += 1;
     }
 
-    /// Frees the instance id in `old`, unless the member keeps it as `next`.
+    /// Frees the member's old instance id, unless its new instance id, `next`, is the same.
     fn release_instance(&mut self, id: &MemberId, old: &MemberRecord, next: Option<&MemberId>) {
         if let Some(instance) = &old.instance
             && next != Some(instance)
@@ -468,8 +468,8 @@ impl Consumer {
         self.target_epoch = self.epoch;
     }
 
-    /// Starts serving the group. Every session starts afresh, because members could not send heartbeats in the
-    /// meantime.
+    /// Starts serving the group. Restarts every member's session, because members could not send
+    /// heartbeats while the group was not served.
     pub(super) fn resume(&mut self, now: TimeMs) {
         for member in self.members.values_mut() {
             member.resume(now, self.options.session_ms);

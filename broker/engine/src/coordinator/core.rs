@@ -130,7 +130,8 @@ impl Coordinator {
         self.groups.contains_key(id)
     }
 
-    /// Starts every member's session. The log does not say when a group became empty, so its retention starts now too.
+    /// Starts every member's session. Also restarts the retention period of empty groups, because
+    /// the log does not say when they became empty.
     pub(super) fn resume(&mut self, now: TimeMs) {
         for (id, group) in &mut self.groups {
             if group.members.generation() > 0 {
@@ -465,7 +466,7 @@ enum Recipients {
 }
 
 impl Recipients {
-    /// The classic member of a KIP-848 group that makes a call.
+    /// The recipient of the answer to a classic-protocol call in a KIP-848 group.
     fn caller(input: &ClassicInput) -> Self {
         match input {
             ClassicInput::Join { join, .. } => Self::Member(join.member().clone()),
@@ -494,8 +495,9 @@ impl Recipients {
     }
 }
 
-/// The changes that must be in the log before members are answered. A change that is still in flight is written again
-/// if an answer depends on it, so that the answer only has to wait for this write.
+/// The changes that must be in the log before members are answered. If an answer depends on a
+/// change that is still in flight, the change is written again. The answer then waits for only this
+/// one write.
 fn to_write(id: &GroupId, known: &mut Group, told: &Recipients) -> Vec<Change> {
     let mut changes = Vec::new();
     let stands = known.version();

@@ -1,8 +1,8 @@
 //! Assigns shards to the members of native and Kafka groups, and keeps the committed offsets of Kafka groups.
 //!
-//! One [`Coordinator`] keeps the groups of one shard of the stream `_groups`. For each call it answers, parks the call,
-//! or returns changes to write. The caller applies those once they are in the log. [`Replay`] rebuilds a coordinator
-//! from the log when the shard opens. So a restart never forgets anything that a member was told.
+//! One [`Coordinator`] keeps the groups of one shard of the stream `_groups`. It answers a call at
+//! once, holds the call, or returns changes to write. The caller applies the changes once they are
+//! in the log. [`Replay`] rebuilds a coordinator from the log when the shard opens.
 //!
 //! Members and assignments are written before a member learns of them, so members carry on after a restart.
 

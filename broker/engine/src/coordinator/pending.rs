@@ -21,7 +21,7 @@ pub(super) struct Pending {
     gate: Gate,
     by_group: BTreeMap<GroupId, BTreeMap<ProducerId, Offsets>>,
     groups_of: BTreeMap<ProducerId, BTreeSet<GroupId>>,
-    /// How many offsets were held so far. It gives their order in the log.
+    /// Counts the pending offsets added so far. Each takes the count as its order in the log.
     held: u64,
 }
 
@@ -37,7 +37,8 @@ struct Offsets {
 struct Held {
     position: Position,
     order: u64,
-    /// A later change of this position took effect first, and wins.
+    /// Whether a later change to this position has already taken effect. If so, this offset is
+    /// discarded.
     is_replaced: bool,
 }
 
@@ -46,7 +47,8 @@ impl Pending {
         self.by_group.contains_key(id)
     }
 
-    /// Notes that a change of a position has taken effect. It replaces the pending ones that precede `order`.
+    /// Marks the partition's pending offsets from before `order` as replaced, because a later
+    /// change has taken effect.
     pub(super) fn replace(&mut self, id: &GroupId, partition: Partition, order: u64) {
         for offsets in self.by_group.get_mut(id).into_iter().flatten() {
             if let Some(held) = offsets.1.positions.get_mut(&partition) {
@@ -72,8 +74,9 @@ impl Coordinator {
     /// Checks a transaction's commit of offsets. Returns the changes to write, and the tag to store with them. Pass
     /// both to [`Self::hold`] once they are in the log.
     ///
-    /// A transaction takes a group's offsets from one connection. A call under another tag may be a late copy from an
-    /// earlier transaction, so it may only repeat what is pending.
+    /// A transaction accepts a group's offsets from only one connection, which the tag identifies.
+    /// A call with another tag may be a delayed request from an earlier transaction. It is accepted
+    /// only if it repeats the pending offsets.
     ///
     /// # Errors
     /// Why the commit is refused. Nothing changed.

@@ -212,8 +212,8 @@ impl Core {
         self.moment = Moment { now, ..moment };
     }
 
-    /// Sends an answer once every earlier change to the group log is committed. Even the answer to a read may depend on
-    /// an uncommitted change.
+    /// Sends an answer once every earlier change to the group log is committed. Reads wait too,
+    /// because their answers may reflect an uncommitted change.
     pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
         let needs = self.group_log.end();
         if self.held.is_empty() && needs <= self.committed {
@@ -394,7 +394,8 @@ impl Core {
         SettlingId(self.name())
     }
 
-    /// Records the result of writing one dead letter, for the worker's request that waits for it.
+    /// Stores the outcome of one dead letter in the request that caused it, and answers the request
+    /// once all outcomes are known.
     pub(super) fn tell(
         &mut self,
         told: Option<(SettlingId, usize)>,

@@ -1,7 +1,8 @@
 //! Finds the runs of a cron expression in a time zone.
 //!
-//! A fixed time of day runs once on the days that the clocks change: at the end of a skipped hour, and in the first
-//! pass of a repeated one. The zone rules are compiled in, so that no file is read.
+//! A run at a fixed time of day happens exactly once on the day that the clocks change. If its hour
+//! is skipped, it runs at the end of that hour. If its hour is repeated, it runs the first time.
+//! The time zone rules are compiled in, so that no file is read.
 
 use std::cmp::Ordering;
 
@@ -71,8 +72,8 @@ impl Cron {
             .unix()
     }
 
-    /// Applies the policy for missed runs to `run`, which is due, and returns the time of the run to make. That time is
-    /// after `now` if the policy skips all missed runs.
+    /// Returns the time of the next run, given that `run` is due and may have been missed. The
+    /// result is after `now` if the policy skips all missed runs.
     pub(super) fn catch_up(&self, run: TimeMs, now: TimeMs) -> TimeMs {
         let previous = || {
             self.pattern

@@ -39,7 +39,8 @@ pub(super) struct Fold {
     /// The total size of the dead letters' stored records.
     pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
-    /// `None` until the group is first used. Setting a retry policy does not count as use.
+    /// `None` until the group is first used. Setting a retry policy does not count as using the
+    /// group.
     pub(super) settings: Option<ShardSettings>,
     /// The unfinished records of each key, for claims that are ordered by key.
     pub(super) order: KeyOrder,
@@ -67,7 +68,7 @@ pub(super) enum State {
     Claimed(LeaseId),
     /// The record is being read so that it can be copied into a dead letter.
     Burying,
-    /// This producer's open transaction acknowledges the record.
+    /// An open transaction of this producer has reserved the record, to acknowledge it.
     Reserved(ProducerId),
 }
 
@@ -285,7 +286,7 @@ impl Fold {
             out.number(u64::from(open.attempts));
             out.number(match open.state {
                 State::Resting(due) => due.0,
-                // The checkpoint restores reservations in records of their own.
+                // A checkpoint stores reservations in separate records.
                 State::Owed
                 | State::Fetching(_)
                 | State::Claimed(_)
@@ -384,8 +385,8 @@ impl Fold {
     }
 }
 
-/// The record copy to store with a dead letter. It is `batch`, or empty if adding `batch` to the `held` bytes would
-/// exceed `limit`.
+/// The copy of a record to store with its dead letter. Returns `batch`, or no bytes if `batch` and
+/// the `held` bytes together would exceed `limit`.
 pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
     if held.saturating_add(batch.len() as u64) > limit {
         Bytes::new()

@@ -35,7 +35,7 @@ pub(super) struct Group {
     pub(super) claimed: usize,
     /// The claim on each reserved record.
     pub(super) parked: BTreeMap<u64, ParkedClaim>,
-    /// Requests that name a reserved record, and wait for its marker.
+    /// Requests that would settle a reserved record. They wait until its transaction ends.
     pub(super) deferred: Vec<(Ticket, Settle)>,
     /// Acks below this offset are accepted even for records not handed out yet, because they may have been handed out
     /// before a restart.
@@ -50,7 +50,7 @@ pub(super) struct Group {
     caught_up_to: u64,
     pub(super) waiting: VecDeque<Waiting>,
     pub(super) feed: Option<Feed>,
-    /// For each member, the newest connection on which it took over its claims from earlier connections.
+    /// For each member, the newest connection that has reclaimed the member's earlier claims.
     pub(super) reclaimed: BTreeMap<Arc<[u8]>, u64>,
     /// The time of the last request.
     pub(super) used: TimeMs,
@@ -262,7 +262,7 @@ impl Group {
         }
         // A group without a stored position begins at the stream's start, so it has lost nothing.
         if self.fold.persisted {
-            // Markers and aborted batches that followed the group's last record are no loss.
+            // Do not count the markers and aborted batches after the group's last record as lost.
             let never = self.never_handed_out(below);
             self.trimmed += never - self.never_handed_out(below.min(self.caught_up_to));
             self.skipped += never;

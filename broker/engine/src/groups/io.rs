@@ -99,16 +99,16 @@ pub enum Input {
         /// For `Begin`, the claims that the transaction acknowledges.
         acks: Acks,
     },
-    /// The client has stopped waiting. If the request is a waiting poll, it claims nothing.
+    /// The client no longer waits for this request. A waiting poll ends without claiming records.
     Forget {
         /// The request.
         ticket: Ticket,
     },
-    /// The stream's shard delivers to a cursor.
+    /// The stream's shard has delivered batches to a cursor.
     Fed {
         /// The cursor.
         feed: FeedId,
-        /// The batches, ascending; the first may begin below what was asked for.
+        /// The batches in offset order. The first may begin before the requested offset.
         batches: Vec<Arc<Batch>>,
     },
     /// A cursor that was asked for records has none. It will deliver after the next commit.

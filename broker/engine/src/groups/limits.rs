@@ -123,8 +123,9 @@ pub const FIRE_AGAIN_MS: u64 = 1_000;
 /// further.
 pub const BLOCKED_MAX: usize = 10_000;
 
-/// How long the workers of a shared or limited group have to renew their claims after a restart, in milliseconds.
-/// It covers a client's idle timeout and one interval between renewals.
+/// How long workers have to renew their claims after a restart, in milliseconds. Applies to shared
+/// groups and to groups with a limit on running jobs. It covers a client's idle timeout and one
+/// interval between renewals.
 pub const RESTORED_CLAIM_MS: u64 = 15_000;
 
 /// The longest cron expression, in bytes. All recurring schedules of a shard must fit into one frame and into one
@@ -135,6 +136,6 @@ pub const CRON_BYTES_MAX: usize = 256;
 /// missed runs.
 pub const RUN_LATE_MS: u64 = 60_000;
 
-/// The pause between runs that make up for missed ones, in milliseconds. It lets clients change the schedule, which is
-/// only possible between runs.
+/// The pause between catch-up runs, in milliseconds. Clients can change a schedule only between
+/// runs, so they need this pause.
 pub const RUN_PAUSE_MS: u64 = 50;

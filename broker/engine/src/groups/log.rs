@@ -162,7 +162,7 @@ pub enum GroupLogRefused {
     Batch(#[from] felix_model::BatchRefused),
 }
 
-/// Encodes a record as a batch of its own, which preserves its key, headers and time.
+/// Encodes a record as a single-record batch, keeping its key, headers and timestamp.
 pub(super) fn alone(record: &Record) -> Result<Bytes, BuildRefused> {
     let internal = !record.internal.is_empty();
     let headers = if internal {
@@ -195,7 +195,8 @@ pub(super) fn only(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
-/// The copy of a dead letter's or schedule's record inside a group log record, if it has one.
+/// Extracts the record that is stored inside a dead letter's or schedule's group log record, if
+/// there is one.
 pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
         Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),

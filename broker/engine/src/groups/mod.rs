@@ -2,9 +2,9 @@
 //!
 //! A group is a position that several workers share. It hands out records, tracks their claims, and advances as they
 //! are finished. Deliveries, attempts, acks and dead letters are written to the *group log*, a second log beside the
-//! stream's, before the client is answered. Claims live only in memory, so after a restart their records are
-//! redelivered at once and keep their attempts. Shared groups and those with a limit on running jobs first give their
-//! workers time to renew.
+//! stream's, before the client is answered. Claims live only in memory. After a restart, their
+//! records are redelivered at once and keep their attempt counts. In shared groups and groups with
+//! a limit on running jobs, workers first get time to renew their claims.
 //!
 //! [`Groups::handle`] takes one [`Input`] and pushes the resulting [`Effect`]s. [`Groups::finish`] ends a turn and
 //! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
@@ -78,8 +78,9 @@ use crate::refused::WriteFailure;
 pub struct GroupOptions {
     /// When a batch of the group log is committed. It matches the stream's setting.
     pub commit: CommitWhen,
-    /// How durable a schedule's `firing` record in the group log must be before the scheduled record is appended to the
-    /// stream. Use `Flushed` unless the stream never flushes, because only that prevents a duplicate after a power cut.
+    /// How durable a schedule's `firing` mark must be before the scheduled record is appended to
+    /// the stream. Only `Flushed` prevents a duplicate after a power cut, so use it unless the
+    /// stream never flushes.
     pub fire: CommitWhen,
     /// Written into every batch of the group log.
     pub generation: Generation,
@@ -107,7 +108,7 @@ impl GroupOptions {
 pub struct Totals {
     /// The number of groups.
     pub groups: u64,
-    /// Offsets up to the tail that are not finished, of all groups together.
+    /// The number of unfinished records up to the tail, summed over all groups.
     pub lag: u64,
     /// Claimed records.
     pub in_flight: u64,
@@ -194,7 +195,8 @@ impl Groups {
         self.core.skipped = skipped;
     }
 
-    /// Sets the stream's committed mark, which is beyond [`Moment::tail`] while a transaction is open there.
+    /// Sets the stream's committed mark. It is ahead of [`Moment::tail`] while the stream has an
+    /// open transaction.
     pub fn set_stream_committed(&mut self, committed: Offset) {
         self.core.stream_committed = committed;
     }

@@ -43,18 +43,19 @@ impl Replay {
         }
     }
 
-    /// Sets the end that the stream's log had when it was recovered, for a log that has grown since. If this is called
-    /// several times, the lowest end applies. The default is the stream's committed mark.
+    /// Tells the replay where the stream's log ended at recovery, in case the log has grown since.
+    /// After several calls, the lowest end applies. The default is the stream's committed mark.
     pub fn cut(&mut self, end: Offset) {
         self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
     }
 
-    /// Sets the stream's committed mark, which is beyond [`Moment::tail`] while a transaction is open there.
+    /// Sets the stream's committed mark. It is ahead of [`Moment::tail`] while the stream has an
+    /// open transaction.
     pub fn set_stream_committed(&mut self, committed: Offset) {
         self.stream_committed = committed;
     }
 
-    /// Reads the next batch. Compaction may have left out records, and batches.
+    /// Applies the next batch. Compaction may have removed single records or whole batches.
     ///
     /// # Errors
     /// [`GroupLogRefused`]: a record is malformed, or a newer build wrote it.
@@ -109,8 +110,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Scheduled records that may already be in the stream. The caller looks for each and passes those it finds to
-    /// [`Self::finish`].
+    /// Scheduled records that may already be in the stream. The caller must search the stream for
+    /// them, and pass the ones it finds to [`Self::finish`].
     pub fn in_doubt(&self) -> Vec<InDoubt> {
         self.schedules.in_doubt()
     }
@@ -201,8 +202,8 @@ impl Keeping {
 }
 
 impl Groups {
-    /// The records of the group log that are still needed. Before dropping the others, flush the log up to the
-    /// [`Groups::group_log_end`] at the time of this call.
+    /// The records of the group log that are still needed. Note [`Groups::group_log_end`] when you
+    /// call this, and flush the log up to there before dropping the other records.
     pub fn keeping(&self) -> Keeping {
         let mut refs = BTreeSet::new();
         for group in self.groups.values() {
@@ -215,7 +216,7 @@ impl Groups {
         }
     }
 
-    /// About how many bytes of the group log are needed: the records it keeps, and a checkpoint.
+    /// Estimates the size of the group log after compaction: the stored records and one checkpoint.
     pub fn live_bytes(&self) -> u64 {
         const GROUP: u64 = 64;
         const OPEN: u64 = 8;
@@ -263,7 +264,7 @@ impl Groups {
         }
     }
 
-    /// The copy of a dead letter's or schedule's record inside a group log record.
+    /// Extracts the record that is stored inside a dead letter's or schedule's group log record.
     pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         log::kept(at, group_log)
     }

@@ -320,7 +320,7 @@ pub enum SeekTo {
     Earliest,
     /// To the offset after the newest record.
     Latest,
-    /// To this offset, which must not lie below the oldest nor above the committed mark.
+    /// To this offset, which must be between the oldest offset and the committed mark.
     Offset(Offset),
 }
 
@@ -529,7 +529,8 @@ pub enum GroupRefused {
     /// A run of the schedule is being appended. Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,
-    /// A transaction has reserved one of the records, and too many requests wait for transactions already.
+    /// A transaction has reserved one of the records, and the queue of requests that wait for
+    /// transactions is full.
     #[error("a transaction is acknowledging one of these records; try again")]
     Reserved,
     /// The shard is at its limit of groups.

@@ -1,10 +1,12 @@
 //! Lets transactions acknowledge claimed records.
 //!
-//! A transaction's `Begin` reserves its records, and its marker finishes them or hands them back to their claims. A
-//! record has one reservation at a time, and a finished record can get none, so only one transaction acknowledges it.
+//! A transaction's `Begin` reserves its records. A commit finishes them, and an abort returns them
+//! to their workers. Only one transaction can acknowledge a record, because a record that is
+//! reserved or finished cannot be reserved again.
 //!
-//! Plain requests that would settle a reserved record wait for the marker. A seek or a deletion drops the group's
-//! reservations, which leaves the group as it would be had their transactions ended just before.
+//! A non-transactional request to settle a reserved record waits until the transaction ends.
+//! Seeking or deleting a group drops its reservations. The result is the same as if the
+//! transactions had ended just before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,8 @@ type Records = Vec<(GroupName, Vec<Run>)>;
 /// Why a `Begin` reserved nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlRefused {
-    /// It came too late or too early. A coordinator that still wants it sends it again.
+    /// The `Begin` arrived too late or too early. The coordinator sends it again if it is still
+    /// needed.
     #[error(transparent)]
     OutOfTurn(AppendRefused),
     /// The transaction must abort.
@@ -40,7 +43,8 @@ pub enum ControlRefused {
     Rejected(Rejection),
 }
 
-/// A worker's claim on a reserved record. It does not expire until an abort hands the record back.
+/// A worker's claim on a reserved record. The claim can expire only after an abort has returned the
+/// record to the worker.
 #[derive(Debug)]
 pub(super) struct ParkedClaim {
     pub(super) holder: Holder,
@@ -91,7 +95,8 @@ impl ControlRecord {
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     pub(super) gate: Gate,
-    /// The records that each `Begin` reserved. Only those whose state still names the producer count.
+    /// The records that each `Begin` reserved. A listed record is still reserved only if its state
+    /// names the same producer.
     records: BTreeMap<ProducerId, Records>,
 }
 
@@ -109,7 +114,8 @@ impl Reservations {
         Vec::new()
     }
 
-    /// Replays a control record. A commit's records are finished already, because that change precedes its marker.
+    /// Replays a control record. A commit marker need not finish any records, because the log has
+    /// their `Finished` changes before the marker.
     pub(super) fn replay(&mut self, record: ControlRecord, folds: &mut BTreeMap<GroupName, Fold>) {
         let producer = record.control.producer.id;
         for (group, runs) in &record.records {
@@ -183,7 +189,8 @@ impl Groups {
         };
         let marker = record.encode();
         let records = self.reservations.apply(record);
-        // The marker must follow a commit's `Finished` changes, and precede every change that an abort allows.
+        // The order in the log matters. A commit writes its `Finished` changes before the marker.
+        // An abort writes the marker before any change to the released records.
         if outcome == Outcome::Commit {
             for (name, runs) in &records {
                 if let Some((group, core)) = self.find(name) {
@@ -226,8 +233,8 @@ impl Groups {
 }
 
 impl Group {
-    /// Checks that a transaction may acknowledge these claims, and returns their offsets. A claim that expired or was
-    /// lost in a restart counts until its record is handed out again.
+    /// Checks that a transaction may acknowledge these claims, and returns their offsets. A claim
+    /// that expired or was lost in a restart is still accepted until its record is redelivered.
     fn check_claims(&self, items: &[Item]) -> Result<Vec<Run>, Rejection> {
         use RejectionKind::{ClaimLost, Conflict};
         let named: BTreeSet<u64> = items.iter().map(|item| item.offset.0).collect();
@@ -268,7 +275,8 @@ impl Group {
         self.fold.set_state(offsets(runs), reserved);
     }
 
-    /// Returns reserved records to their claims, or queues them for redelivery if those have expired.
+    /// Returns reserved records to their workers. A record whose claim has expired is queued for
+    /// redelivery instead.
     fn hand_back(&mut self, core: &mut Core, runs: &[Run]) {
         let mut expired = Vec::new();
         for offset in offsets(runs) {

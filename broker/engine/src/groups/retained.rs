@@ -1,18 +1,19 @@
 //! Stores the retention state that a shard's next leader needs.
 //!
-//! The group log carries it, because that log is replicated like the stream's, and its records use up none of the
-//! stream's offsets.
+//! The state is kept in the group log, which is replicated like the stream's log but uses none of
+//! the stream's offsets.
 
 use felix_model::{Offset, TimeMs};
 
 use super::log::{Fields, Writer};
 use crate::keyed::{Key, Remembered};
 
-/// The most idempotency keys that are kept for commits that retention removed. Keys of the maximum length then fill a
-/// quarter of a checkpoint.
+/// The most idempotency keys to keep after retention has removed their commits. This many keys of
+/// the maximum length fill a quarter of a checkpoint.
 pub const RETAINED_KEYS_MAX: usize = 50_000;
 
-/// Stored append times are approximate: one may be too late by up to its age divided by this number.
+/// Sets the precision of stored append times. A stored time may be later than the real one by up to
+/// its age divided by this number.
 const TIME_PRECISION: u64 = 8;
 
 /// The retention state of one shard, or a change to it.
@@ -96,7 +97,7 @@ impl Retained {
         is_beyond
     }
 
-    /// About how many bytes it takes in a checkpoint.
+    /// The approximate size of this state in a checkpoint, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let keys: usize = self.keys.iter().map(|(key, _)| key.len() + 24).sum();
         (keys + self.times.len() * 12) as u64

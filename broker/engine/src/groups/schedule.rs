@@ -257,7 +257,8 @@ impl Schedules {
             if !self.catch_up(core, &id) {
                 continue;
             }
-            // An earlier run may lie behind an open transaction, and recovery must not take it for this one.
+            // Use the committed mark too. An earlier run's record may lie beyond an open
+            // transaction, and recovery must not mistake it for this run's.
             let data_end = core.moment.tail.max(core.stream_committed).0;
             self.commit(core, id.clone(), &Planned::Firing { data_end });
             let needs = core.group_log.end();

@@ -110,8 +110,8 @@ impl Group {
             });
         }
         if !keys.is_empty() {
-            // Log the delivered records as queued too, so that none is skipped if a crash loses the later change that
-            // marks them as delivered.
+            // Log the delivered records as queued too. A crash may lose the later `Delivered`
+            // change, and the records must not be skipped then.
             self.commit(
                 core,
                 &Change::Queued {

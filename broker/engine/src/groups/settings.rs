@@ -14,7 +14,7 @@ use super::request::{Answer, GroupName, GroupRefused, Ticket};
 /// the achieved rate by at most 1 %.
 const RATE_STEPS: u64 = 100;
 
-/// A group's settings, with what a shard needs to find its part of the limits.
+/// A group's settings, and the numbers from which a shard computes its share of the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardSettings {
     /// The settings of the whole group.

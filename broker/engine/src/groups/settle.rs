@@ -359,8 +359,8 @@ pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefuse
     }
 }
 
-/// Whether `caller` may settle a claim of `held`. A named member may settle its claims from any connection, and any
-/// client may settle a claim that has no member name.
+/// Whether `caller` may settle a claim that `held` owns. A named member may settle its claims from
+/// any connection. Any client may settle a claim that has no member name.
 fn same(held: &Holder, caller: &Holder) -> bool {
     held.member.is_none() || held.member == caller.member
 }

@@ -35,19 +35,19 @@ pub enum Change {
     Delete,
     /// Adds this amount to the counter.
     Add(i64),
-    /// Keeps others from changing the entry.
+    /// Writes nothing, but keeps other writers from changing the entry.
     Check,
 }
 
-/// A transaction's hold on an entry.
+/// A transaction's lock on an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lock {
-    /// It only checked the entry, which others may read and check too.
+    /// The transaction only checks the entry. Others may still read and check it.
     Shared,
     Exclusive,
 }
 
-/// The furthest that some adds move a counter down and up.
+/// The largest decrease and increase that a series of adds can cause in a counter.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Swing {
     down: i128,
@@ -62,7 +62,7 @@ impl Swing {
         }
     }
 
-    /// Whether a counter that starts at `sum` cannot overflow.
+    /// Whether the adds can be applied to `sum` without overflow.
     pub(crate) fn fits(self, sum: i64) -> bool {
         let fits = |by| i64::try_from(i128::from(sum) + by).is_ok();
         fits(self.down) && fits(self.up)
@@ -106,7 +106,8 @@ impl Intent {
         Self { writes, ..intent }
     }
 
-    /// Whether it changes an entry whose key starts with `prefix` and is greater than `after`.
+    /// Whether the transaction changes an entry whose key starts with `prefix` and is greater than
+    /// `after`.
     pub(crate) fn changes_entries(&self, prefix: &[u8], after: Option<&[u8]>) -> bool {
         listed(&self.entries, prefix, after).any(|lock| *lock == Lock::Exclusive)
     }
@@ -210,13 +211,14 @@ impl Intents {
         found.map(|(offset, _)| *offset)
     }
 
-    /// The oldest intent whose lock on an entry rules out the lock `wanted`.
+    /// The oldest intent whose lock on an entry conflicts with the lock `wanted`.
     pub(crate) fn holder(&self, key: &[u8], wanted: Lock) -> Option<Offset> {
         let conflicts = |held: &Lock| wanted.max(*held) == Lock::Exclusive;
         self.find(|intent| intent.entries.get(key).is_some_and(conflicts))
     }
 
-    /// The furthest that the intents can move a counter, whichever of them commit and in any order.
+    /// The largest decrease and increase that the open transactions can cause in a counter,
+    /// whichever of them commit and in whatever order.
     pub(crate) fn swing(&self, key: &[u8]) -> Swing {
         let swings = self
             .by_offset

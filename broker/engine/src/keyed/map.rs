@@ -54,7 +54,7 @@ impl<V> KeyMap<V> {
             hashes.push(map.hash(&key));
             map.slots.push((key, value));
         }
-        // In a loop of their own, the inserts wait for memory together.
+        // Insert in a separate loop, so that the inserts' cache misses overlap.
         let slots: Vec<u32> = hashes.into_iter().map(|it| map.add_hash(it)).collect();
         map.pages = slots.chunks(PAGE_SLOTS).map(<[u32]>::to_vec).collect();
         map
@@ -73,8 +73,9 @@ impl<V> KeyMap<V> {
         Some(value)
     }
 
-    /// Loads the entries of several keys into the processor's cache, and returns their values. A lookup waits for
-    /// memory three times in a row. Here each step is a short loop over all keys, so their waits overlap.
+    /// Loads the entries of several keys into the processor's cache, and returns their values. One
+    /// lookup can take three cache misses in a row. Each step here is a short loop over all keys,
+    /// so that the misses of different keys overlap.
     ///
     /// Keys are compared by hash alone, so the result is only a hint.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&V> {

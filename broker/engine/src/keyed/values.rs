@@ -95,8 +95,8 @@ impl Values {
         Some(Bytes::from_owner(Arc::clone(&held.value)))
     }
 
-    /// Prefetches the first bytes of several values into the processor's cache. The loops are short, so that their
-    /// waits for memory overlap.
+    /// Prefetches the first bytes of several values into the processor's cache. The loops are
+    /// short, so that the cache misses overlap.
     pub(crate) fn prefetch(&self, offsets: impl Iterator<Item = Offset>) {
         let candidates = offsets.filter_map(|offset| self.by_offset.iter_hash(hash(offset)).next());
         let slots: Vec<u32> = candidates.copied().collect();

@@ -180,7 +180,7 @@ impl ClassicGroup {
         }
     }
 
-    /// An empty group. Its next generation is newer than any that was given out.
+    /// Creates an empty group that has given out generations up to `generation`.
     pub fn after(options: ClassicOptions, generation: u32) -> Self {
         Self {
             generation,

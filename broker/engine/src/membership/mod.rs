@@ -18,7 +18,8 @@ pub use classic::{
     Protocol, Who,
 };
 
-/// Names a member within its group. Native members choose it; Kafka's are given one.
+/// Identifies a member within its group. Native members choose their id, and the broker gives
+/// classic Kafka members theirs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(Arc<str>);
 
@@ -28,7 +29,7 @@ impl MemberId {
         &self.0
     }
 
-    /// A client that has not been given an id yet sends an empty one.
+    /// Whether the id is empty, as it is for a client that has not been given one yet.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

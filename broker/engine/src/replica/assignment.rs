@@ -125,7 +125,7 @@ pub struct Status {
     pub end: Offset,
     /// The committed mark. A follower learns it with the next append.
     pub committed: Offset,
-    /// Whether it may lack records that it once acknowledged.
+    /// Whether the replica may have lost records that it acknowledged.
     pub may_have_forgotten: bool,
     /// On a leader: each other member, with the offset below which it is known to have stored the log.
     pub followers: Vec<(MemberId, Offset)>,

@@ -18,7 +18,7 @@ pub struct Health {
     pub generation: Generation,
     /// The committed mark. A follower learns it with the next append.
     pub committed: Offset,
-    /// Whether it may lack records that it once acknowledged.
+    /// Whether the replica may have lost records that it acknowledged.
     pub may_have_forgotten: bool,
     /// Whether a majority has accepted this replica as the new leader, but too many of them may have lost records. The
     /// take-over then waits for the other replicas, or for an operator to accept the loss.
@@ -37,7 +37,7 @@ pub struct Follower {
     /// How many committed records the follower is not known to have. If it has not answered this leader, only this
     /// generation's records count.
     pub lag: u64,
-    /// Whether it may lack records that it once acknowledged.
+    /// Whether the follower may have lost records that it acknowledged.
     pub may_have_forgotten: bool,
 }
 

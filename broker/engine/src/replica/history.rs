@@ -32,7 +32,8 @@ impl History {
         self.0.last().is_some_and(|(last, _)| *last == generation)
     }
 
-    /// The generations whose logs include this log up to `end`: the generation of its last record, and all later ones.
+    /// The generations whose logs begin with this log's records below `end`. These are the
+    /// generation of the last such record and all later generations.
     pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
         let later = self.0.iter().filter(|(_, start)| *start >= end);
         std::iter::once(self.tip(end).generation)
@@ -61,9 +62,10 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
-    /// Whether this history is too short to cover the records of `generation` below `end`, because they are too old or
-    /// the log has been unreplicated since. Returns false if a later generation starts below `end`, and so has replaced
-    /// some of those records.
+    /// Whether this history begins too late to cover the records of `generation` below `end`. That
+    /// happens if the records are too old, or if the log was unreplicated for a time after them.
+    /// Returns false if a later generation starts below `end`, because it has replaced some of
+    /// those records.
     pub(super) fn begins_after(&self, generation: Generation, end: Offset) -> bool {
         let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
         first.is_some_and(|(known, start)| *known > generation && *start >= end)
@@ -79,9 +81,9 @@ impl History {
     pub(super) fn begin(&mut self, generation: Generation, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
         self.0.push((generation, end));
-        // Never forget the newest generation that is known to be committed. (A generation with records after its start
-        // record had that start record committed.) Otherwise a majority could rely on a replica that shares no
-        // generation with this history.
+        // Never forget the newest generation that is known to be committed. Otherwise a majority
+        // could rely on a replica that shares no generation with this history. A generation is
+        // known to be committed if more records follow its start record.
         let has_data = |pair: &[(Generation, Offset)]| matches!(pair, [(_, start), (_, next)] if next.since(*start) > 1);
         let committed = self.0.windows(2).rposition(has_data).unwrap_or(0);
         let excess = self.0.len().saturating_sub(GENERATIONS_KEPT);

@@ -82,7 +82,7 @@ pub struct Opened {
 pub enum Fault {
     /// Its sync mode changed.
     Reconfigured,
-    /// The disk refused something, and nothing is lost.
+    /// A disk operation failed, but no records were lost.
     Refused,
     /// A flush failed.
     Unflushed,

@@ -223,8 +223,8 @@ impl Leading {
 impl Votes<'_> {
     /// The lowest log end among the members that must catch up before the replica set changes.
     ///
-    /// A member that leaves deletes its copy, so in that case the whole next set must catch up. Otherwise only the new
-    /// members must.
+    /// If any member leaves, the whole next set must catch up, because the leaving member deletes
+    /// its copy. Otherwise only the new members must catch up.
     fn slowest_awaited(self, is_overdue: bool) -> Offset {
         let Assignment {
             replicas, joining, ..
@@ -240,7 +240,8 @@ impl Votes<'_> {
                 // Do not wait for an unresponsive member if the change does not reduce the number of live copies.
                 drops_a_copy && !(is_replaced && is_gone)
             } else {
-                // If the set only grows, and by several members, do not wait for a new member that is unresponsive.
+                // If several members join and none leaves, do not wait for an unresponsive new
+                // member.
                 drops_a_copy || newcomers == 1 || !is_gone
             }
         };

@@ -12,8 +12,8 @@ use super::tail::Tail;
 /// The wait before a log whose disk failed is opened again.
 const REOPEN_MS: u64 = 1_000;
 
-/// A log without writes for this long is flushed and marked clean. The next write must wait until `is_dirty` is stored
-/// again.
+/// A log without writes for this long is flushed and marked clean. The next write then waits until
+/// `is_dirty` is set on disk again.
 const QUIET_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) enum Disk {
 enum Flush {
     NotNeeded,
     Due(TimeMs),
-    /// Nothing was written since the flush with this ticket began.
+    /// The flush with this ticket is running, and nothing was written since it began.
     Running(u64),
 }
 

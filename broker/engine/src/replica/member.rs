@@ -24,7 +24,7 @@ pub struct Replica {
     is_assignment_new: bool,
     /// The deadline for the previous leader to finish its writes, while this member waits to take over.
     hands_over_by: Option<TimeMs>,
-    /// The highest generation for which a previous leader has announced that it has handed over the log.
+    /// The highest generation for which the previous leader has announced its handover.
     released: Generation,
     /// A generation in which this member may have been leader, although its stored state does not say so.
     possibly_used: Generation,
@@ -55,7 +55,7 @@ impl Replica {
         limits: Limits,
         run: u64,
     ) -> Self {
-        // A disk restored from a backup has lost not only records, but also which generations it had accepted.
+        // A disk that was restored from a backup has also forgotten which generations it accepted.
         let possibly_used = match promise.forgotten {
             Forgotten::Nothing => Generation::ZERO,
             Forgotten::Suffix | Forgotten::Anything => assignment.generation,
@@ -227,8 +227,8 @@ impl Replica {
         }
     }
 
-    /// Whether the replica may accept a generation. Before its first one, it must open its log to learn which
-    /// generations it used while unreplicated.
+    /// Whether the replica may accept a generation. Before accepting its first, the replica must
+    /// open its log to learn which generations the log used while unreplicated.
     fn can_promise(&self) -> bool {
         self.local.promise.generation > Generation::ZERO || self.local.disk == Disk::Open
     }

@@ -1,7 +1,8 @@
 //! Detects a data directory that was replaced by an older copy of itself.
 //!
-//! A broker counts the changes to its disk, and tells its peers and the control plane each value once it is flushed. If
-//! one of them remembers a value that the disk never had, the disk is an older copy.
+//! A broker counts the changes to its disk. It sends each value of the counter to its peers and the
+//! control plane once the value is flushed. If one of them remembers a value that the disk never
+//! had, the disk is an older copy.
 
 use felix_model::TimeMs;
 

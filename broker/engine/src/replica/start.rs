@@ -53,9 +53,9 @@ impl StartRecord {
         })
     }
 
-    /// Whether the log below this record is a prefix of the log that `generation` served. Call it on the first start
-    /// record of a later generation. If it is false, that generation was lost, and any offset may now hold a different
-    /// record.
+    /// Whether the log below this record is a prefix of the log that `generation` served. Call this
+    /// on the first start record after `generation`. False means that the generation was lost, and
+    /// any offset may now hold a different record.
     #[must_use]
     pub fn continues(&self, generation: Generation) -> bool {
         match *self.generations {

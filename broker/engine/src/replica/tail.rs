@@ -44,7 +44,8 @@ impl Tail {
         Some((batches, end))
     }
 
-    /// Drops batches that are on disk, but keeps up to `bytes_max` of those from `wanted` on.
+    /// Drops the batches that are on disk. Batches from `wanted` on are kept, as long as the total
+    /// stays within `bytes_max`.
     pub(super) fn release(&mut self, held: Offset, wanted: Option<Offset>, bytes_max: usize) {
         while let Some((offsets, batch)) = self.batches.front()
             && offsets.end <= held

@@ -18,7 +18,8 @@ use super::start::{OFFSETS_SKIPPED, Shortfall, StartRecord};
 /// two billion skipped offsets need another segment file.
 const LOSSES_DOUBLED: u32 = 10;
 
-/// How long one of two replicas waits for the other before it goes on alone.
+/// In a set of two replicas, how long the new leader waits for the other replica before it
+/// continues alone.
 const ALONE_AFTER_MS: u64 = 500;
 
 impl Replica {
@@ -37,8 +38,9 @@ impl Replica {
         });
     }
 
-    /// Whether the replica set is shrinking from two members to just this one, and this one has lost no records. It
-    /// then needs no answer from the other, because every commit of a set of two includes both members.
+    /// Whether this replica can take over without an answer from the other. It can if the set is
+    /// shrinking from two members to just this one, and this one has lost no records. That is safe
+    /// because a set of two commits a record only when both members have it.
     fn may_go_on_alone(&self) -> bool {
         self.assignment.replicas.len() == 2
             && self.assignment.joining == [self.local.me]

@@ -157,8 +157,8 @@ impl Shard {
                 };
             }
         };
-        // Refuse for a full shard before reporting a sequence gap. Otherwise the batches after a refused one would be
-        // refused for the gap, which hides the real cause.
+        // Check for a full shard before checking for a sequence gap. Otherwise later batches would
+        // report the gap that the first refusal caused, and hide the real cause.
         let is_repeated = matches!(sent_before, Some(Verdict::Duplicate { .. }));
         if self.is_full && !is_repeated && append.batch.data_bytes().is_some() {
             return Verdict::Refuse(AppendRefused::StorageFull);
@@ -181,13 +181,14 @@ impl Shard {
         Verdict::Append
     }
 
-    /// Whether only the start records of new leaders follow an offset.
+    /// Whether `offset` is the end of the log, ignoring any leader-change records there.
     fn is_end(&self, offset: Offset) -> bool {
         offset == self.end
             || (self.start_records.end == self.end && self.start_records.contains(&offset))
     }
 
-    /// Whether only markers and aborted records follow an offset. Readers never get those, so they cannot expect them.
+    /// Whether `offset` is the end of the log as readers see it. Readers never get markers or
+    /// aborted records, so an expected offset may ignore those.
     fn is_end_for_readers(&self, offset: Offset) -> bool {
         let view = self.transactions().visibility();
         let last_marker = view.kafka_ends(self.committed).listed;

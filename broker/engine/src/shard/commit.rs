@@ -229,9 +229,9 @@ impl Shard {
         if matches!(self.status, Status::Poisoned | Status::Closed(_)) || !self.is_durable() {
             return;
         }
-        // After a failed flush, every uncommitted batch is in doubt. After a failed write, so are the batches written
-        // before it, which will not be flushed now. The journal either undoes the failed batches or reports that it is
-        // poisoned.
+        // After a failed flush, every uncommitted batch is in doubt. After a failed write, the
+        // earlier uncommitted batches are in doubt too, because they will not be flushed now. The
+        // journal either undoes the failed batches or reports that it is poisoned.
         let keep = match why {
             WriteFailure::Full => from.max(self.committed),
             WriteFailure::Io | WriteFailure::Poisoned => self.committed,

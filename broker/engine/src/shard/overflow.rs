@@ -1,8 +1,9 @@
 //! Handles slow readers of an in-memory stream.
 //!
-//! The window is as large as one reader's backlog may be. Under `drop_old`, a batch that leaves it is gone. Under
-//! `block`, a batch cannot leave while a reader needs it. Under `drop_new`, a batch that leaves is kept while a reader
-//! needs it and the ring has room.
+//! The window's size is the limit on one reader's backlog. Under `drop_old`, a batch that leaves
+//! the window is lost. Under `block`, a batch stays in the window while a reader needs it. Under
+//! `drop_new`, a batch that leaves the window is kept while a reader needs it and the ring buffer
+//! has room.
 //!
 //! ```text
 //!             kept (holes where no reader needs it)  window (no holes)
@@ -147,8 +148,8 @@ impl Shard {
         )
     }
 
-    /// Stops the backlog from growing for each reader that still needs `batch`, which a newer batch has pushed out of
-    /// the window. Those readers lose the newer batch.
+    /// Cuts off from new records each reader that still needs `batch`, which has just left the
+    /// window. The first batch that those readers lose is the newest one.
     fn cut_off(&mut self, batch: &Batch) {
         let Some(newest) = self.window.newest_base() else {
             return;

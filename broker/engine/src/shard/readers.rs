@@ -34,7 +34,8 @@ pub(super) struct Reader {
     pub(super) lost: u64,
     /// Records lost since it subscribed.
     pub(super) lost_total: u64,
-    /// Under `overflow: drop_new`: the end of its backlog, while it is cut off from new records.
+    /// Under `overflow: drop_new`: the end of the reader's backlog, while the reader is cut off
+    /// from new records.
     pub(super) cut: Option<Offset>,
 }
 

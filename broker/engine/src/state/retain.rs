@@ -13,8 +13,8 @@ use crate::keyed::Key;
 /// oldest in the log.
 #[derive(Debug, Default)]
 pub struct Sieve {
-    /// Keys with an outdated value in a commit that stays. Dropping the key's deletion would revive that value on
-    /// replay.
+    /// Keys that have an outdated value in a kept commit. Their deletions must be kept too, or a
+    /// replay would bring the value back.
     outdated: HashSet<Key>,
     deletions_below: Offset,
 }
@@ -47,8 +47,8 @@ impl Sieve {
         true
     }
 
-    /// An offset above all the deletions that this pass dropped. A snapshot from before it cannot be brought up to date
-    /// by replaying the log.
+    /// An offset above every deletion that this pass dropped. A snapshot from before this offset is
+    /// unusable, because a replay would miss those deletions.
     #[must_use]
     pub fn deletions_below(&self) -> Offset {
         self.deletions_below

@@ -1,8 +1,9 @@
 //! Serves members of the classic protocol in a KIP-848 group, and converts groups between the two.
 //!
-//! The broker assigns for both kinds of member. A classic member's generation is its epoch. Its heartbeat tells it when
-//! to join again, its join reports what it still owns, and its sync fetches what that join decided. None of them waits
-//! for other members, and no member is the leader.
+//! The broker assigns partitions to both kinds of member, so no member is the leader. A classic
+//! member's epoch serves as its generation. The answer to a heartbeat tells the member when to join
+//! again. In its join, the member reports the partitions that it still owns, and its sync fetches
+//! the resulting assignment. No request waits for other members.
 
 use std::collections::BTreeSet;
 
@@ -28,14 +29,15 @@ pub struct ClassicSession {
     pub timeout_ms: u64,
     /// The assignment protocols of its last join.
     pub protocols: Vec<Protocol>,
-    /// The answer to its sync.
+    /// The encoded assignment, which answers the member's sync.
     pub assignment: Bytes,
 }
 
 type Answered = Result<ClassicAnswer, MembershipRefused>;
 
 impl Consumer {
-    /// Takes over a classic group's members with the partitions that they own. `None` if they are not plain consumers.
+    /// Converts a classic group, keeping its members and their partitions. Returns `None` if the
+    /// members are not consumers, or if a custom assignor has put user data in their assignments.
     pub(in crate::coordinator) fn from_classic(
         options: ConsumerOptions,
         now: TimeMs,
@@ -88,8 +90,9 @@ impl Consumer {
         Some(group)
     }
 
-    /// Converts the members into a classic group that must rebalance. Returns `None` until every member uses the
-    /// classic protocol and has reached the group's epoch, because the classic group would refuse their offset commits.
+    /// Converts the members into a classic group that must rebalance. Returns `None` until every
+    /// member uses the classic protocol and has reached the group's epoch. The classic group would
+    /// refuse offset commits from an older epoch.
     pub(in crate::coordinator) fn to_classic(&self) -> Option<ClassicSnapshot> {
         if self.members.is_empty() {
             return None;

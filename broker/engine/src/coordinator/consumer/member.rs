@@ -19,8 +19,8 @@ pub struct MemberRecord {
     pub rack: Option<String>,
     /// How long it may take to give up partitions, in milliseconds.
     pub rebalance_ms: u64,
-    /// Its subscribed streams as resolved at its last heartbeat. `None` for a stream that is missing or that it may not
-    /// read.
+    /// The member's subscribed streams, as resolved at its last heartbeat. `None` if the stream
+    /// does not exist or the member may not read it.
     pub reads: BTreeMap<TopicName, Option<Topic>>,
     /// The assignor that it asks for.
     pub assignor: Option<Assignor>,
@@ -36,7 +36,7 @@ pub struct MemberRecord {
     pub is_away: bool,
     /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
-    /// The partitions that it must give up and has not yet reported as given up.
+    /// The revoked partitions that the member has not released yet.
     pub revoking: BTreeSet<Partition>,
     /// The partitions that the member should own once the rebalance is complete.
     pub target: BTreeSet<Partition>,

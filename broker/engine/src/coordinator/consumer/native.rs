@@ -1,7 +1,8 @@
-//! Serves the members of native groups with the assignment and the records of KIP-848 groups.
+//! Serves native groups. They use the same assignment logic and log records as KIP-848 groups.
 //!
-//! A native member differs in three ways. It chooses its session timeout. A process that joins under its name replaces
-//! it. And every change of its shards has a new epoch, so that a delayed heartbeat gives nothing back.
+//! A native member differs in three ways. It chooses its own session timeout. A process that joins
+//! under the same name replaces the member. Every change to its shards starts a new epoch, so that
+//! a delayed heartbeat cannot release a shard.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,7 @@ pub struct NativeCall {
     pub origin: Origin,
     /// The group's stream.
     pub stream: (TopicName, Topic),
-    /// The shards that it is working on.
+    /// The shards that the member is working on.
     pub held: Vec<u32>,
     /// The request.
     pub request: NativeRequest,
@@ -61,14 +62,14 @@ pub struct NativeCall {
 /// A native member's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NativeRequest {
-    /// Joins, and keeps the held shards that no other member owns.
+    /// Joins the group. The member keeps the shards in `held` that no other member owns.
     Join {
         /// The session timeout.
         session_ms: u64,
     },
     /// Stays in the group.
     Heartbeat {
-        /// The generation of the last assignment that it received.
+        /// The generation of the last assignment that the member received.
         generation: u64,
     },
     /// Leaves, having stopped all work.

@@ -1,4 +1,4 @@
-//! Runs schedules again and again by their cron expressions.
+//! Repeats schedules according to their cron expressions.
 //!
 //! Each run is appended like a single scheduled record. One log record then both ends the run and names the next,
 //! so a crash can neither repeat a run nor end the schedule.
