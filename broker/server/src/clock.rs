@@ -12,14 +12,16 @@ pub(crate) fn now() -> TimeMs {
     TimeMs(micros(unix_time()) / 1000)
 }
 
-/// The wall clock at the first call, plus the time since. Setting the host's clock affects no claim, session or lease.
+/// A monotonic clock: the wall time at the first call, plus the time elapsed since. Claims,
+/// sessions and leases use it, so that setting the host's clock does not affect them.
 pub(crate) fn steady() -> TimeMs {
     static START: LazyLock<(Instant, TimeMs)> = LazyLock::new(|| (Instant::now(), now()));
     START.1.plus(micros(START.0.elapsed()) / 1000)
 }
 
-/// The clock for cache expiry. It equals [`now`] unless the host's clock was set back. Then it keeps running, 1 % slow,
-/// until the host's clock has caught up. Expired entries thus stay expired, and lifetimes keep their length.
+/// The clock for cache expiry. It equals [`now`] unless the host's clock was set back. In that case
+/// it keeps running, 1 % slow, until the host's clock has caught up. So expired entries stay
+/// expired, and a TTL still lasts about as long as it should.
 pub(crate) fn expiry_now() -> TimeMs {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
     static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));

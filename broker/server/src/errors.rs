@@ -168,7 +168,7 @@ pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
     }
 }
 
-/// A read ran into damage or a failing disk. Nothing was written, and asking again will not help.
+/// The error for a read that hit damage or a failing disk. Retrying will not help.
 pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
     let message =
         format!("the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage");
@@ -177,7 +177,7 @@ pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
         .with_retry(Retry::Fatal)
 }
 
-/// The leader waited `quorum_timeout_ms` for a majority, and stepped down.
+/// The error after a leader has waited `quorum_timeout_ms` for a majority and stepped down.
 pub(crate) fn quorum_timeout() -> Failure {
     Failure::new(
         Code::QuorumTimeout,
@@ -185,7 +185,7 @@ pub(crate) fn quorum_timeout() -> Failure {
     )
 }
 
-/// The leader died or was replaced while a request was in flight.
+/// The error for a request whose leader died or was replaced while it was in flight.
 pub(crate) fn leadership_lost() -> Failure {
     Failure::new(
         Code::LeadershipLost,

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// with its key, must fit in one frame.
 pub const STREAM_RECORD_BYTES_MAX: u32 = (16 << 20) - (256 << 10);
 
-/// Longest ClientHello that is collected before a TLS configuration is chosen. Ordinary ones with post-quantum
-/// key shares take under 2 KiB.
+/// The size limit of a ClientHello, which the broker buffers before it chooses a TLS configuration.
+/// An ordinary one takes under 2 KiB, even with post-quantum key shares.
 pub(crate) const CLIENT_HELLO_BYTES_MAX: usize = 64 * 1024;
 
 /// Unauthenticated streams of one connection that the broker reads at once.
@@ -20,9 +20,10 @@ pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// client opens 41 at start and one per outstanding request after that.
 pub(crate) const CLIENT_STREAMS_MAX: u32 = 1024;
 
-/// Bidirectional streams that a new connection may open. The transport reserves memory for every allowed stream, so the
-/// limit starts low. It grows, up to [`CLIENT_STREAMS_MAX`], when a quarter of it is in use. The initial streams of
-/// both directions together fill the transport's smallest table.
+/// Bidirectional streams that a new connection may open. The transport reserves memory for every
+/// allowed stream, so the limit starts low. It grows, up to [`CLIENT_STREAMS_MAX`], when a quarter
+/// of it is in use. This value plus the initial unidirectional limit fills the transport's smallest
+/// stream table.
 pub(crate) const CLIENT_STREAMS_FIRST: u32 = 12;
 
 /// Unidirectional streams that a new connection may open. A client needs one at most.
@@ -41,8 +42,9 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 /// each publish waits for a majority.
 pub(crate) const PUBLISH_WINDOW: u32 = 1024;
 
-/// Calls on one stream whose replies are not sent yet. It is enough for a client with many threads. At the limit the
-/// broker stops reading the stream, so replies cannot pile up for a client that does not read them.
+/// The most unanswered calls on one stream. This is enough for a client with many threads. At the
+/// limit the broker stops reading the stream, so that replies cannot pile up for a client that does
+/// not read them.
 pub(crate) const CALLS_UNANSWERED_MAX: usize = 4096;
 
 /// Bytes of one client stream's requests that may wait for their shards. At the limit the broker stops reading the
@@ -59,15 +61,16 @@ pub(crate) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 4096;
 /// memory of ten thousand subscriptions bounded.
 pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 
-/// Frames below this size are copied together before they are handed to the transport, which walks its list of
-/// chunks for every datagram.
+/// Frames below this size are copied into one buffer before they go to the transport. Many small
+/// chunks are slow, because the transport walks its list of chunks for every datagram.
 pub(crate) const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
 /// The most bytes of payloads and keys when small publishes are joined into one batch. It is small because readers get
 /// whole batches.
 pub(crate) const JOINED_BYTES_MAX: usize = 32 * 1024;
 
-/// Shards for which one stream gathers publishes at a time. It is small because each publish scans the list.
+/// The most shards for which one client stream gathers publishes at a time. The limit is low
+/// because each publish scans the list of shards.
 pub(crate) const JOINED_SHARDS_MAX: usize = 64;
 
 /// Records of one `stream_read` answer, unless the caller asks for fewer.
@@ -116,7 +119,8 @@ pub(crate) const FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Shards in one fetch. The reply's frame must hold a result for each.
 pub(crate) const FETCH_SHARDS_MAX: usize = 20_000;
 
-/// Bytes of fetched batches that one client has not read yet. Above this, its fetches return no batches.
+/// The most bytes of fetched batches that a client may leave unread. Above this, its fetches return
+/// no batches.
 pub(crate) const FETCHED_UNREAD_BYTES: usize = 32 * 1024 * 1024;
 
 /// The longest that a fetch may wait.
@@ -128,8 +132,9 @@ pub(crate) const EXPIRY_WARNING_MS_MAX: u64 = 60_000;
 /// The shortest time between a client presenting a token and being warned of its expiry.
 pub(crate) const EXPIRY_WARNING_PAUSE_MS: u64 = 500;
 
-/// Milliseconds that a throttled client, such as a Kafka producer, may run ahead of its rate. This covers the requests
-/// that it has in flight when it is told to pause. Clients that never pause are refused beyond it.
+/// How many milliseconds a throttled client, such as a Kafka producer, may run ahead of its rate.
+/// This covers the requests that it has in flight when it is told to pause. A client that runs
+/// further ahead is refused.
 pub(crate) const AHEAD_MS_MAX: u64 = 10_000;
 
 /// The size that quotas count for each record that brokers write for a transaction, such as a marker.
@@ -141,8 +146,9 @@ pub(crate) const QUOTA_RETRY_MS: u64 = 1_000;
 /// Principals of one tenant in the usage listing.
 pub(crate) const PRINCIPALS_LISTED_MAX: usize = 1_000;
 
-/// How long a stream whose token was revoked has to answer its accepted requests, and how long the client has to read
-/// the replies. After that the broker cuts the stream.
+/// The grace period after a stream's token is revoked. The broker has this long to answer the
+/// accepted requests, and the client has this long to read the replies. Then the broker closes the
+/// stream.
 pub(crate) const ENDING_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the broker checks for expiring tokens.

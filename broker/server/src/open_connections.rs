@@ -13,7 +13,7 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
-    /// Only QUIC tells the client the code and the reason.
+    /// Closes the connection. Only a QUIC client receives the code and the reason.
     pub(crate) fn close(&self, code: u32, reason: &[u8]) {
         match self {
             Self::Quic(quic) => quic.close(code.into(), reason),
@@ -21,7 +21,7 @@ impl Connection {
         }
     }
 
-    /// Rises whenever a stream carries data.
+    /// A counter that grows whenever one of the connection's streams carries data.
     pub(crate) fn activity(&self) -> u64 {
         match self {
             Self::Quic(quic) => {
@@ -59,7 +59,7 @@ pub(crate) struct OpenConnections {
 #[derive(Debug, Default)]
 struct Open {
     connections: BTreeMap<u64, Connection>,
-    /// The black holes that closed connections had detected.
+    /// How often connections that are now closed found that their path drops large datagrams.
     black_holes: u64,
 }
 

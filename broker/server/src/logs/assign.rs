@@ -91,8 +91,9 @@ impl<S: Spec> Registry<S> {
             {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
-            // Besides checking the lease, `tenure` records when this broker first saw that it leads the shard. That
-            // starts the wait for the previous leader's lease to expire.
+            // Call `tenure` even if its result is not needed. It records when this broker first saw
+            // that it leads the shard, which starts the wait for the previous leader's lease to
+            // expire.
             if cluster.tenure(&key).is_err() && assignment.leader != cluster.me {
                 cluster.lease.release(&key);
             }
@@ -129,8 +130,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Checks a closed, unreplicated shard for lost records one last time. Its new replicas will treat whatever remains
-    /// as the whole log.
+    /// Checks an unreplicated shard for lost records one last time before it gets replicas. The
+    /// replicas will treat whatever remains as the whole log. The shard must be closed.
     async fn end_single_copy(&self, key: &ShardKey) {
         let Some(store) = self.store.clone() else {
             return;

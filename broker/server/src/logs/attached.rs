@@ -35,7 +35,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
     }
 }
 
-/// A coordinator, and the opening of its shard that it replayed.
+/// A coordinator, and the open shard from which it was replayed.
 type Pair<M> = (Weak<StreamActor>, Arc<Driver<M>>);
 
 /// The coordinators of one internal stream.
@@ -83,7 +83,8 @@ impl<M: StateMachine> Attached<M> {
         if let Some(coordinator) = current() {
             return Ok(coordinator);
         }
-        // A coordinator of a shard that has begun to close would miss the notification, so check before and after.
+        // Check that the shard is open both before and after the replay. If the shard has begun to
+        // close, the new coordinator would never be notified of that.
         let check = || match is_open(self.handle(streams), shard, &opened) {
             true => Ok(()),
             false => Err(closed(CloseReason::Reopening)),

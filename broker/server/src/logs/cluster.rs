@@ -176,8 +176,8 @@ impl Replicated {
     }
 }
 
-/// The latest generations in which a log reported that it leads (`Leading`) and that its joining replicas hold the log
-/// (`Seated`).
+/// The latest generation in which a log's replica reported each event. `Leading` means that it
+/// serves as leader, and `Seated` that the joining replicas have caught up.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     leading: Option<Generation>,
@@ -314,7 +314,8 @@ impl Cluster {
         matches!(refreshed.await, Ok(Ok(_)))
     }
 
-    /// Returns the result of `role`. While the shard has no reachable leader, it waits for one first.
+    /// Waits a limited time for the shard to have a reachable leader, and returns the last result
+    /// of `role`.
     pub(super) async fn wait_for_leader(
         &self,
         key: &ShardKey,
@@ -526,8 +527,9 @@ impl Cluster {
     }
 }
 
-/// Whether a shard uses replication. A single copy does not, so its offsets have no gaps and it restarts without the
-/// control plane. The exception is a single copy that has lost records: it needs a start record to skip their offsets.
+/// Whether a shard uses replication. A single copy does not, so its offsets have no gaps and it
+/// restarts without the control plane. The exception is a single copy that has lost records,
+/// because it needs a start record to skip their offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1
         || !assignment.joining.is_empty()

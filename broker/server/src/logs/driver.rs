@@ -1,8 +1,9 @@
 //! Runs a state machine on a log. Streams, caches, work queues and coordinators all use it.
 //!
-//! The driver has no task. The thread that brings an input takes the lock and runs a turn, which also handles every
-//! input that arrived meanwhile. There is one rule: decide under the lock, and answer after releasing it. Under the
-//! lock, a machine may only fill queues: its log's, a reader's, or another driver's inbox.
+//! The driver has no task of its own. The thread that brings an input takes the lock and runs a
+//! turn, which also handles every input that arrived meanwhile. Decide under the lock, and answer
+//! after releasing it. Under the lock, a machine may only add to queues: its log's write queue, a
+//! reader's mailbox, or another driver's inbox.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -242,8 +243,8 @@ impl<M: StateMachine> Driver<M> {
         }
         let result = act(machine, io);
         machine.finish(io);
-        // A timer that fired was removed. Set it again even if the timeout is unchanged, which happens when a clock is
-        // set back.
+        // A timer is removed when it fires, so set it again even if the timeout is unchanged. The
+        // timeout can stay the same when a clock is set back.
         let next = machine.next_timeout();
         if has_timed_out || next != *due {
             let driver = Weak::clone(&io.driver) as _;

@@ -13,7 +13,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::lease::Tenure;
 use super::spec::{Actor, Spec};
 
-/// One incarnation of a stream or cache. Requests may keep it until it is gone.
+/// One incarnation of a stream or cache. Requests may reuse the handle until `is_gone` returns
+/// true.
 #[derive(Debug)]
 pub(crate) struct Handle<S: Spec> {
     spec: RwLock<Arc<S>>,

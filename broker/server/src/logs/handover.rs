@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, Role, ShardKey};
 
-/// A replica that is less than this far behind has caught up. It is also the pause between two checks.
+/// A replica that is less than this far behind has caught up. This is also the interval between
+/// checks.
 const CAUGHT_UP_LAG: Duration = Duration::from_millis(100);
 
 impl Cluster {
@@ -155,7 +156,7 @@ impl Cluster {
     }
 }
 
-/// Whether a broker now holds everything that was committed earlier.
+/// Whether a broker now holds every record that was committed at the `earlier` check.
 fn has_reached(broker: BrokerId, now: &[Status], earlier: &[Status]) -> bool {
     now.iter().zip(earlier).all(|(now, earlier)| {
         let mut followers = now.followers.iter();

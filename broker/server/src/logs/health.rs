@@ -52,7 +52,8 @@ impl<S: Spec> Registry<S> {
             return Some((Fault::Failed, error));
         }
         let catalogue = cluster.catalogue.current();
-        // Groups' positions and transactions' decisions are written even on a full disk.
+        // Internal streams never count as full, because group positions and transaction decisions
+        // are written even on a full disk.
         let is_full =
             store.refuses_records(key.assignment(&catalogue)?) && !key.resource.is_internal();
         is_full.then(|| (Fault::Full, String::new()))

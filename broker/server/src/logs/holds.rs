@@ -1,6 +1,7 @@
-//! Makes compaction and retention wait while a backup copies logs up to ends that it noted earlier.
+//! Pauses compaction and retention while a backup copies logs.
 //!
-//! Compaction would drop records whose replacements lie beyond those ends, and the copy would have neither.
+//! A backup copies each log up to an end offset that it noted earlier. Compaction could drop a
+//! record whose replacement lies beyond that offset, and the backup would then have neither record.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ const HOLD: Duration = Duration::from_millis(HOLD_MS);
 /// The backups that hold this broker's logs.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    /// When each hold was last renewed. A hold that has ended never returns.
+    /// When each hold was last renewed. A hold that has ended cannot be renewed.
     renewed: Mutex<BTreeMap<BackupId, Instant>>,
     /// Held for reading by each job that removes records.
     jobs: RwLock<()>,
@@ -50,7 +51,8 @@ impl Holds {
         }
     }
 
-    /// Admits a job that removes records, unless the logs are held. It must stop soon after [`Self::is_held`].
+    /// Lets a job that removes records start, unless a backup holds the logs. The job must stop
+    /// soon after [`Self::is_held`] becomes true.
     pub(super) fn enter(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.jobs.try_read().filter(|_| !self.is_held())
     }

@@ -26,7 +26,8 @@ pub(super) struct Lease {
     arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,
 }
 
-/// Says that this broker leads a shard in a given generation, as of a given catalogue revision.
+/// The generation in which this broker leads a shard, and the catalogue revision at which that was
+/// checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tenure {
     pub(super) generation: Generation,
@@ -113,8 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the lease expired long ago and the peers have a newer catalogue, so that the in-memory shards have
-    /// moved.
+    /// Whether this broker's in-memory shards must have moved. That is the case if its lease
+    /// expired long ago and a peer has a newer catalogue.
     pub(super) fn is_left_behind(&self) -> bool {
         let catalogue = self.catalogue.current();
         let mut peers = self.announcements(&catalogue).into_iter().flatten();

@@ -17,7 +17,8 @@ use super::registry::{Files, Registry};
 use super::spec::Spec;
 
 impl<S: Spec> Registry<S> {
-    /// Applies new settings to `handles`, and ends those that the catalogue no longer has. `find` looks a name up.
+    /// Applies new settings to `handles`, and closes the streams or caches that have left the
+    /// catalogue. `find` looks up a name.
     pub(crate) fn follow_catalogue(
         self: &Arc<Self>,
         handles: impl IntoIterator<Item = Arc<Handle<S>>>,

@@ -35,7 +35,7 @@ use crate::metrics::Metrics;
 /// Bytes read at a time while a log is replayed.
 const REPLAY_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The number of open shards in which a read found damage.
+/// How long closing a log waits for its pending leadership confirmations.
 const CONFIRMATIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// The broker's data directory.
@@ -99,8 +99,8 @@ impl Opened {
         visible_end(&self.log.reader(), self.start..self.end)
     }
 
-    /// Returns the log's end without the start records that new leaders wrote there. A start record that skips lost
-    /// offsets still counts. Blocking.
+    /// The log's end without its trailing leader-change records. A record that skips lost offsets
+    /// is not left out. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         end_without(&self.log.reader(), self.start..self.end, |header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
@@ -298,7 +298,7 @@ impl Log {
         Ok(self.handle.flush()?.min(committed))
     }
 
-    /// An end that covers every acknowledged write. It may cover some that are not committed yet.
+    /// An end offset that covers every acknowledged write. It may also cover uncommitted writes.
     pub(crate) fn written_end(&self) -> Offset {
         let quorum = self.progress.quorum.as_ref();
         quorum.map_or_else(|| self.reader().written_end(), CommitWait::written)
@@ -335,7 +335,8 @@ impl Log {
         self.leader.is_some()
     }
 
-    /// Like [`Leadership::confirm`]. Closing the log waits for it, so that a planned change of leader fails no read.
+    /// Like [`Leadership::confirm`]. Closing the log waits for the confirmation, so that a planned
+    /// change of leader does not make reads fail.
     pub(crate) fn confirm(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
         let leadership = self.leadership();
         let confirmed = async move { leadership.confirm().await };
@@ -381,7 +382,7 @@ impl Log {
         self.handle.first_retained(policy, now, never_past)
     }
 
-    /// Whether compaction and retention must wait for a backup. They do not on a full disk.
+    /// Whether compaction and retention must wait for a backup. They never wait on a full disk.
     pub(crate) fn is_held(&self) -> bool {
         self.progress.holds.is_held() && !self.space.is_any_full()
     }
@@ -394,12 +395,12 @@ impl Log {
         self.progress.holds.enter()
     }
 
-    /// Does nothing while the log is held.
+    /// Removes the records below `offset`. Does nothing while a backup holds the log.
     pub(crate) fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
         (self.begin_removal()).map_or(Ok(()), |_job| self.handle.forget_before(offset))
     }
 
-    /// Stops early while the log is held.
+    /// Compacts the log. Stops early if a backup holds it.
     pub(crate) fn compact(
         &self,
         options: CompactOptions,
@@ -500,9 +501,10 @@ pub(crate) struct Marks {
     pub(crate) start: Offset,
     /// The end that the broker reports to native clients. Readers get no record between it and `stable`.
     pub(crate) visible: Offset,
-    /// Readers see the records below this offset. Only a trim can move `start` past it.
+    /// Readers see the records below this offset. `start` can exceed it only after a trim.
     pub(crate) stable: Offset,
-    /// The ends for Kafka clients that read everything, and for those that read committed records.
+    /// The end offsets for Kafka clients: `kafka` for `read_uncommitted`, and `stable_kafka` for
+    /// `read_committed`.
     pub(crate) kafka: KafkaEnds,
     pub(crate) stable_kafka: KafkaEnds,
     /// The records below this offset are never lost.

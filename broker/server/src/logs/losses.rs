@@ -1,5 +1,5 @@
-//! Lists the losses of acknowledged data that no copy can repair. They count as problems until an operator deletes the
-//! file.
+//! Records losses of acknowledged data that no copy can repair in `losses.txt`. They are reported
+//! as problems until an operator deletes that file.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,8 +1,9 @@
 //! Decides whether a reader's position is still part of a shard's log.
 //!
-//! A reader's position names the generation in which it last read. The records that it read are still there, except in
-//! two cases. Either the log ends or changes generation below the reader's offset, or a later leader started without
-//! that generation's log. The check relies on readers being ended when the generation changes.
+//! A reader's position names the generation in which it last read. The records that it read are
+//! still there unless one of two things happened: the log now ends or changes generation below the
+//! reader's offset, or a later leader started without that generation's log. The check assumes that
+//! every subscription ends when the generation changes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -34,8 +35,8 @@ pub(crate) async fn check(
     if known.incarnation != current.incarnation {
         return Ok(Some(reset(ResetCause::Recreated, Offset::ZERO)));
     }
-    // A reader from a later generation means that the log was restored from older files. It is unknown which of its
-    // records the reader has seen.
+    // If the reader's generation is newer than the log's, the log was restored from older files. It
+    // is unknown which of the current records the reader has seen.
     if known.generation > current.generation {
         return Ok(Some(reset(ResetCause::Truncated, Offset::ZERO)));
     }
@@ -67,8 +68,8 @@ fn changed_below(
     Ok(kept.filter(|kept| *kept < offset).or(cut))
 }
 
-/// If a take-over ended `generation` at `end`, returns the offset below which the log is certainly unchanged since that
-/// generation. Blocking.
+/// The offset below which the log is certainly unchanged since `generation`, which ends at `end`.
+/// Returns `None` unless a take-over ended that generation. Blocking.
 pub(crate) fn kept_by_takeover(
     log: &LogReader,
     generation: Generation,

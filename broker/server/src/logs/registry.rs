@@ -1,7 +1,7 @@
 //! Opens, reopens and closes the shards of streams and caches.
 //!
-//! A replicated shard opens when this broker takes the lead, and any other on first use.
-//! Each shard has one lock for opening and closing, so its log is never open twice.
+//! A replicated shard opens when this broker becomes its leader. Any other shard opens on first
+//! use. Each shard has one lock for opening and closing, so its log is never open twice.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -73,7 +73,8 @@ impl<S: Spec> Registry<S> {
                 return Arc::clone(handle);
             }
             if known.incarnation() == spec.incarnation() {
-                // In-memory data would not survive a reopening, so its settings wait for the next start.
+                // Reopen only if the sync mode changed. An in-memory shard would lose its data, so
+                // its new settings apply at the next start.
                 let reopen = known.sync() != spec.sync();
                 handle.set_spec(spec);
                 handle
@@ -330,8 +331,8 @@ impl<S: Spec> Registry<S> {
         };
         // Ignore the error, because a dropped sender also means that no write is in flight.
         let _ = actor.close(reason).await;
-        // Take the lock to wait for the thread that closed the shard. That thread may still ask the log to confirm its
-        // last answers.
+        // Take the lock to wait for the thread that closed the shard. That thread may still need
+        // the log to confirm leadership for its last answers.
         drop(actor.lock());
         let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {

@@ -38,7 +38,8 @@ pub(crate) struct Survey {
 pub(super) struct Followers {
     /// The offset to reach, for each follower that lacked committed records.
     targets: Targets,
-    /// The followers whose records differ from this broker's. Empty if its own log is damaged.
+    /// For each log, the followers whose records differ from this broker's. An empty list means
+    /// that this broker's own log is damaged.
     pub(super) diverged: HashMap<LogId, Vec<MemberId>>,
 }
 

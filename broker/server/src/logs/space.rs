@@ -1,6 +1,7 @@
 //! Refuses new records when disks are full, and moves leadership away from a full disk if other replicas have room.
 //!
-//! The leader refuses a record before it gets an offset. A write that failed later would close a replica's log.
+//! The leader refuses a record before assigning it an offset, because a write that fails after that
+//! point would close a replica's log.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -50,7 +51,7 @@ impl SpaceGate {
         })
     }
 
-    /// Whether a write of this size is to be refused. The refusal is counted.
+    /// Whether to refuse a write of this size. Counts each refusal in the metrics.
     pub(crate) fn refuses(&self, bytes: u64) -> bool {
         let refuses = !self.is_internal && !self.has_room(bytes);
         if refuses {
@@ -159,7 +160,8 @@ impl Cluster {
         !replicas().any(is_full) || replicas().filter(is_able).count() > shard.replicas.len() / 2
     }
 
-    /// Tells the other brokers whether this disk is full. While it is, hands over the shards that can go on without it.
+    /// Tells the other brokers whether this disk is full. While it is full, hands over the shards
+    /// whose other replicas have room.
     pub(crate) async fn watch_space(self: &Arc<Self>, room: &Room) {
         let (wake, mut to_announce) = watch::channel(());
         let mut to_hand_over = to_announce.clone();

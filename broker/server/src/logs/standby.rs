@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use super::log::{RecoveryError, replay_all};
 use super::position::cut_below;
 
-/// Returns a follower's log and its committed mark, or nothing once this broker no longer follows it.
+/// Returns a follower's log and its committed mark, or `None` once this broker is no longer a
+/// follower.
 pub(crate) type Followed<'a> = &'a dyn Fn() -> Option<(LogReader, Offset)>;
 
 /// The state that a follower has built from the committed part of its log.

@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 
 use crate::clock;
 
-/// The wall clock may be set while the task sleeps, so it sleeps this long at most.
+/// The longest that the timer task sleeps. The limit is needed because the wall clock may be
+/// changed during a sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// A state machine's next timeout by each clock.

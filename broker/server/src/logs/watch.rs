@@ -80,7 +80,8 @@ impl Store {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);
                 } else if let Some((key, _)) = ShardKey::of_log(&log)
-                    // Count only restored disks. Other copies were only moved to another disk, or lost power.
+                    // Record a possible loss only for a restored disk. In the other cases, copies
+                    // only moved to another disk or lost power.
                     && cluster.is_restored(&key)
                 {
                     restored.push(key);

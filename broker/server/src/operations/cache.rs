@@ -181,7 +181,8 @@ impl Parts {
         })
     }
 
-    /// Every shard sent a full page or all of its rows, so no row is missing among the first `limit`.
+    /// Merges the shards' pages of counters. Every shard sent a full page or all of its rows, so no
+    /// row is missing among the first `limit`.
     fn merge_counters(&mut self) -> Outcome {
         let (mut all, mut more) = (Vec::new(), false);
         for part in self.pages.drain(..) {
@@ -258,8 +259,9 @@ pub(crate) enum Of {
     All,
 }
 
-/// Lists a cache's entries and passes the page to `done`. Clients continue after a page's last row, so only the final
-/// page may be empty. Any other empty page is requested again from where it ended.
+/// Lists a cache's entries and passes the page to `done`. Clients resume after a page's last row,
+/// so only the final page may be empty. If an earlier page is empty, this function requests the
+/// next one instead.
 pub(crate) async fn list(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,

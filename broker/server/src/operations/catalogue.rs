@@ -63,7 +63,7 @@ impl Names {
         .await
     }
 
-    /// Looks up a cache in the same way.
+    /// Looks up a cache. If the catalogue lacks it, asks the control plane once.
     pub(crate) async fn cache(
         &self,
         tenant: &str,

@@ -1,10 +1,10 @@
 //! Shares the budget for unanswered publishes fairly among tenants.
 //!
-//! Every publish to a durable stream holds a share of one byte budget from admission until its answer. When the budget
-//! is spent, publishes wait in their tenant's queue. Released bytes go to the waiting tenants by deficit round robin,
-//! so a tenant that floods the broker delays only itself. A quarter of the budget is reserved for tenants below their
-//! guaranteed share, which is the budget divided by the number of tenants plus one. So no tenant has to wait for
-//! another's backlog to clear.
+//! Every publish to a durable stream holds a share of one byte budget from admission until its
+//! answer. When the budget is spent, publishes wait in their tenant's queue. Released bytes go to
+//! the waiting tenants by deficit round robin, so a tenant that floods the broker delays only
+//! itself. Each tenant is guaranteed `budget / (tenants + 1)`, and a quarter of the budget is
+//! reserved for tenants below that share. So no tenant has to wait for another's backlog to clear.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

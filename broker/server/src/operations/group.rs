@@ -35,7 +35,8 @@ impl<F: FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static> Done for
 pub(crate) struct Admitted {
     shard: ShardIndex,
     ask: GroupRequest,
-    /// Whether the request may be forwarded to another broker. Only the cancellation of a schedule may.
+    /// Whether the request may be forwarded to another broker. Only a request to cancel a schedule
+    /// can be forwarded.
     pub(crate) may_forward: bool,
 }
 

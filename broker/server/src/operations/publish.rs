@@ -34,9 +34,9 @@ pub(crate) enum Outcome {
         start: Offset,
         is_durable: bool,
     },
-    /// The shard refused it, or does not know whether it is stored.
+    /// The shard refused the publish, or does not know whether it was stored.
     Refused(AppendRefused, Leadership),
-    /// Another broker answered.
+    /// The publish was forwarded, and the shard's leader answered.
     Forwarded(Result<Option<Offset>, NotPublished>, Owner),
     /// The publish failed before it reached a shard.
     Failed(Failure),

@@ -89,8 +89,9 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
     }
 }
 
-/// The size of each record in a verified batch, as counted against the stream's limit. The first 65,535 bytes of a key
-/// are free, as they are for a plain payload, so every exported record can be imported.
+/// The size of each record in a verified batch, as counted against the stream's limit. The first
+/// 65,535 bytes of a key do not count, just as for a plain payload. That lets every exported record
+/// be imported again.
 pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
     let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
     let records = felix_model::Records::new(batch)
@@ -162,7 +163,8 @@ pub(crate) fn draft(
         }
         (Content::Records(batch), _) => {
             let mut log = BytesMut::from(batch.as_ref());
-            // A batch that was copied from another log may have the bit, and must not join a transaction here.
+            // Clear the transactional bit. A batch that was copied from another log may have it
+            // set, but must not join a transaction here.
             felix_model::transaction::set_transactional(&mut log, false);
             Draft::from_log(log).map_err(|error| invalid(&error))
         }

@@ -100,8 +100,9 @@ impl Trim {
         })
     }
 
-    /// Deletes only if the shard ends at `expected`, and appends a trim record there. Returns that record's offset,
-    /// unless there was nothing to delete, and the new start.
+    /// Deletes the records below `before` only if the shard ends at `expected`, and appends a trim
+    /// record there. Returns the trim record's offset (`None` if there was nothing to delete) and
+    /// the new start.
     pub(crate) async fn delete_if(
         self,
         before: Offset,

@@ -27,8 +27,8 @@ struct State {
     ready: Vec<Bytes>,
     /// Encoded replies to calls, concatenated.
     replies: BytesMut,
-    /// The number of calls whose replies are not yet sent. If a client stops reading, this reaches its limit and the
-    /// broker stops reading the client's requests.
+    /// The number of calls whose replies are not yet sent. When it reaches its limit, the broker
+    /// stops reading the client's requests.
     calls: usize,
     /// How many replies there are in `replies` and `ready`.
     replied: usize,

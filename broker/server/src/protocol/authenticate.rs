@@ -44,7 +44,8 @@ pub(crate) async fn authenticate(
         .service
         .logins
         .begin(Arc::downgrade(conn), holder, now());
-    // A catalogue change can end a login only once it is registered, so check for a revocation that came earlier.
+    // A catalogue change ends only registered logins, so check for a revocation that arrived before
+    // this login was registered.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
         conn.service.revoke(&login, revoked);
         return Err(LoginEnded::Revoked(revoked).failure());

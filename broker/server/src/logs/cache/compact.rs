@@ -17,8 +17,8 @@ use crate::logs::log::Log;
 /// A smaller log is not compacted, because that would save too little.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
 
-/// A log is compacted when it is this many times the size of its live data. That is half of the size that a log may
-/// reach, because writes continue during compaction.
+/// A log is compacted when it is this many times the size of its live data. Writes continue during
+/// compaction, so the threshold is half of the largest acceptable size.
 const WORTH_RATIO: u64 = 2;
 
 /// A generous estimate of one counter's checkpoint.
@@ -77,7 +77,8 @@ impl Caches {
         let end = log.flush().map_err(|error| error.to_string())?;
         actor.report(Input::Flushed { end });
         let below = end.min(actor.marks().committed);
-        // Write the index first. An index older than a removed deletion would bring the key back.
+        // Save the index first. If compaction removed a deletion that the saved index does not
+        // have, a restart would bring the key back.
         if !self.write_index(handle, shard, actor, log) {
             return Err("the cache's index could not be saved".into());
         }

@@ -20,7 +20,8 @@ const INDEX: &str = "index";
 /// Bytes of recent changes that an in-memory cache keeps for watches, in addition to its entries.
 const RING_BYTES: u64 = 8 * 1024 * 1024;
 
-/// The allowance for a batch beyond its largest record. A batch takes records until it reaches 4 MiB.
+/// Extra room for a batch, on top of its largest record. A batch keeps taking records until it
+/// reaches 4 MiB.
 const BATCH_SLACK_BYTES: u64 = 5 * 1024 * 1024;
 
 /// The path of a log's index. It is beside the log, so removing the log's files does not remove it.

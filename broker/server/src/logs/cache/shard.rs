@@ -60,7 +60,7 @@ pub(crate) struct Answered {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
-    /// A put. Its answer shows whether it wrote, whereas a delete's answer does not always show that.
+    /// A put. Its answer always shows whether it wrote a record, unlike a delete's.
     Puts,
     Deletes,
     Adds,
@@ -208,7 +208,8 @@ impl Cache {
         self.decide(CacheInput::Ops(ops), io);
     }
 
-    /// Tells the core whether `bytes` more fit beside the writes in flight and those that transactions have reserved.
+    /// Tells the core whether the disk has room for `bytes`, on top of the writes in flight and the
+    /// bytes that transactions have reserved.
     fn check_space(&mut self, log: &Log, bytes: u64) {
         let promised = self.core.shard().in_flight_bytes() + self.core.intents().reserved_bytes();
         self.core.set_full(log.space.refuses(promised + bytes));
@@ -269,7 +270,8 @@ impl CacheActor {
                 let bytes: u64 = writes.iter().map(TransactionWrite::bytes).sum();
                 cache.check_space(log, 2 * bytes);
             }
-            // A rejection writes nothing, so it is confirmed like a read.
+            // Treat the call as a read, so that a rejection, which writes nothing, gets a
+            // leadership confirmation.
             let ticket = CacheTicket(cache.waiting.insert((done, None, Effect::Reads)) as u64);
             let call = CacheControl {
                 ticket,
@@ -298,7 +300,8 @@ impl CacheActor {
         match control.step {
             _ if core.keeps_control(control, offset, time, expiry_now()) => Fate::Stays,
             Step::Begin { .. } => Fate::Superseded,
-            // A replica that missed this marker must not keep the intent.
+            // Treat the marker as a deletion, so that a replica that missed it does not keep the
+            // intent.
             Step::Marker(_) => Fate::LastDeletion,
         }
     }

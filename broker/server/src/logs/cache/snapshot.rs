@@ -13,7 +13,8 @@ use felix_model::Offset;
 use super::shard::CacheActor;
 use crate::logs::log::Log;
 
-/// Rows copied each time the shard's mutex is taken, which holds it for a fraction of a millisecond.
+/// The number of rows to copy each time the shard's mutex is taken. Copying them takes a fraction
+/// of a millisecond.
 const ROWS_PER_CHUNK: usize = 2048;
 
 /// The size of the write buffer.
@@ -134,8 +135,8 @@ impl Out<'_> {
     }
 }
 
-/// Loads the saved index, if it is valid for a log that ends at `end`. An index that is ahead of its log is removed,
-/// because the mismatch could not be detected once the log has grown past it.
+/// Loads the saved index, if it is valid for a log that ends at `end`. An index that is ahead of
+/// its log is removed at once. Otherwise it would look valid again after the log has grown past it.
 ///
 /// # Errors
 /// The index cannot be opened, or it is ahead of its log and cannot be removed.
@@ -143,7 +144,8 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<L
     let file = match disk.open_read_only(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        // The index may be ahead of the log, so it cannot be ignored.
+        // Fail instead of ignoring the index. It may be ahead of the log, and would then have to be
+        // removed.
         Err(error) => return Err(DiskError::new("open", path, &error)),
     };
     let source = Source { file, position: 0 };

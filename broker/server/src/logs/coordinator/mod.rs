@@ -21,8 +21,8 @@ use super::attached::Attached;
 use super::stream::Streams;
 use super::stream::shard::StreamActor;
 
-/// The limits of groups. The member limits are Kafka's defaults. The first rebalance waits briefly, so that members
-/// that start together need only one.
+/// The limits of groups. The member limits are Kafka's defaults. The first rebalance waits briefly,
+/// so that members that start together cause only one rebalance.
 pub(crate) const OPTIONS: GroupOptions = GroupOptions {
     classic: ClassicOptions {
         session_ms_min: 6_000,

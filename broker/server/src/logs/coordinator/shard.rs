@@ -28,7 +28,7 @@ pub(crate) type CoordinatorShard = Driver<Coordinating>;
 pub(crate) struct Coordinating {
     pub(super) core: Coordinator,
     pub(super) stream: Arc<StreamActor>,
-    /// The producer and tag of each transaction's offsets that are being written.
+    /// The producer and connection tag of each transactional offset commit that is being written.
     pub(super) tags_in_flight: Vec<(ProducerId, u64)>,
     /// The callbacks of calls that wait for a later event, such as the end of a rebalance.
     parked: HashMap<Ticket, Callback<GroupAnswer>>,
@@ -51,7 +51,7 @@ pub(crate) enum Event {
         write: usize,
         is_committed: bool,
     },
-    /// Applies a settled write of a transaction.
+    /// Applies a transaction's write, now that it has committed or failed.
     Then(Then),
     Closed,
 }
@@ -104,7 +104,8 @@ impl StateMachine for Coordinating {
 }
 
 impl Coordinating {
-    /// Carries out the effects of a step. `done` is called when its last write has settled.
+    /// Carries out the coordinator's effects. `done` is called when the last write among them has
+    /// committed or failed.
     fn perform(
         &mut self,
         effects: Vec<GroupEffect>,

@@ -23,8 +23,9 @@ use crate::clock::{now, steady};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
 
-/// How long `_groups` keeps the control records of an emptied transaction. Only its own replay reads them, and that
-/// would otherwise grow by a day's transactions.
+/// How long `_groups` keeps a transaction's control records after compaction has removed its
+/// writes. The time is short because only recovery reads them, and a whole day's transactions would
+/// slow it down.
 const INTERNAL_MARKER_GRACE_MS: u64 = 60_000;
 
 /// Why a log was not compacted. It is tried again later.

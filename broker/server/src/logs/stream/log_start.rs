@@ -99,7 +99,8 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Stores an earlier start of the log in `from` beside a copy of that log. Blocking.
+/// Stores `start`, an earlier start offset of the log in `from`, beside the copy of that log in
+/// `to`. Blocking.
 pub(crate) fn copy_earlier_start(
     disk: &dyn Disk,
     (from, to): (&Path, &Path),

@@ -1,7 +1,8 @@
 //! Saves the table of idempotent producers beside a log, so that opening it replays only what came later.
 //!
-//! Followers save it too, which keeps a take-over short. The marker files are correct for the records that a snapshot
-//! covers. A snapshot's position is checked like a reader's, so truncating the log need not remove the snapshot.
+//! Followers save snapshots too, which keeps a take-over short. The marker files are up to date for
+//! the records that a snapshot covers. Truncating the log need not remove the snapshot, because
+//! loading checks its position against the log, as for a reader.
 
 use std::path::{Path, PathBuf};
 
@@ -164,7 +165,8 @@ fn recover(
     // The replay did not see the aborted records that compaction has removed.
     producers.transactions.forget_compacted(log.cleaned_to());
     if has_removed_begin(log, &producers)? {
-        // Compaction ran during the replay or after the snapshot, so the marker may be gone too.
+        // Compaction ran during the replay or after the snapshot, and may also have removed the
+        // transaction's marker. Start again without the snapshot.
         durable::unlink(disk, &path)?;
         return recover(store, directory, log, options, saved);
     }
@@ -195,8 +197,8 @@ fn has_removed_begin(log: &LogReader, producers: &ProducerTable) -> Result<bool,
     Ok(false)
 }
 
-/// Whether a snapshot is due. The unsaved bytes are estimated from the average record size. Closing a segment also
-/// makes one due, which bounds the error.
+/// Whether a snapshot is due. The unsaved bytes are estimated from the average record size. To
+/// bound the estimate's error, a snapshot is also due whenever a segment has closed.
 fn is_due(log: &LogReader, saved: Offset) -> bool {
     let record_bytes = log.bytes().div_ceil(log.end().since(log.start()).max(1));
     saved < log.closed_end()

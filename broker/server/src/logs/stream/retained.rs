@@ -19,8 +19,8 @@ use crate::logs::registry::Served;
 use crate::logs::spec::Spec;
 use crate::logs::work_queue::shard::QueueActor;
 
-/// The longest interval between two recordings of append times. A replica that was catching up may take records to be
-/// this much newer than they are.
+/// The longest interval between two recordings of append times. A replica that copied records late
+/// may treat them as up to this much newer than they are.
 const DATING_MS_MAX: u64 = 10 * 60 * 1000;
 
 /// With an age limit, append times are recorded this many times within that age.
@@ -90,8 +90,9 @@ impl Streams {
         Ok(moves_start.then_some(recording))
     }
 
-    /// Records all append times of a shard that opens while brokers are joining its replica set. Otherwise those
-    /// brokers would take the time at which they copied a record for its append time. Blocking.
+    /// Records all append times if brokers are joining the replica set of a shard that is being
+    /// opened. Otherwise those brokers would mistake the time at which they copied a record for its
+    /// append time. Blocking.
     pub(super) fn record_for_newcomers(
         &self,
         spec: &StreamSpec,
@@ -119,7 +120,8 @@ impl Streams {
     /// as commits from an older release.
     ///
     /// # Errors
-    /// When the leader lost its majority. A fault of the group log alone does not stop commits.
+    /// The leader lost its majority. Other failures of the group log are only logged, and do not
+    /// stop commits.
     pub(crate) async fn cover_commits(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,

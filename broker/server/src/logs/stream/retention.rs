@@ -1,7 +1,7 @@
 //! Removes a shard's oldest records, by its retention limits or on request.
 //!
-//! The new start is first committed, then shown to readers, and only then is the disk freed. Followers free theirs
-//! when they see the leader's log shrink.
+//! The leader commits the new start offset, then shows it to readers, and only then frees the disk
+//! space. Followers free their space when they see the leader's log shrink.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -197,8 +197,8 @@ fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
         return Ok(());
     }
     if actor.has_commits() {
-        // Flush first, so that a power cut cannot lose the commit that deleted the last value once that value is
-        // removed.
+        // Flush first. Otherwise a power cut could lose the commit that deleted the last value,
+        // after the value's own record was removed.
         log.flush()?;
     }
     Ok(log.forget_before(start)?)

@@ -36,8 +36,8 @@ pub(crate) type Completion = Box<dyn FnOnce(Result<Appended, AppendRefused>, Off
 /// The recipient of an append's outcome.
 pub(crate) enum Reply {
     Committed(Completion),
-    /// `queued` is called as soon as the batch is queued or refused. If it was queued, `written` gets the outcome
-    /// later.
+    /// `queued` is called as soon as the batch is queued or refused. If the batch was queued,
+    /// `written` is called later with the outcome of the write.
     Early {
         queued: Completion,
         written: Completion,
@@ -86,7 +86,7 @@ pub(crate) struct Stream {
     readers: Readers,
     /// The time that was last given to the core.
     clock: TimeMs,
-    /// How many of the records that readers lost have been counted.
+    /// The number of lost records that have already been added to the metrics.
     drops_counted: u64,
     waiting: Slab<Reply>,
     /// The entity state. `None` if the shard never had a commit.

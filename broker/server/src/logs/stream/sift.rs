@@ -1,7 +1,8 @@
 //! Frees the disk below the start of a shard with entity state.
 //!
-//! Values are read from the commits that wrote them, so those commits stay in the log, where no reader sees them.
-//! Compaction drops everything else. Followers, backups and a replay therefore need nothing but the log.
+//! State values are read from the commits that wrote them, so those commits stay in the log, hidden
+//! from readers. Compaction drops everything else. Followers, backups and recovery therefore need
+//! only the log.
 
 use felix_engine::state::Sieve;
 use felix_journal::{CompactOptions, Compacted, Keep, is_worth_freeing, limits};
@@ -46,8 +47,9 @@ impl Streams {
         }
         let cleaned_to = reader.cleaned_to();
         let done = self.compact_below(served, &log, start)?;
-        // Followers repeat a compaction only if it reached further than the previous one. An earlier compaction by key
-        // may already have reached further, so compact again beyond it.
+        // Followers repeat a compaction only if it reached a higher offset than the previous one.
+        // An earlier compaction by key may already have passed this offset, so compact once more,
+        // just past that one.
         if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
             if actor.marks().end <= cleaned_to {
                 actor.append(

@@ -93,7 +93,8 @@ fn from_snapshot(disk: &dyn Disk, path: &Path, end: Offset) -> StateFold {
         .and_then(|loaded| StateFold::from_snapshot(loaded, end, bounds));
     fold.unwrap_or_else(|| {
         tracing::warn!(path = %path.display(), "the state snapshot is unusable; replaying the log instead");
-        // Remove it now. Once the log grows past the snapshot, the mismatch could no longer be detected.
+        // Remove the snapshot now. Otherwise it could look valid again after the log has grown past
+        // it.
         if let Err(error) = durable::unlink(disk, path) {
             tracing::warn!(%error, "failed to remove an unusable state snapshot");
         }

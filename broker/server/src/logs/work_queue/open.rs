@@ -65,13 +65,14 @@ impl Streams {
         opening.await.map_err(|_| OpenFailed::Interrupted)?
     }
 
-    /// Opens a shard's groups, if it has any. It runs under the shard's opening lock, before any append, so that the
-    /// groups notice records lost in a power cut. If the groups cannot be opened, a single copy saves the log's
-    /// recovered `end` for the next attempt.
+    /// Opens a shard's groups, if it has any. Call this under the shard's opening lock and before
+    /// any append, so that the groups notice records lost in a power cut. If the groups cannot be
+    /// opened, an unreplicated shard saves the log's recovered `end` for the next attempt.
     ///
     /// # Errors
-    /// The groups cannot be opened, and either `end` cannot be saved or the shard is replicated. Only the group log of
-    /// a replicated shard says which records were removed. In both cases the shard must take no appends.
+    /// The groups cannot be opened, and either `end` cannot be saved or the shard is replicated. (A
+    /// replicated shard needs its group log to know which records were removed.) After an error the
+    /// shard must take no appends.
     pub(crate) fn open_group_log_if_there(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
@@ -258,8 +259,9 @@ impl Streams {
     }
 }
 
-/// Replays a group log. If the stream's log is `replicated`, a take-over after the groups' last write may have lost
-/// records. The groups forget those records, however much was appended since.
+/// Replays a group log. `replicated` is the stream's log, if it has replicas. A take-over since the
+/// groups' last write may have lost records from it. The groups then forget those offsets, even if
+/// new records have taken them.
 fn replay_groups(
     group_log: &LogReader,
     range: Range<Offset>,
@@ -296,13 +298,15 @@ fn group_log_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf
     data_dir::group_log_dir(&store.root, &spec.id, spec.incarnation, shard)
 }
 
-/// The file beside the group log that holds the recovered end of the stream's log, if the groups could not be opened.
+/// The path of the file that saves the stream's recovered end offset while the groups cannot be
+/// opened. It is beside the group log.
 fn cut_path(group_log: &Path) -> PathBuf {
     group_log.with_file_name("group-cut")
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    // Two valid offsets usually share most of their bytes, so only a difference of one bit counts as damage.
+    // The file and its spare may hold two different valid offsets, which would share most of their
+    // bytes. So only a different length or a single differing bit counts as damage.
     let is_damaged = |file: &[u8], spare: &[u8]| {
         let bits = file.iter().zip(spare).map(|(a, b)| (a ^ b).count_ones());
         file.len() != spare.len() || bits.sum::<u32>() == 1
@@ -313,8 +317,8 @@ fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
     Ok(number.map(u64::from_be_bytes).map(Offset))
 }
 
-/// Removes the file with the stream's recovered end once the group log has that end on disk. If this fails, some
-/// records are redelivered after the next start.
+/// Flushes the group log, which now has the stream's recovered end, and then removes the file that
+/// saved that end. If this fails, some records are redelivered after the next start.
 fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
     if let Err(error) = group_log.flush() {
         tracing::warn!(%error, "a group log cannot be flushed");
@@ -325,8 +329,9 @@ fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
     }
 }
 
-/// Waits until the shard has committed every append that it accepted. The previous instance of the groups may still
-/// have one in flight. It blocks for a few milliseconds unless the disk is failing.
+/// Waits until the shard has committed every append that it accepted. The previous instance of the
+/// groups may still have an append in flight. Blocks for a few milliseconds unless the disk is
+/// failing.
 fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     let deadline = Instant::now() + APPENDS_WAIT;
     // Appends that the shard holds back have no offset yet. It releases them within seconds.

@@ -14,8 +14,8 @@ use super::{extension_answer, unreachable, unreadable};
 use crate::errors::NotPublished;
 use crate::operations::records::{Content, Publish};
 
-/// Encodes a publish. It always asks for an acknowledgement, so that the leader's limit on unanswered publishes also
-/// applies to those whose client wants none.
+/// Encodes a publish. It always asks for an acknowledgement, even if the client wants none, so that
+/// the leader's limit on unanswered publishes applies.
 pub(crate) fn encode(
     publish: Publish,
     to: &StreamId,
