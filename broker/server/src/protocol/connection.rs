@@ -197,7 +197,8 @@ impl Conn {
         drop(forgotten);
     }
 
-    /// Remembers the login under its new token. The old token is verified again if the client reuses it.
+    /// Remembers the login under its new token. If the client uses the old token later, it is
+    /// verified again.
     pub(super) fn replace(&self, token: [u8; 32], login: &Arc<Login>) {
         let mut identities = self.identities();
         let tokens = &mut identities.tokens;
@@ -235,7 +236,8 @@ impl Conn {
         }
     }
 
-    /// Whether a stream or subscription holds the login, besides the caller and the table of remembered tokens.
+    /// Whether any stream or subscription holds the login. The caller's reference and the table of
+    /// remembered tokens do not count.
     pub(super) fn is_in_use(&self, login: &Arc<Login>) -> bool {
         let identities = self.identities();
         let mut remembered = identities.tokens.values();

@@ -21,7 +21,8 @@ pub(crate) async fn handle_frame(
 ) -> ControlFlow<()> {
     let heard = session.hear(frame);
     if !matches!(heard, Heard::Publish(_)) {
-        // The request may depend on the publishes before it, or change the token.
+        // Submit the gathered publishes first. This request may depend on them, or may change the
+        // token.
         submit_publishes(state).await;
     }
     match heard {

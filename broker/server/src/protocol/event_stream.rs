@@ -16,8 +16,8 @@ use crate::limits::{ENDING_WAIT, SMALL_FRAME_BYTES};
 use crate::logs::cluster::{Cluster, ShardKey};
 use crate::operations::shared::Shared;
 
-/// Redirects a reader to the shard's leader. If this broker is the leader, the address is left out, so that the client
-/// keeps using the one it has.
+/// Redirects a reader to the shard's leader. If this broker is the leader, the address is left out,
+/// so that the client keeps using its current address.
 pub(crate) fn moved(
     shared: &Shared,
     key: &ShardKey,

@@ -1,9 +1,9 @@
 //! Tracks which token each connection uses, and ends its work when the token expires or is revoked.
 //!
-//! All streams and subscriptions that one connection opens with one token share a login. When the token expires or is
-//! revoked, the login ends and each of them stops. A new token for the same principal renews the login. A counter,
-//! `serial`, increases when the login is renewed or ends. Each task checks it on every pass of its loop, and is woken
-//! when it changes.
+//! All streams and subscriptions that one connection opens with one token share a login. When the
+//! token expires or is revoked, the login ends and they all stop. A new token for the same
+//! principal renews the login. The counter `serial` increases when the login is renewed or ends.
+//! Each task checks the counter on every pass of its loop, and is woken when the counter changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -267,7 +267,8 @@ impl Logins {
                 (ends_at(&state.holder.principal), state.warned)
             };
             if now.0 >= ends {
-                // Clients are not asked to renew a token that they no longer use.
+                // Count the expiry only if the login is still in use. Clients are not asked to
+                // renew unused tokens.
                 let user = login.conn.upgrade().filter(|conn| conn.is_in_use(&login));
                 if self.end(&login, LoginEnded::Expired)
                     && let Some(conn) = user

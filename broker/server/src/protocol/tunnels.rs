@@ -1,5 +1,5 @@
-//! Opens tunnels that forward one client stream's requests to other brokers, using the client's token. A broker's own
-//! calls go through tunnels without one.
+//! Opens tunnels that forward one client stream's requests to other brokers, using the client's
+//! token. Tunnels for a broker's own calls use no token.
 
 use std::collections::HashMap;
 use std::fmt::Debug;

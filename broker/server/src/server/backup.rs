@@ -19,7 +19,8 @@ use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 use crate::operations::shared::Shared;
 
-/// How often a backup is attempted, and the pause in between. Transactions are decided during the pause.
+/// The number of attempts at a backup, and the pause between them. The pause lets open transactions
+/// finish.
 const ATTEMPTS: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -120,10 +121,12 @@ fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
     data_dir::copy_identity(disk, &store.root, to).map_err(directory)
 }
 
-/// Copies each shard up to its current end. The copy of `_transactions` fails if a transaction may have been torn.
+/// Copies each shard up to its current end. Copying `_transactions` fails if the backup might hold
+/// only part of a transaction.
 async fn copy_in_order(shared: &Shared, to: &Path) -> Result<Vec<Copied>, BackupRefused> {
     let mut copies = Vec::new();
-    // List the shards again for each turn, so that every Kafka position lies within a copied log.
+    // List the shards again before each stage, so that every copied Kafka position points into a
+    // copied log.
     for turn in Turn::ALL {
         for shard in list(shared, to).await? {
             if Turn::of(&shard.resource) == turn {
@@ -134,7 +137,8 @@ async fn copy_in_order(shared: &Shared, to: &Path) -> Result<Vec<Copied>, Backup
     Ok(copies)
 }
 
-/// Notes the ends of all shards while no transaction is decided, and copies up to there.
+/// Records the end offsets of all shards while the coordinators decide no transactions, then copies
+/// each shard up to its recorded end.
 async fn copy_at_one_moment(
     shared: &Arc<Shared>,
     backup: BackupId,
@@ -151,7 +155,7 @@ async fn copy_at_one_moment(
     let copied = loop {
         match tokio::time::timeout(Duration::from_millis(RENEW_MS), &mut copying).await {
             Ok(copied) => break copied,
-            // The copy of a shard notices if the hold has ended.
+            // Ignore a failed renewal. Copying a shard checks whether the hold has ended.
             Err(_) => drop(take(shared, backup, Step::Renew).await),
         }
     };
@@ -164,7 +168,7 @@ async fn note_ends(
     backup: BackupId,
     to: &Path,
 ) -> Result<Vec<(Listed, ShardEnd)>, BackupRefused> {
-    // Only open shards are noted.
+    // Open every shard first, because only the ends of open shards are recorded.
     for listed in list(shared, to).await? {
         match settle(shared, backup, &listed.resource, listed.shard).await {
             Err(source) if listed.exists(shared) => return Err(listed.refused(source)),

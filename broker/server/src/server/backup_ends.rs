@@ -1,4 +1,5 @@
-//! Carries out the steps by which a backup notes the ends of this broker's logs. See [`felix_meta::backup`].
+//! Carries out the backup steps that record the end offsets of this broker's logs. See
+//! [`felix_meta::backup`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +22,14 @@ use crate::operations::transactions::coordinator;
 /// How many shards are opened and flushed at once.
 const SHARDS_AT_ONCE: usize = 32;
 
-/// How often a paused coordinator is asked whether its markers are committed.
+/// How often to check whether a paused coordinator's markers are committed.
 const QUIET_POLL: Duration = Duration::from_millis(2);
 
 impl ShardCopier {
     /// Takes one step of a backup.
     ///
     /// # Errors
-    /// If the backup must start over.
+    /// The step failed, and the backup must start over.
     pub async fn step(&self, backup: BackupId, step: Step) -> Result<Vec<ShardEnd>, CopyFailed> {
         take(&self.0, backup, step).await
     }
@@ -129,7 +130,7 @@ async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed>
     Ok(())
 }
 
-/// Notes the ends of an open shard, without waiting for anything. `None` for a shard in memory.
+/// Records the end offsets of an open shard's logs, without waiting. `None` for an in-memory shard.
 fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option<ShardEnd> {
     let (spec, log) = (handle.spec(), actor.log()?);
     let end_of = |log: &Log, needed_from: Offset| LogEnd {
@@ -137,7 +138,8 @@ fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option
         cleaned_to: log.reader().cleaned_to(),
         end: log.written_end(),
     };
-    // Note the positions and the start before the records, so that none points past them.
+    // Read the group log's end and the shard's start before the data log's end, so that neither
+    // points past the copied records.
     let groups = actor.group_log().map(|log| end_of(&log, Offset::ZERO));
     let marks = actor.marks();
     Some(ShardEnd {
@@ -153,7 +155,8 @@ fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option
     })
 }
 
-/// Opens, confirms and flushes every shard that this broker leads. One that fails is left out, so the backup misses it.
+/// Opens and flushes every shard that this broker leads, and confirms its leadership. A shard that
+/// fails is left out of the result.
 async fn survey(shared: &Arc<Shared>, backup: BackupId) -> Vec<ShardEnd> {
     let mut ends = Vec::new();
     for shards in led(shared).chunks(SHARDS_AT_ONCE) {

@@ -20,8 +20,8 @@ use crate::operations::catalogue::spec;
 use crate::operations::shared::Shared;
 use crate::protocol::service::Service;
 
-/// The delay between a catalogue change and a check of all streams and caches. A request that raced with the change may
-/// have opened one with the older catalogue.
+/// How long after a catalogue change all streams and caches are checked again. A request that raced
+/// with the change may have opened one of them with the older catalogue.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
 /// Fetches the first copy of the catalogue. Also returns the credential to renew, if there is one.

@@ -108,8 +108,9 @@ pub(super) async fn join(
     }))
 }
 
-/// The disk's state for heartbeats. It reports progress 0 until the broker has joined, so that the progress stored by
-/// the control plane is not overwritten before it is checked.
+/// The disk's state for heartbeats. The progress counter is reported as 0 until the broker has
+/// joined. This keeps the control plane's stored value from being overwritten before the broker has
+/// checked it.
 fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     let store = store.upgrade()?;
     let (space, cluster) = (store.journal.space(), store.cluster.get());

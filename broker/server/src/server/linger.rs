@@ -14,7 +14,8 @@ use crate::open_connections::OpenConnections;
 /// How long clients have to leave by themselves.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// A connection is between two requests when it has carried no data for this long and nothing is being forwarded.
+/// A connection counts as being between requests once it has carried no data for this long and no
+/// request is being forwarded.
 const QUIET: Duration = Duration::from_millis(10);
 
 /// Clients that never pause are cut off after this long.

@@ -81,7 +81,7 @@ pub struct Embedding {
     pub cluster: Option<String>,
 }
 
-/// A running broker. Dropping it without [`Running::shutdown`] is a crash as far as clients can tell.
+/// A running broker. If it is dropped without [`Running::shutdown`], clients see a crash.
 #[derive(Debug)]
 pub struct Running {
     service: Arc<Service>,

@@ -13,7 +13,8 @@ use crate::operations::shared::Shared;
 
 /// The pause between reports while nothing is changing.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The shortest and the longest pause. A report that took long to make or send is followed by a longer one.
+/// The shortest and the longest pause between reports. The more a report costs to build or send,
+/// the longer the pause after it.
 const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 const DETAIL_BYTES_MAX: usize = 300;
 const SET_ASIDE_MAX: usize = 20;
@@ -53,8 +54,8 @@ pub(super) async fn send_reports(
 /// Builds one report. Blocking.
 fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     let survey = shared.survey(cluster);
-    // The list of unreachable brokers already implies these shard reports, except for their lag. Send one only if it
-    // has a lag and fits in the report.
+    // A shard whose only problem is an unreachable broker needs no report of its own, because those
+    // brokers are listed. Send such a report only if it shows a lag and there is room for it.
     let is_implied = |shard: &ShardReport| {
         let mut copies = shard.copies.iter();
         shard.fault.is_none()

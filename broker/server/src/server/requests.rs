@@ -15,8 +15,8 @@ use crate::logs::cluster::{Cluster, ShardKey, sets_of};
 /// full would pass a shard around as fast as they can.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a request may show no effect before it is repeated. A restore of the control plane can undo a request
-/// before this broker has seen it granted.
+/// How long to wait for a request to take effect before repeating it. Restoring the control plane
+/// can undo a request before this broker has seen its effect.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs until the queue is closed.

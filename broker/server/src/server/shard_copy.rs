@@ -46,7 +46,8 @@ pub struct CopyFailed {
 }
 
 impl CopyFailed {
-    /// Whether no later attempt at this shard fits the shards that the backup has copied already.
+    /// Whether the whole backup must start over, because no retry of this shard could be consistent
+    /// with the shards already copied.
     #[must_use]
     pub fn must_start_over(&self) -> bool {
         self.must_start_over
@@ -81,10 +82,11 @@ impl ShardCopier {
         Ok(copied.map_or(0, |copied| copied.bytes))
     }
 
-    /// Like [`Self::copy`], up to an end that [`Self::step`] has noted on any broker.
+    /// Like [`Self::copy`], but stops at an end offset that [`Self::step`] returned on any broker.
     ///
     /// # Errors
-    /// Also when the shard has changed below that end; see [`CopyFailed::must_start_over`].
+    /// As for [`Self::copy`], and if the shard has changed below that end. See
+    /// [`CopyFailed::must_start_over`].
     pub async fn copy_until(&self, end: ShardEnd, to: PathBuf) -> Result<u64, CopyFailed> {
         let (resource, shard) = (end.resource.clone(), end.shard);
         let copied = copy_shard(&self.0, (&resource, shard), Some(end), to).await?;
@@ -92,8 +94,9 @@ impl ShardCopier {
     }
 }
 
-/// Copies a shard below `to`, up to its `noted` end or else its current one. `None` for a shard in memory, and for one
-/// that was created again after its end was noted.
+/// Copies a shard into the directory `to`, up to the `noted` end if there is one, or else its
+/// current end. Returns `None` for an in-memory shard, or if the stream or cache was recreated
+/// after its end was recorded.
 pub(super) async fn copy_shard(
     shared: &Shared,
     (resource, shard): (&ResourceId, ShardIndex),
@@ -115,7 +118,8 @@ pub(super) async fn copy_shard(
             };
             tokio::task::spawn_blocking(move || {
                 let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
-                // Every other shard was copied before this one, so no transaction has touched those copies.
+                // This shard is copied last. If it is still unused, no transaction has touched the
+                // other shards' copies.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
                     return Err(start_over(
                         "transactions are in use; back up with this release's felix-backup, which notes ends",
@@ -137,7 +141,7 @@ pub(super) async fn copy_shard(
     copying.await.map_err(failed)?.map(Some)
 }
 
-/// The copying of one shard. Its methods block.
+/// A job that copies one shard. Its methods block.
 struct Job {
     store: Arc<Store>,
     shard: ShardIndex,
@@ -146,7 +150,7 @@ struct Job {
 }
 
 impl Job {
-    /// The shard's log, unless its stream or cache has replaced the noted one.
+    /// The log to copy. `None` if the stream or cache was recreated after its end was recorded.
     fn wanted(&self, spec: &impl Spec, log: Option<Log>) -> Result<Option<Log>, CopyFailed> {
         let noted = self.noted.as_ref();
         match noted.map(|noted| spec.incarnation().cmp(&noted.incarnation)) {
@@ -220,7 +224,8 @@ impl Job {
         backup::copy_current(&log.reader(), disk, to, || log.flush()).map_err(failed)
     }
 
-    /// Copies a log up to its noted end, and then checks that it had not changed below there.
+    /// Copies a log up to its recorded end, and then checks that the log has not changed below that
+    /// end.
     fn copy_noted(
         &self,
         log: &Log,
@@ -229,14 +234,17 @@ impl Job {
     ) -> Result<backup::Copied, CopyFailed> {
         let (reader, flushed) = (log.reader(), log.flush().map_err(failed)?);
         let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
-        // A leader in between may not have been held.
+        // If another leader served in between, it may have compacted the log without the backup's
+        // hold.
         let is_same_or_next = match log.role() {
             Role::Alone => !noted.is_replicated,
             Role::Leader(now) => {
                 noted.is_replicated && now.0 <= noted.generation.0.saturating_add(1)
             }
         };
-        // An interrupted compaction can drop records without advancing `cleaned_to`, unless it is the log's first.
+        // An interrupted compaction can drop records without advancing `cleaned_to`, unless it is
+        // the log's first compaction. So without an unbroken hold, accept only a log that was never
+        // compacted.
         let was_held = is_same_or_next && self.store.holds.renew(noted.backup);
         let cleaned_to_max = if was_held {
             until.cleaned_to

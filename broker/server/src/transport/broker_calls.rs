@@ -17,8 +17,8 @@ use super::tunnel::{IDLE, read, write};
 use crate::operations::shared::Shared;
 use crate::operations::transactions::participant;
 
-/// Runs each call on its own task, and answers in any order. A coordinator has one call in flight for each participant
-/// of a transaction, which bounds their number.
+/// Runs each call on its own task, and answers in any order. The number of tasks is bounded,
+/// because a coordinator has only one call in flight for each participant of a transaction.
 pub(super) async fn serve(
     shared: &Arc<Shared>,
     socket: Socket,

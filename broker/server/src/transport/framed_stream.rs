@@ -62,8 +62,9 @@ impl FramedStream {
     pub(super) async fn finish(&mut self) {
         if let Some(mut send) = self.send.take() {
             send.finish();
-            // Wait until the client has everything, so that the connection's task count includes this stream until
-            // then. Dropping the handle earlier would lose no data. The wait also ends when the connection closes.
+            // Wait until the client has received everything or the connection closes. This only
+            // keeps the stream in the connection's task count; dropping the handle earlier would
+            // lose no data.
             send.stopped().await;
         }
     }

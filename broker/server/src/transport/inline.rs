@@ -1,7 +1,8 @@
 //! Lets the task that wakes a QUIC connection's driver (its I/O future) run that driver itself.
 //!
-//! A publish wakes two tasks: a subscriber, and the driver that sends the acknowledgement. With two tasks ready, tokio
-//! wakes a second thread, which takes longer than either task. So the publisher's task runs the driver in place.
+//! A publish wakes two tasks: a subscriber, and the driver that sends the acknowledgement. With two
+//! tasks ready, tokio wakes a second thread, and that takes longer than running either task. So the
+//! publisher's task runs the driver itself.
 
 use std::cell::RefCell;
 use std::future::poll_fn;

@@ -117,8 +117,8 @@ pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
     while let Some(incoming) = endpoint.accept().await {
         let permit = Arc::clone(&unvalidated).try_acquire_owned().ok();
         if permit.is_none() && !incoming.remote_address_validated() {
-            // `retry` fails only if the peer has already answered a Retry, and such a peer is validated and never gets
-            // here.
+            // Ignore the result. `retry` fails only for a peer that has already answered a Retry,
+            // and such a peer never gets here.
             let _ = incoming.retry();
             continue;
         }

@@ -30,13 +30,14 @@ use crate::protocol::link::{BoxFuture, ClientGone, Link, SendStream};
 const BACKLOG: i32 = 1024;
 /// The pause after a failed accept, which happens while the process has no file descriptor left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// The most bytes to read and discard after a failed handshake, while the client has yet to see the alert.
+/// The most bytes to read and discard after a failed handshake, while waiting for the client to
+/// read the TLS alert.
 const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 const LIMITS: ServerLimits = ServerLimits {
     streams: CLIENT_STREAMS_MAX,
-    // This window is smaller than over QUIC, so that even when it is full of tiny publishes they fit the budget for
-    // small frames.
+    // This window is smaller than QUIC's, so that a window full of tiny publishes still fits the
+    // budget for small frames.
     stream_window: RECEIVE_WINDOW_BYTES / 4,
     connection_window: RECEIVE_WINDOW_BYTES * 2,
 };
@@ -60,8 +61,8 @@ pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
 
 /// Accepts connections for ever. Each needs a file descriptor, so at most `sockets` are open at once.
 pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, sockets: usize) {
-    // Other brokers count relays against their limit for this machine's address. The adapters on this machine share
-    // that limit, so relays get only half of it.
+    // The target broker counts relays against its connection limit for this machine's address. The
+    // adapters on this machine share that limit, so relays may use only half of it.
     let relays = admission.service.shared.config.connections_per_ip / 2;
     let relays = Arc::new(Semaphore::new(relays.min(sockets / 4)));
     let sockets = Arc::new(Semaphore::new(sockets));

@@ -43,7 +43,8 @@ const QUEUED_MAX: usize = 16;
 /// Bytes that are read or gathered for writing at a time.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How often a tunnel checks that its peer is still there. A paused or cut-off peer closes nothing.
+/// How often a tunnel checks that its peer is still reachable. A paused or cut-off peer never
+/// closes the socket.
 const PEER_CHECK: Duration = Duration::from_millis(250);
 
 /// The dialling broker closes an idle tunnel after this long. The other broker waits twice as long.
@@ -74,7 +75,8 @@ impl Dialer for Peers {
         auth: Option<Bytes>,
     ) -> Opening<'_, (Tunnel, CancellationToken)> {
         Box::pin(async move {
-            // The broker's own tunnels, one for each peer, are exempt. Clients could otherwise hold back every marker.
+            // The limit does not apply to the broker's own tunnels, of which there is one for each
+            // peer. Otherwise clients could use every tunnel and block transaction markers.
             let acquire = || Arc::clone(&self.sockets).try_acquire_owned();
             let permit = auth.is_some().then(acquire).transpose().map_err(|_| {
                 Failure::new(

@@ -1,4 +1,5 @@
-//! Groups the `requests` extension's calls that were read together by stream or cache. Calls are answered in any order.
+//! Batches the calls of the `requests` extension: calls that were read together are grouped by
+//! stream or cache. They are answered in any order.
 //!
 //! A call needs no task of its own. Its [`Caller`] travels with it, and the thread that completes the call answers it.
 

@@ -154,7 +154,7 @@ pub(super) struct Egress<M: Readable> {
 }
 
 impl<M: Readable> Egress<M> {
-    /// Writes the first frame. A client waits for it before it accepts any other stream.
+    /// Writes the first frame. A client accepts no further stream until this frame arrives.
     pub(super) async fn write_hello(&mut self) -> Result<(), ClientGone> {
         let subscription_id = self.subscription_id;
         let hello = Message::from(EventStreamHello { subscription_id });

@@ -41,7 +41,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
         message,
         Message::Publish(_) | Message::PublishBatch(_) | Message::PublishIdempotent(_)
     );
-    // Publishes are refused later, in the form of their acks.
+    // Publishes are refused later, because their refusal must have the same encoding as their acks.
     if !publishes && let Some(failure) = state.refusal() {
         state.answers.push(state.peer.error(failure).encode());
         return;
@@ -142,7 +142,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
 
 type Answered = Result<Option<Message>, Failure>;
 
-/// The refusal of a request whose feature this broker does not have, and does not advertise.
+/// The error for a request that needs a feature which this broker neither supports nor advertises.
 fn not_served(message: &Message) -> Failure {
     let kind = message.type_name();
     let reason = kind.split('_').next().unwrap_or(kind);

@@ -1,8 +1,9 @@
 //! Serves watches, which send the changes of a key or a key prefix on an event stream.
 //!
-//! A watch is a filtered reader of the shard's log. It first sends the current values if the client asks for them, or
-//! if compaction has removed the requested history. These are the values written below the offset at which the reader
-//! attached. Later changes come from the log, so none is missed.
+//! A watch is a filtered reader of the shard's log. It first sends the current values if the client
+//! asks for them, or if compaction has removed the requested history. The current values are those
+//! written below the offset at which the reader attached. Later changes come from the log, so none
+//! is missed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use crate::protocol::stream::StreamState;
 /// The most current values that a watch may start with. They are all listed in memory before the first is sent.
 const RETAINED_MAX: usize = 2_000_000;
 
-/// Entries taken at once under the shard's mutex.
+/// The number of entries to copy each time the shard's mutex is taken.
 const ROWS_PER_STEP: usize = 2048;
 
 /// Current values written out at once.
@@ -128,7 +129,8 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Wat
     let (mut reset, mut is_stale) = (None, false);
     if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
         reset = position::check((actor.log(), actor.marks()), log, (known, from)).await?;
-        // Compaction may have removed the records that would show that the log was truncated.
+        // Treat a compacted position from an older generation as stale, because compaction may have
+        // removed the evidence of a truncation.
         let is_compacted = actor
             .log()
             .is_some_and(|log| from < log.reader().cleaned_to());
@@ -312,8 +314,8 @@ impl Watch {
 
     /// Encodes the next few current values.
     async fn next_retained(&mut self) -> Result<Vec<Bytes>, Failure> {
-        // A client cannot resume partway through the current values, so an expired token stops the watch only after
-        // them.
+        // An expired token stops the watch only after all current values are sent, because a client
+        // cannot resume partway through them.
         if let Err(Barred::Refused(failure)) = self.egress.access.peek() {
             return Err(failure);
         }

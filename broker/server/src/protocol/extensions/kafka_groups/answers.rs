@@ -22,7 +22,7 @@ pub(super) enum Parked {
 pub(super) enum Reply {
     /// An offset commit, with an error code for each position. 0 means that the position passed its checks.
     Commit(Vec<i16>),
-    /// A deletion of positions, with the same error codes.
+    /// A deletion of positions, with an error code for each position.
     Forget(Vec<i16>),
 }
 

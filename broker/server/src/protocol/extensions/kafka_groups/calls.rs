@@ -24,7 +24,8 @@ use crate::operations::shared::Shared;
 use crate::operations::submit::{Request, Target, submit};
 use crate::protocol::extensions::calls::{Caller, Turn};
 
-/// The most streams that one member of a KIP-848 group may read. Every change of a member writes its whole list again.
+/// The most streams that one member of a KIP-848 group may read. The whole list is written to the
+/// log whenever the member changes.
 const READS_MAX: usize = 1_000;
 
 /// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
@@ -115,7 +116,8 @@ impl Request for Call {
         &shared.shards
     }
 
-    /// An estimate: the call keeps its frame in memory, and the frame's size is not known here.
+    /// An estimate. The call keeps its whole frame in memory, but the frame's size is not known
+    /// here.
     fn bytes(&self) -> usize {
         64 * 1024
     }

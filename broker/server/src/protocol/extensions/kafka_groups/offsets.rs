@@ -53,7 +53,8 @@ async fn numbered(
     Ok((number, spec.shards))
 }
 
-/// Checks the positions of a commit. Returns those that passed, and an error code or 0 for each one.
+/// Checks the positions of a commit. Returns the valid positions, and an error code for every
+/// position (0 if it is valid).
 async fn admit(client: &Client, group_id: &GroupId, ask: &KafkaCommit) -> (OffsetCommit, Vec<i16>) {
     let committed_at = now();
     let (mut errors, mut positions) = (Vec::new(), Vec::new());
@@ -427,8 +428,8 @@ pub(super) async fn delete(client: &Client, groups: &List<Text>, caller: Caller)
     })));
 }
 
-/// Deletes a group, unless it has members, or positions in streams that the caller may not manage (`foreign`). Returns
-/// a Kafka error code, or 0.
+/// Deletes a group, and returns a Kafka error code or 0. Refuses if the group has members, or has
+/// positions in `foreign`, the streams on which the caller may not manage it.
 async fn delete_group(
     coordinator: &Arc<CoordinatorShard>,
     group_id: &GroupId,

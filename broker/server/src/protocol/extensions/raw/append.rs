@@ -88,7 +88,8 @@ pub(super) async fn append(
         Ok(((batch, times), handle)) => {
             let handle = &handle;
             let reply = move |outcome| match (runtime, outcome) {
-                // A deposed leader may only have missed the `Begin`, and must not tell the producer that it is fenced.
+                // Confirm leadership before telling the producer that it is fenced. A deposed
+                // leader may simply have missed the transaction's `Begin`.
                 (Some(runtime), Outcome::Refused(why @ AppendRefused::NoTransaction, leader)) => {
                     runtime.spawn(async move {
                         let deposed = leader.confirm().await.err();

@@ -388,7 +388,7 @@ fn found(
     let readable = batches.iter().take_while(|batch| batch.base < until);
     let raw = readable.map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
-    // No frame could carry this batch.
+    // Refuse a batch that is too large for any frame.
     if raw
         .first()
         .is_some_and(|first| first.len() > BATCH_BYTES_MAX)

@@ -196,7 +196,8 @@ async fn newest(
     {
         return Ok(Some(found));
     }
-    // The largest time is that of a control batch, or of a record that was deleted or is not committed.
+    // The largest timestamp belongs to a control batch, or to a deleted or uncommitted record. Scan
+    // the readable records instead.
     let scanned = reader.clone();
     match blocking(move || scanned.max_record_time(scope, start..end)).await? {
         time @ 0.. => by_time(reader, scope, time, start, end).await,
@@ -329,7 +330,8 @@ pub(super) fn end_of(
     let asked = Generation(u32::try_from(of).unwrap_or(u32::MAX));
     let low = reader.generation_end(asked, start..end)?;
     let low = kept_by_takeover(reader, asked, low)?.map_or(low, |kept| kept.max(start));
-    // If compaction removed that offset, the lookup finds a later batch, so ignore generations above the requested one.
+    // If compaction removed the generation's last record, the lookup finds a later batch. So ignore
+    // generations above the requested one.
     let before = match low > start {
         true => generation_at(reader, Offset(low.0 - 1), end)?.filter(|found| *found <= asked.0),
         false => None,

@@ -10,7 +10,7 @@ use felix_wire::extension::raw::RawError;
 use crate::logs::log::Marks;
 use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
 
-/// A reader's way of seeing transactions.
+/// How a reader sees the records of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum View {
     /// Committed records only. The broker hides the aborted ones.
@@ -50,7 +50,7 @@ impl View {
         }
     }
 
-    /// The offset that a lookup of the latest one returns.
+    /// The answer to a lookup of the latest offset.
     pub(super) fn latest(self, marks: &Marks) -> Offset {
         let end = match self {
             Self::Filtered => marks.visible,
@@ -60,8 +60,10 @@ impl View {
         end.max(marks.start)
     }
 
-    /// Hides or lists the aborted transactions among a reply's batches. Each is listed at its first batch there, and
-    /// no other is: a client drops a listed producer's records until its next abort marker.
+    /// Hides the aborted transactions in a reply's batches, or lists each with the offset of its
+    /// first batch in the reply. Transactions without a batch in the reply must not be listed,
+    /// because a client drops a listed producer's records until it sees that producer's next abort
+    /// marker.
     pub(super) fn aborted(
         self,
         mut lookup: AbortLookup<'_>,
