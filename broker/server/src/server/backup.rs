@@ -48,7 +48,7 @@ pub(crate) enum BackupRefused {
         shard: ShardIndex,
         source: CopyFailed,
     },
-    #[error("the ends of the logs cannot be noted: {0}; try again")]
+    #[error("cannot record where the logs end: {0}; try again")]
     NotNoted(#[from] CopyFailed),
     #[error("{0}")]
     Directory(String),

@@ -122,7 +122,7 @@ pub(super) async fn copy_shard(
                 // other shards' copies.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
                     return Err(start_over(
-                        "transactions are in use; back up with this release's felix-backup, which notes ends",
+                        "transactions are in use; back up with this release's felix-backup, which supports them",
                     ));
                 }
                 Ok(copied)
@@ -253,7 +253,7 @@ impl Job {
         };
         if reader.cleaned_to() > cleaned_to_max || reader.start() > until.needed_from {
             return Err(start_over(
-                "compaction or retention went on after a restart, a leader change or a full disk; try again",
+                "compaction or retention removed records during the backup (after a restart, a leader change or a full disk); try again",
             ));
         }
         let cut = || cut_below(&reader, noted.generation, until.end).map_err(failed);

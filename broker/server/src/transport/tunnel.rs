@@ -81,7 +81,7 @@ impl Dialer for Peers {
             let permit = auth.is_some().then(acquire).transpose().map_err(|_| {
                 Failure::new(
                     Code::Overloaded,
-                    "this broker forwards for too many clients; connect to another",
+                    "this broker is forwarding requests for too many clients; connect to another",
                 )
                 .with_reason("tunnels")
                 .with_retry_after_ms(1_000)
