@@ -45,7 +45,7 @@ impl<'a> Connector<'a> {
         })
     }
 
-    /// Fails if a topic, stream, cache, file or schema is missing.
+    /// Opens the source and the sinks. Fails if a topic, stream, cache, file or schema is missing.
     pub(crate) async fn endpoints(&self) -> Outcome<Endpoints> {
         let source = self.source()?;
         let partitions = source
@@ -81,7 +81,8 @@ impl<'a> Connector<'a> {
         crate::loops::check(self.plan, self.felix.as_ref(), partitions).await
     }
 
-    /// Tests the login before the first request to a cluster. After a refused login, that request would only time out.
+    /// Tests the login before the first request to a cluster. If the login is refused, a request would time out without
+    /// saying why.
     fn try_login(&self, cluster: &Cluster) -> Outcome {
         if !self.logins.lock().contains(&cluster.name) {
             kafka::try_login(cluster, &self.plan.directory)?;
@@ -155,7 +156,8 @@ impl<'a> Connector<'a> {
         })
     }
 
-    /// Opens a cache, and fails only on `not_found`. Other errors are ignored, because a write-only token cannot read.
+    /// Opens a cache, and tries a read to check that it exists. Ignores every error except `not_found`, because a
+    /// write-only token cannot read.
     pub(crate) async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
         let cache = self.felix()?.client.cache(name).map_err(felix::failure)?;
         match cache.get(name).await {
@@ -232,8 +234,8 @@ impl<'a> Connector<'a> {
     }
 }
 
-/// For `start: latest`, commits the current end offsets for a new group. A restart then skips nothing that arrived
-/// since, and a partition that is added later is read from its beginning.
+/// For `start: latest`, commits the source's current end offsets as a new group's position. A restart then resumes
+/// there instead of skipping to the end again. A partition that is added later is read from its beginning.
 pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome {
     if plan.start == Start::Earliest {
         return Ok(());
@@ -263,7 +265,7 @@ pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome
     );
     match source.commit(&positions).await {
         Err(failure) if is_new().await? => Err(failure),
-        // Ignore a failure, because another instance may have committed the offsets first.
+        // The commit succeeded, or another instance committed the offsets first.
         Ok(()) | Err(_) => Ok(()),
     }
 }

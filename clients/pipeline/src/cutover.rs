@@ -34,12 +34,12 @@ pub struct Translation {
 pub enum Next {
     /// The copy of the record at this source offset.
     Unread(u64),
-    /// A record that does not name this pipeline and source partition.
+    /// A record whose source header is missing, or names another pipeline or source partition.
     Foreign,
 }
 
 impl Translation {
-    /// Starts at the offset `from` of the copy, for a group that has committed `committed` in `source`.
+    /// Starts a translation at offset `from` in the copy. `committed` is the group's offset in the `source` partition.
     pub fn new(pipeline: &str, source: &Partition, committed: u64, from: u64) -> Self {
         Self {
             prefix: format!("{pipeline}/{source}/"),

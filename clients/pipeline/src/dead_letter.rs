@@ -72,7 +72,8 @@ impl Failed<'_> {
         )
     }
 
-    /// Builds a replacement for a letter that is too large to store. It only points to the source record.
+    /// Builds a short dead letter for a record that is too large to store. It names the source record and omits its
+    /// value.
     pub(crate) fn short_letter(
         &self,
         plan: &Plan,
@@ -151,7 +152,7 @@ impl Failed<'_> {
 }
 
 impl DeadLetter {
-    /// `None` for a record that no pipeline wrote as a dead letter.
+    /// Parses a dead letter. Returns `None` if the record is not one.
     pub(crate) fn read(mut record: Record, prefix: &str) -> Option<Self> {
         let first = format!("{prefix}{FIRST}");
         let own = record
@@ -186,7 +187,8 @@ impl DeadLetter {
         })
     }
 
-    /// An id that all copies of a letter share. It includes the contents, to distinguish records with a reused offset.
+    /// An id that all duplicates of this dead letter share. It includes a hash of the value, because a source may reuse
+    /// an offset for another record.
     pub(crate) fn identity(&self) -> String {
         let value = felix_model::key_hash(self.record.value.as_deref().unwrap_or_default());
         let time = self.record.timestamp_ms.unwrap_or(-1);

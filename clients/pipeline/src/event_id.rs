@@ -11,14 +11,14 @@ use crate::sink::Origin;
 /// Makes the ids of one destination.
 #[derive(Default)]
 pub(crate) struct EventIds {
-    /// The pipeline and the destination.
+    /// The names of the pipeline and the destination.
     writer: String,
     run: Option<&'static str>,
-    /// Whether the id also covers the key and value, because a source may reuse a position.
+    /// Whether the id includes a hash of the key and value. That tells records apart if the source reuses an offset.
     covers_contents: bool,
 }
 
-/// An id for this process's run over standard input, whose line numbers restart with every run.
+/// A random id for this run, if the source is standard input. It is needed because line numbers restart in every run.
 pub(crate) fn run_of(plan: &Plan) -> Option<&'static str> {
     static RUN: LazyLock<String> = LazyLock::new(crate::random_id);
     matches!(&plan.input, Input::File(path, _) if crate::file::is_standard(path))

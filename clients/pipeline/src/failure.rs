@@ -27,7 +27,7 @@ pub enum Class {
     Rejected,
     /// The record was held back behind an earlier one, to keep their order.
     NotTried,
-    /// The destination wants no more records. It halts, whatever `on_error` says.
+    /// The destination wants no more records. The pipeline halts, whatever `on_error` says.
     Gone,
 }
 

@@ -21,7 +21,7 @@ use crate::source::{Change, Feed, Source};
 /// The most lines that are read ahead of the task.
 const LINES_AHEAD: usize = 256;
 
-/// One partition whose offsets are line numbers. It keeps no position.
+/// A file, read as one partition whose offsets are line numbers. No position is stored, so each run starts at line 1.
 pub(crate) struct FileSource {
     path: PathBuf,
     format: Format,
@@ -256,7 +256,7 @@ fn open_to_append(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns once the text is on disk, because the offsets are committed next.
+/// Appends text and syncs it to disk, because the source's offsets are committed next.
 fn append(file: Option<&mut File>, text: &[u8]) -> io::Result<()> {
     let Some(file) = file else {
         let mut out = io::stdout().lock();

@@ -24,7 +24,7 @@ pub(crate) fn is_confidential(url: &Url) -> bool {
     url.scheme() == "https" || (url.scheme() == "http" && is_loopback)
 }
 
-/// Stops reading once the body has more than `limit` bytes.
+/// Reads a response's body. Stops once it has more than `limit` bytes.
 pub(crate) async fn body(answer: &mut Response, limit: u64) -> reqwest::Result<Vec<u8>> {
     let mut body = Vec::new();
     while body.len() as u64 <= limit

@@ -1,8 +1,9 @@
-//! Moves records between Kafka topics and Felix streams with a named delivery guarantee.
+//! Moves records between Kafka topics and Felix streams, with the delivery guarantee that the pipeline file chooses.
 //!
-//! A pipeline is only a client. Its durable state is a consumer group's offsets and what it wrote to its sinks.
+//! A pipeline is only a client. Its durable state is a consumer group's offsets and the records in its sinks.
 //!
-//! Begin with [`tracker`], the commit rule, and then [`engine`], which runs it between a [`source`] and some [`sink`]s.
+//! Start reading at [`tracker`], which decides when an offset may be committed. Then read [`engine`], which moves
+//! records from a [`source`] to the [`sink`]s.
 
 #![expect(
     missing_debug_implementations,
@@ -48,7 +49,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Sixteen hexadecimal digits that no other process picks.
+/// A random id of sixteen hexadecimal digits.
 fn random_id() -> String {
     let random = getrandom::u64().unwrap_or_else(|_| now_ms().unsigned_abs());
     format!("{random:016x}")

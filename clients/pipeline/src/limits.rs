@@ -1,4 +1,4 @@
-//! The bounds and deadlines that no pipeline file changes.
+//! The fixed limits and timeouts. A pipeline file cannot change them.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The longest line of a file source.
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
-/// A task reads about two Kafka batches at a time. A larger record is read alone.
+/// The most bytes that a task reads at a time: about two Kafka batches. A larger record is read alone.
 pub(crate) const READ_BYTES: usize = 1_900_000;
 /// A task queues this many bytes in a Kafka producer at a time, unless `batch.size` is larger.
 pub(crate) const PRODUCE_BYTES: usize = 990_000;
@@ -16,18 +16,19 @@ pub(crate) const READ_RECORDS: usize = 10_000;
 pub(crate) const APPEND_BYTES: usize = 900_000;
 /// The longest error message in a dead letter.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
-/// The parser of expressions is recursive, so their size is bounded.
+/// The longest expression. The parser is recursive, so the length must be bounded.
 pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
-/// The parser's stack size, enough for the deepest expression within `EXPRESSION_BYTES_MAX`. Only the part in use takes
+/// The parser's stack size, enough for the deepest expression within `EXPRESSION_BYTES_MAX`. Unused stack takes no
 /// memory.
 pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
 /// The deepest expression. Evaluation is recursive, so the depth is bounded.
 pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
 /// A task's stack size, enough to evaluate the deepest allowed expression in a debug build.
 pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
-/// How many lookups may depend on each other's results.
+/// The longest chain of lookups in which each depends on the result of the one before.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
-/// A task delivers its results once their evaluation has cost this much. That bounds its memory and lets it be stopped.
+/// A task stops transforming and delivers its results once their total cost reaches this. That bounds the task's
+/// memory, and gives it a chance to stop.
 pub(crate) const SLICE_COST: u64 = 2_000_000;
 /// The largest schema file or registry response.
 pub(crate) const SCHEMA_BYTES_MAX: u64 = 4 << 20;
@@ -41,8 +42,8 @@ pub(crate) const SCHEMA_REQUESTS_MAX: usize = 8;
 pub(crate) const DATA_DEPTH_MAX: usize = 100;
 /// The most memory for one Avro value. A few bytes of Avro can declare any number of items.
 pub(crate) const AVRO_MEMORY_MAX: usize = 256 << 20;
-/// If an Avro record's field count times its number of named types exceeds this, a slower reader that uses less memory
-/// is used.
+/// The limit on an Avro record's field count times its number of named types. Above it, the record is decoded by a
+/// slower reader that needs less memory.
 pub(crate) const AVRO_NAME_COPIES_MAX: usize = 1024;
 /// The most digits in a decimal. Converting one takes quadratic time.
 pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;

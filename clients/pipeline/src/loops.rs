@@ -68,8 +68,8 @@ async fn looping_topic(
     }
 }
 
-/// Whether a Kafka cluster serves this same stream. No id reveals that, so this commits an offset over the native
-/// protocol and checks whether the Kafka cluster sees it.
+/// Whether this Kafka cluster is the Kafka listener for this stream. The cluster id cannot show that, so this commits
+/// an offset over the native protocol and checks whether the offset is visible through Kafka.
 async fn serves(
     plan: &Plan,
     cluster: &Cluster,

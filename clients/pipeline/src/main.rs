@@ -1,7 +1,7 @@
 //! Starts `felix-pipeline`.
 
-/// librdkafka uses this allocator too. Most of a record's allocations are freed by another thread, which is slow with
-/// glibc.
+/// The allocator for both Rust and librdkafka. Most of a record's memory is allocated on one thread and freed on
+/// another, which is slow with glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -20,13 +20,15 @@ pub(crate) struct LogId {
     id: String,
 }
 
-/// The log from which a partition's records were read.
+/// Identifies the log from which a partition's records were read.
 #[derive(Clone, Default)]
 pub(crate) struct Mark {
     pub(crate) log: Option<LogId>,
-    /// The generation of the last batch of a shard. librdkafka tracks it for topics.
+    /// The leader generation of the last batch read from a shard. Unused for topics, because librdkafka tracks their
+    /// leader epochs.
     pub(crate) generation: Option<u64>,
-    /// The offset that was committed. After a truncation, Felix's Kafka listener answers with a lower one.
+    /// The committed offset, as written in the metadata. After a truncation, Felix's Kafka listener reports a lower
+    /// offset than this.
     pub(crate) committed: Option<u64>,
 }
 
@@ -53,16 +55,16 @@ impl LogId {
         *self == Self::new(cluster, &self.id)
     }
 
-    /// Whether this log is a recreation of `old`. An id from another cluster does not count, because a tool copied
-    /// those offsets on purpose.
+    /// Whether this log is a recreation of `old`. Returns `false` if `old` is from another cluster, because then a tool
+    /// has copied the offsets on purpose.
     pub(crate) fn replaces(&self, old: &Self) -> bool {
         self.scope == old.scope && self.id != old.id
     }
 }
 
 impl Marks {
-    /// Parses a committed offset and its metadata, and returns the position. Stores the rest, which identifies the log
-    /// that the offset belongs to, as the partition's [`Mark`] for [`open`](Self::open).
+    /// Parses a committed offset and its metadata, and returns the position. Saves the log's identity from the metadata
+    /// as the partition's [`Mark`], for [`open`](Self::open).
     pub(crate) fn decode(
         &self,
         partition: &Partition,
@@ -91,8 +93,10 @@ impl Marks {
         })
     }
 
-    /// Returns the identity of a partition's log, stored with its committed offset. If there is none, keeps the log id
-    /// that this instance last read. Brokers drop a deleted topic's offsets, so only that id reveals a recreated topic.
+    /// Returns the [`Mark`] that was stored with the partition's committed offset.
+    ///
+    /// If there is no committed offset, the mark keeps the id of the log that this instance last read. Brokers drop a
+    /// deleted topic's offsets, so that id is the only way to notice a recreated topic.
     pub(crate) fn open(&self, partition: &Partition) -> SharedMark {
         let shared = self
             .read

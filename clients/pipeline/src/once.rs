@@ -1,12 +1,14 @@
-//! Appends to a shard so that no source record appears twice.
+//! Appends to a shard so that no source record appears twice. This implements `effectively_once`.
 //!
-//! Each record carries its source offset in a header, so the position is stored atomically with the output and the
-//! stream keeps its retention. All owners of a source partition write as one idempotent producer, so the broker accepts
-//! an append only at that producer's next sequence. If an earlier owner or an unanswered attempt has written since, the
-//! append is refused and the writer reads what it missed.
+//! Each record carries its source offset in a header. The position is therefore stored atomically with the output, and
+//! needs no change to the stream's retention.
 //!
-//! The header also names the *lineage*, a random id that the group stores with the partition's offset. A recreated topic
-//! or a reset group gets a new lineage, so its records are not taken for duplicates.
+//! All owners of a source partition write as the same idempotent producer, so the broker accepts an append only at that
+//! producer's next sequence number. If an earlier owner or an unanswered attempt has written in the meantime, the
+//! broker refuses the append. The writer then reads the records that it missed.
+//!
+//! The header also names the *lineage*, a random id that the group stores with the partition's offset. A recreated
+//! topic or a reset group gets a new lineage, so its records are not taken for duplicates.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +17,12 @@ use futures_util::future::BoxFuture;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
-/// Holds `LINEAGE:DESTINATION:OFFSET`, and `.PART` after it for a part of a split record.
+/// The header that holds a record's source position: `LINEAGE:DESTINATION:OFFSET`. A part of a split record adds
+/// `.PART`.
 pub const POSITION_HEADER: &str = "x-felix-position";
 /// How many offsets to read at a time when searching the shard backwards for a producer's last source position.
 const STEP_BACK: u64 = 4096;
-/// Beyond this many missed offsets, searching from the end is quicker than catching up.
+/// If a writer has missed more offsets than this, it searches back from the shard's end instead of reading them all.
 const CATCH_UP_MAX: u64 = 16 * STEP_BACK;
 /// After this many refusals in a row, the task waits before it tries again.
 const REFUSALS_MAX: u32 = 16;
@@ -32,14 +35,14 @@ pub trait Log: Send + Sync {
     /// The oldest offset, and the offset after the last committed record.
     fn bounds(&self) -> BoxFuture<'_, Outcome<(u64, u64)>>;
 
-    /// The offset after the last record that the leader has taken, committed or not.
+    /// The offset after the last record that the leader has accepted, committed or not.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>>;
 
     /// Reads some committed records from `from`, and returns them with the next offset to read. It may wait briefly.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>>;
 
-    /// Appends all the records if `sequence` is the producer's next, or if the shard does not know the producer.
-    /// Otherwise it appends none, and returns a sequence that the producer has reached.
+    /// Appends all the records or none. Returns `None` if it appended them, which requires that `sequence` is the
+    /// producer's next or that the producer is new. Otherwise returns a sequence number that the producer has reached.
     fn append<'a>(
         &'a self,
         producer: &'a str,
@@ -55,8 +58,8 @@ pub struct Writer {
     range: Option<(u64, u64)>,
     /// The greatest source position of each producer, among the records read or appended.
     positions: BTreeMap<String, SourcePosition>,
-    /// Each producer's next sequence number. Its earlier records were either appended by this writer or lie below the
-    /// end of `range`.
+    /// Each producer's next sequence number. `positions` accounts for all records with lower numbers: this writer
+    /// either appended them, or they lie before the end of `range`.
     sequences: BTreeMap<String, u32>,
 }
 
@@ -119,8 +122,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Reads positions from a range. It records them only after the whole range is read, because a later record may
-    /// hold a higher one.
+    /// Reads the producers' source positions from the offsets `from..to`. Updates `positions` only after the whole
+    /// range is read, because a later record may hold a higher position.
     async fn learn(&mut self, log: &dyn Log, mut from: u64, to: u64) -> Outcome {
         let mut found = BTreeMap::new();
         while from < to {

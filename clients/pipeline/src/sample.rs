@@ -29,7 +29,7 @@ pub(crate) struct Sample {
     /// The value, as a JSON document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) json: Option<serde_json::Value>,
-    /// Whether it has no value. In `expect`, this checks for a deletion.
+    /// Whether the record has no value. In `expect`, this checks for a deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tombstone: Option<bool>,
     /// Pairs of name and value.

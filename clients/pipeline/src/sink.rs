@@ -13,8 +13,8 @@ pub trait Sink: Send + Sync {
     fn send<'a>(&'a self, origin: &'a Origin, records: &'a [Record])
     -> BoxFuture<'a, Vec<Outcome>>;
 
-    /// Whether one call writes its records in order, and none succeeds after one that must be resent. Other sinks get
-    /// only records that are safe to reorder.
+    /// Whether `send` writes its records in order, and never lets a record succeed after one that must be resent. If
+    /// not, the engine passes only records that are safe to reorder in one call.
     fn keeps_order(&self) -> bool;
 
     /// For `exactly_once`: where a transaction must write the records that [`send`](Self::send) would get.
@@ -22,11 +22,11 @@ pub trait Sink: Send + Sync {
         Box::pin(async { Err(unsupported()) })
     }
 
-    /// Discards what is queued, because a task that queued it has lost its partition.
+    /// Discards the queued records. Called when a task loses its partition with records still in flight.
     fn cancel(&self) {}
 }
 
-/// The source of a call's records.
+/// Describes where the records passed to a sink came from.
 #[derive(Clone)]
 pub struct Origin {
     /// Their source partition.

@@ -33,7 +33,8 @@ pub trait Source: Send + Sync {
         Box::pin(async move { Ok(vec![0; partitions.len()]) })
     }
 
-    /// How a topic must be created to hold a copy of this topic or stream, if the source can tell.
+    /// The partition count and settings that a copy of this topic or stream needs. `None` if the source does not know
+    /// them.
     fn layout<'a>(&'a self, _topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
         Box::pin(async { Ok(None) })
     }
@@ -79,15 +80,15 @@ pub(crate) fn no_answer() -> Failure {
 pub enum Change {
     /// These partitions now belong to this instance.
     Assigned(Vec<Partition>),
-    /// These partitions move to another instance once the sender is dropped. Commits are accepted until then.
+    /// These partitions are being revoked. The engine may still commit them, and drops the sender to hand them over.
     Revoked(Vec<Partition>, oneshot::Sender<()>),
-    /// These partitions already belong to another instance. The source resumes reading once the sender is dropped.
+    /// These partitions already belong to another instance. The engine drops the sender once their tasks have stopped.
     Lost(Vec<Partition>, oneshot::Sender<()>),
     /// The source cannot go on.
     Failed(Failure),
 }
 
-/// The start of a read that uses no group.
+/// The position at which a scan starts. A scan reads without a consumer group.
 #[derive(Clone, Copy)]
 pub(crate) enum Seek {
     Offset(u64),
@@ -97,8 +98,8 @@ pub(crate) enum Seek {
 
 /// The records of one partition, in order.
 pub trait Feed: Send {
-    /// Waits for more records. An empty result means that the position has jumped or the input has ended. Call it again
-    /// after a failure, unless that is [`Rejected`](crate::failure::Class::Rejected).
+    /// Waits for more records. An empty result means that the position has jumped or the input has ended. The caller
+    /// should retry after any failure except [`Rejected`](crate::failure::Class::Rejected).
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>>;
 
     /// Takes the position change that made [`next`](Self::next) return no records.

@@ -1,7 +1,8 @@
 //! Decides which offsets may be committed. A commit never passes an unfinished record.
 //!
-//! A pure state machine. Each assigned partition has a window of the records that were read, with the number of
-//! destinations that have not finished each one. The first unfinished record is the watermark.
+//! The tracker is a pure state machine. For each assigned partition, it keeps a window of the records that were read,
+//! and counts the destinations that have not finished each record. The offset of the first unfinished record is the
+//! watermark, the highest offset that may be committed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,13 +19,13 @@ pub struct Tracker {
 /// When a record's offset may be committed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// As soon as it is read.
+    /// As soon as the record is read.
     OnRead,
-    /// When it and every record before it are finished.
+    /// When the record and every record before it are finished.
     OnFinish,
 }
 
-/// One assignment of a partition. Reports under an earlier assignment are ignored.
+/// Identifies one assignment of a partition. The tracker ignores calls with the ticket of an earlier assignment.
 #[derive(Clone)]
 pub struct Ticket {
     /// The partition.
@@ -58,7 +59,8 @@ pub struct Progress {
 #[derive(Default)]
 struct Window {
     epoch: u64,
-    /// For each record from the first unfinished one on: its offset, and how many destinations have not finished it.
+    /// The records from the first unfinished one on. Each entry is an offset and the number of destinations that have
+    /// not finished that record.
     open: VecDeque<(u64, u32)>,
     finished: u64,
     confirmed: u64,
@@ -68,7 +70,8 @@ struct Window {
 }
 
 impl Tracker {
-    /// A partition may have `in_flight_max` records read and not committed. That bounds the duplicates of a crash.
+    /// Creates a tracker that allows `in_flight_max` uncommitted records in each partition. That limits how many
+    /// records a crash can repeat.
     pub fn new(rule: Rule, in_flight_max: u64) -> Self {
         Self {
             rule,
@@ -108,7 +111,7 @@ impl Tracker {
         }
     }
 
-    /// Ends an assignment, and returns how much was still in flight.
+    /// Ends an assignment, and returns the number of unfinished records, counted once for each destination.
     pub fn remove(&mut self, partition: &Partition) -> u64 {
         self.windows
             .remove(partition)
@@ -123,8 +126,8 @@ impl Tracker {
         })
     }
 
-    /// Adds records that each go to this many destinations. Records are numbered in the order read; this returns the
-    /// number of the first.
+    /// Adds records that were read, each of which goes to `destinations` destinations. Gives them consecutive sequence
+    /// numbers, and returns the first.
     pub fn admit(
         &mut self,
         ticket: &Ticket,

@@ -24,8 +24,8 @@ pub(crate) struct Transform {
     pub(crate) remove: Vec<Vec<String>>,
     pub(crate) key: Option<Expression>,
     pub(crate) headers: Vec<(String, Expression)>,
-    /// A webhook trusts the headers that the file sets, so it must never get the producer's headers of those names
-    /// instead.
+    /// Whether to remove a header when its expression cannot run on a tombstone. Set for webhooks: the receiver trusts
+    /// the headers that the file sets, so a producer's header of the same name must not get through.
     pub(crate) removes_skipped_headers: bool,
     pub(crate) timestamp: Option<Expression>,
 }
@@ -103,7 +103,7 @@ impl Transform {
         unanswered.map_or(Ok(parts), Err)
     }
 
-    /// Every expression, with the key that holds it.
+    /// Every expression, with the name of its step, such as `filter` or `set a.b`.
     pub(crate) fn expressions(&self) -> Vec<(String, &Expression)> {
         let mut all = Vec::new();
         all.extend(
@@ -151,7 +151,8 @@ impl Transform {
             return Ok(true);
         };
         match evaluator.is_true(filter, subject) {
-            // The filter may have passed an earlier record of this key, so its deletion must pass too.
+            // The filter cannot be evaluated on this tombstone. Let the tombstone pass, because an earlier record with
+            // its key may have been delivered.
             Err(failure) if subject.lacks(filter) && !is_over_limit(&failure) => Ok(true),
             result => result.map_err(|failure| Fault::at("filter", failure.during(&filter.text))),
         }
@@ -194,7 +195,7 @@ impl Transform {
         Ok(record)
     }
 
-    /// `None` is a tombstone.
+    /// Computes the record's new value. `None` is a tombstone.
     fn new_value(
         &self,
         evaluator: &Evaluator,

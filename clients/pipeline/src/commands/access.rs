@@ -20,8 +20,8 @@ pub(super) struct Tokens {
     skip: Option<String>,
 }
 
-/// Reads the token that a request needs. It opens only that token's file, because the user may not be able to read the
-/// other.
+/// Reads the token for a request with this method. Opens only that token's file, because the user may lack permission
+/// to read the other token's file.
 pub(super) fn token_for(plan: &Plan, method: &Method) -> Outcome<Option<String>> {
     let file = plan.admin.as_ref().and_then(|admin| {
         if method.is_safe() {
@@ -57,7 +57,8 @@ impl Tokens {
                 digest(&SHA256, given).as_ref() == digest(&SHA256, token.as_bytes()).as_ref()
             })
         };
-        // Without a token, the server listens only on loopback, so it only has to refuse requests from web pages.
+        // Without a read token, the server listens only on loopback. Web pages can reach loopback too, so refuse
+        // requests that have an `Origin` header.
         let may_read =
             has(&self.read) || (self.read.is_none() && !headers.contains_key(header::ORIGIN));
         let is_open = self.read.is_none() && self.skip.is_none();

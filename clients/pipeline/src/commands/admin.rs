@@ -20,7 +20,7 @@ use crate::engine::status::{Blocked, PartitionStatus, Status};
 use crate::limits::STATUS_INTERVAL;
 
 const BUCKETS: [f64; 10] = [0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0, 600.0, 3600.0];
-/// Low enough that HTTP clients cannot use up the file descriptors that the pipeline needs.
+/// The connection limits. They are low, so that HTTP clients cannot use up the pipeline's file descriptors.
 const LIMITS: Limits = Limits {
     connections: 256,
     per_address: 32,
@@ -154,7 +154,8 @@ impl Server {
                     part.topic, part.partition
                 );
             }
-            // A source outage revokes all partitions. Keep reporting them as blocked, so that the alert keeps firing.
+            // A source outage revokes all partitions. Report the whole instance as blocked then, so that the alert
+            // keeps firing.
             if let Some(down) = status
                 .source_down
                 .as_ref()

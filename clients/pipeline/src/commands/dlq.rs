@@ -85,7 +85,7 @@ struct DeadLetterReader<'a> {
     /// The ids of the dead letters that were already replayed or dropped.
     resolved: BTreeSet<String>,
     pass: Pass,
-    /// The ids of the dead letters that this replay checked for newer data. Others wait for the next replay.
+    /// The ids of the dead letters that this replay checked for newer data. Unchecked ones wait for the next replay.
     checked: Option<BTreeSet<String>>,
     /// The sink for audit entries, which record that a dead letter was replayed or dropped.
     sink: Option<Arc<dyn Sink>>,
@@ -174,7 +174,7 @@ impl Command {
         }
     }
 
-    /// Returns `false` if the letter's replay fails.
+    /// Applies the command to one dead letter. Returns `false` if its replay fails.
     async fn handle(
         &self,
         letter: &DeadLetter,
@@ -216,8 +216,8 @@ impl Command {
     }
 }
 
-/// Collects the ids of the dead letters that were replayed or dropped. This needs its own pass, because the audit entry
-/// that says so comes after its dead letter.
+/// Collects the ids of the dead letters that were replayed or dropped. This needs its own pass, because an audit entry
+/// comes later in the log than the dead letter that it resolves.
 async fn read_resolved(
     connector: &Connector<'_>,
     settings: &DeadLetters,

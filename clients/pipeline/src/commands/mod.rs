@@ -91,7 +91,8 @@ impl From<Failure> for Exit {
 /// Runs the command that the arguments name, and exits.
 pub fn main() -> ! {
     let cli = Cli::parse();
-    // The `dlq` commands print their own results, and librdkafka would log an error for each unneeded broker.
+    // Turn logging off for the `dlq` commands. They print their own results, and librdkafka would log an error for each
+    // unreachable broker, even one that they do not need.
     if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
         felix_process::log_to_stderr();
     }
@@ -105,7 +106,7 @@ pub fn main() -> ! {
         .thread_stack_size(crate::limits::TASK_STACK_BYTES)
         .enable_all()
         .build();
-    // The runtime is never dropped, because that would wait for calls to brokers that are down.
+    // Never drop the runtime. Dropping it would wait for calls to brokers that are down.
     let result = match &runtime {
         Ok(runtime) => runtime.block_on(Box::pin(execute(cli.command))),
         Err(error) => Err(Exit(1, error.to_string())),

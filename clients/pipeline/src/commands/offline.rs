@@ -82,7 +82,7 @@ impl Check {
     }
 }
 
-/// Checks the connections. Skips the sinks and schemas that do not exist until the pipeline runs and creates them.
+/// Checks the connections for `check --connect`. Skips the sinks and schemas that the pipeline creates when it runs.
 async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
     if let Some(decoder) = &plan.decoder {

@@ -13,7 +13,7 @@ use crate::connect::{Connector, place_new_group};
 use crate::engine::Engine;
 use crate::limits::{STATUS_INTERVAL, STATUS_TTL};
 
-/// How long the last commit and leaving the group may take, beyond `drain_timeout`.
+/// The extra time after `drain_timeout` in which an instance may make its last commit and leave the group.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(plan: Plan) -> Result<(), Exit> {

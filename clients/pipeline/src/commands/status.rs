@@ -1,4 +1,4 @@
-//! Shows a pipeline's lag, using its group's offsets, and asks its running instances what blocks it.
+//! Shows a pipeline's lag from its group's offsets, and asks the running instances what blocks them.
 
 use std::collections::BTreeMap;
 
@@ -203,7 +203,8 @@ async fn rows(source: &dyn Source) -> Outcome<Vec<Row>> {
     if let Some(Err(failure)) = answers.first().filter(|_| up.is_empty()) {
         return Err(failure.clone());
     }
-    // Read the start offsets before the committed ones. Otherwise a running instance could appear to have lost records.
+    // Read the start offsets before the committed offsets. In the other order, retention could pass the committed
+    // offset that was read, and a running instance would appear to have lost records.
     let starts = source.starts(&up).await?;
     let committed = source.committed(&partitions).await?;
     let bounds = starts.into_iter().zip(source.ends(&up).await?);

@@ -366,7 +366,7 @@ impl Checker<'_> {
         None
     }
 
-    /// Returns the key that is set, or reports an error unless exactly one is.
+    /// Returns the one key that is set. Reports an error if none or several are set.
     pub(super) fn one_of(
         &mut self,
         place: LineColumn,

@@ -10,7 +10,7 @@ impl Checker<'_> {
             return;
         }
         let (why, advice) = match (input, target) {
-            // A file is refused as the source.
+            // `Checker::input` has already refused a file source, and two streams can share a transaction.
             (Input::File(..), _) | (Input::Streams(_), Target::Stream(..)) => return,
             (Input::Topics(cluster, _), Target::Topic(topic)) => {
                 if cluster.name == topic.cluster.name {

@@ -35,13 +35,13 @@ pub(crate) struct PipelineFile {
     pub(crate) dead_letters: Option<At<DeadLetters>>,
     /// How to retry a record that a destination refused. During an outage, the pipeline retries without limit.
     pub(crate) retry: Option<At<Retry>>,
-    /// Bounds the work of one destination on one record. A record over a limit is never skipped.
+    /// Limits the work that one destination may spend on one record. A record that exceeds a limit is never skipped.
     pub(crate) limits: Option<Limits>,
     /// The most uncommitted records of one partition; 10000 by default.
     pub(crate) max_in_flight: Option<At<u64>>,
     /// How often offsets are committed; `1s` by default.
     pub(crate) commit_interval: Option<At<String>>,
-    /// How long records in flight may take at a rebalance or a shutdown; `10s` by default.
+    /// How long a rebalance or a shutdown waits for records in flight; `10s` by default.
     pub(crate) drain_timeout: Option<At<String>>,
     /// Files with the keys of `hmac_sha256()`, by name.
     #[serde(default)]
@@ -66,7 +66,7 @@ pub(crate) enum Delivery {
     OrderedAtLeastOnce,
     /// As `ordered_at_least_once`, without duplicates. For streams and caches.
     EffectivelyOnce,
-    /// Commits output, dead letters and offsets in transactions. Between streams, or within one Kafka cluster.
+    /// Commits output, dead letters and offsets in transactions. Works between streams, or within one Kafka cluster.
     ExactlyOnce,
 }
 
@@ -211,7 +211,7 @@ pub(crate) struct SchemaChoice {
     pub(crate) subject: Option<String>,
     /// The subject's version; by default the newest when the pipeline starts.
     pub(crate) version: Option<u32>,
-    /// A schema that the subject must have.
+    /// A schema file. The subject must contain this schema, unless `register` is set.
     pub(crate) file: Option<At<PathBuf>>,
     /// Adds `file` to the subject if it is new.
     pub(crate) register: Option<bool>,
@@ -305,7 +305,7 @@ pub(crate) struct Destination {
     pub(crate) topic: Option<String>,
     /// The topic's entry under `kafka`, if there are several.
     pub(crate) cluster: Option<At<String>>,
-    /// Creates a missing topic like its source: with its partitions, compaction, retention and size limit.
+    /// Creates a missing topic with its source's partition count, compaction, retention and size limit.
     pub(crate) create: Option<bool>,
     /// A Felix stream.
     pub(crate) stream: Option<String>,
@@ -488,7 +488,8 @@ pub(crate) struct Test {
     /// The values that `cache()` and `counter()` return, by cache and key.
     #[serde(default)]
     pub(crate) caches: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
-    /// The record that each destination gets. Only the parts given are compared. Other destinations must filter it out.
+    /// The record that each destination must get. Only the fields given are compared. Destinations not listed must get
+    /// none.
     #[serde(default)]
     pub(crate) expect: BTreeMap<String, Sample>,
     /// The records that each destination with `split` gets, in order.

@@ -64,7 +64,8 @@ pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
             && own.iter().any(|address| other.contains(address)))
 }
 
-/// Returns a topic name that matches a name or a simple pattern. For a complex pattern, returns its literal prefix.
+/// Returns an example of a topic name that matches `name`, which may be a pattern. For a complex pattern, returns its
+/// literal prefix.
 fn example(name: &str) -> String {
     let (Some(pattern), Ok(part)) = (name.strip_prefix('^'), &*PART) else {
         return name.to_owned();

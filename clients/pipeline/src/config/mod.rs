@@ -51,7 +51,7 @@ pub struct Plan {
     pub(crate) drain_timeout: Duration,
     pub(crate) felix: Option<Felix>,
     pub(crate) admin: Option<Admin>,
-    /// Relative paths in the file start here.
+    /// The directory against which the file's relative paths are resolved.
     pub(crate) directory: PathBuf,
     pub(crate) secrets: BTreeMap<String, PathBuf>,
     pub(crate) tests: Vec<Test>,
@@ -127,7 +127,8 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// The wait after this many failed attempts. `seed` spreads the waits of different records.
+    /// The wait after this many failed attempts. `seed` picks the jitter, so that different records retry at different
+    /// times.
     pub(crate) fn delay(&self, attempts: u32, seed: u64) -> Duration {
         let growth = self
             .multiplier

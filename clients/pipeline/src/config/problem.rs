@@ -28,7 +28,7 @@ impl Problem {
 
 /// Parses YAML or JSON.
 pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> {
-    // YAML would read `! value.paid` as `value.paid` with a tag, and so reverse a filter.
+    // Refuse YAML tags. YAML would read the `!` in `! value.paid` as a tag and drop it, which reverses the filter.
     let mut events = serde_saphyr::granit_parser::Parser::new_from_str(text).map_while(Result::ok);
     if let Some((_, span)) = events.find(|(event, _)| event.tag().is_some()) {
         let place = (span.start.line() as u64, span.start.col() as u64);

@@ -383,7 +383,7 @@ fn read_schema(path: &Path) -> Result<SchemaFile, String> {
     };
     let text =
         felix_process::text::read(path, SCHEMA_BYTES_MAX).map_err(|error| error.to_string())?;
-    // Convert carriage returns to line feeds. Otherwise a comment would run past a line that ends in a bare CR.
+    // Convert carriage returns to line feeds. Otherwise a comment that ends in a bare CR would swallow the next line.
     let text = text.replace('\r', "\n");
     let schema = Schema::parse(language, &text, &[])
         .and_then(|schema| schema.check_writable().map(|()| schema));

@@ -92,8 +92,8 @@ impl<T: JsonSchema> JsonSchema for Entries<T> {
     }
 }
 
-/// Deserializes an optional key. A key without a value does not count as absent, because that would silently turn off a
-/// filter or TLS.
+/// Deserializes an optional key. A key written without a value counts as present, because treating it as absent would
+/// silently turn off a filter or TLS.
 pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

@@ -1,4 +1,4 @@
-//! Delivers a batch for `exactly_once`: to every destination and the dead letters at once, in transactions.
+//! Delivers a batch for `exactly_once`. Each transaction writes to every destination and to the dead letters together.
 //!
 //! A transaction opens only when its records are ready. It is never open while a task waits for the source, a schema,
 //! an operator or the limit on dead letters, because that would hold back the destinations' readers.
@@ -39,7 +39,7 @@ struct Output<'a> {
     source: &'a Record,
     /// The sequence number that the commit tracker gave the source record.
     number: u64,
-    /// The records for the destination, or else the dead letter.
+    /// The records to write to the destination, or the dead letter if the source record failed.
     records: Vec<Record>,
     fate: Fate<'a>,
     /// The failure that keeps this record and all later ones from being committed.
@@ -52,12 +52,12 @@ enum Fate<'a> {
     Letter {
         failed: Box<Failed<'a>>,
         is_short: bool,
-        /// Whether `max_per_minute` has counted it.
+        /// Whether this dead letter has been counted against `max_per_minute`.
         is_allowed: bool,
     },
-    /// Its steps failed, so only an operator can unblock it.
+    /// The record's steps failed, and it blocks the partition until an operator skips it.
     Halt,
-    /// It is dropped for this reason.
+    /// The record is dropped. The text is the `reason` label of the metric.
     Drop(&'static str),
 }
 
@@ -87,7 +87,7 @@ impl<'a> AtomicBatch<'a> {
         }
     }
 
-    /// Drops the records wherever they would halt, because an operator has skipped them.
+    /// Drops every output that blocks the partition. Called when an operator skips the record.
     pub(super) fn skip_halted(&mut self) {
         let outputs = self.entries.iter_mut().flat_map(|entry| &mut entry.outputs);
         for output in outputs.filter(|output| output.blocker.is_some()) {
@@ -125,7 +125,8 @@ impl<'a> AtomicBatch<'a> {
                 continue;
             };
             if failed.refused.is_none() {
-                // A smaller transaction isolates a record that the broker refuses, and ends within its timeout.
+                // Halve the transaction. That isolates a record that the broker refuses, and helps a slow transaction
+                // finish before its timeout.
                 most = count.div_ceil(2);
                 if failed.failure.class != Class::Rejected || count == 1 {
                     committer.back_off(engine, &alarm, &failed.failure).await;
@@ -134,7 +135,7 @@ impl<'a> AtomicBatch<'a> {
         }
     }
 
-    /// Counts and removes the records that are committed. Returns whether there were any.
+    /// Removes the committed records from the batch, and updates the metrics. Returns whether there were any.
     fn finish_committed(&mut self, committer: &Committer) -> bool {
         let entries = self.entries.iter();
         let count = entries
@@ -160,7 +161,7 @@ impl<'a> AtomicBatch<'a> {
             .count()
     }
 
-    /// Runs one transaction with the first `count` records, and applies `on_error` to one that the broker refuses.
+    /// Runs one transaction with the first `count` records. If the broker refuses a record, applies `on_error` to it.
     async fn attempt(
         &mut self,
         committer: &mut Committer,
@@ -199,7 +200,8 @@ impl<'a> AtomicBatch<'a> {
         result
     }
 
-    /// The address of each destination, and then of the dead letters, if one of the first `count` records goes there.
+    /// The address of each sink: the destinations first, then the dead letters. `None` for a sink that gets none of the
+    /// first `count` records.
     async fn addresses(&self, count: usize) -> Outcome<Vec<Option<Address>>> {
         let origin = self.routes.first().ok_or_else(unsupported)?.origin;
         let (endpoints, mut addresses) = (&self.engine.endpoints, Vec::new());
@@ -222,7 +224,8 @@ impl<'a> AtomicBatch<'a> {
 }
 
 impl Entry<'_> {
-    /// Reports why the record is not ready, and waits until that may have changed.
+    /// Reports why the record cannot be committed yet. Then waits for the retry delay, an operator's skip, or the rate
+    /// limit on dead letters.
     async fn wait(&mut self, alarms: &[Alarm<'_>]) {
         for (output, alarm) in self.outputs.iter_mut().zip(alarms) {
             let (route, offset) = (output.route, self.source.offset);
@@ -266,7 +269,7 @@ impl<'a> Output<'a> {
         output
     }
 
-    /// The index of its sink. The dead letters follow the destinations.
+    /// The index of the sink that this output goes to. The dead letter sink comes after all destinations.
     fn sink(&self, index: usize, destinations: usize) -> usize {
         if matches!(self.fate, Fate::Letter { .. }) {
             destinations
@@ -275,7 +278,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Whether it may be committed now. Counts a dead letter against `max_per_minute`.
+    /// Whether this output may be committed now. If it is a dead letter, counts it against `max_per_minute`.
     fn admit(&mut self) -> bool {
         if let Fate::Letter { is_allowed, .. } = &mut self.fate {
             *is_allowed = *is_allowed || self.route.take_allowance(1).is_ok();
@@ -309,7 +312,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Handles a broker's refusal of one of its records.
+    /// Handles the broker's refusal of a record in this output.
     fn refuse(&mut self, failure: Failure) {
         self.refusals = self.refusals.saturating_add(1);
         if let Fate::Letter {
@@ -359,7 +362,7 @@ fn finish<'a: 'b, 'b>(route: &Route<'_>, outputs: impl Iterator<Item = &'b Outpu
                 delivered.push(output.number);
             }
             Fate::Letter { failed, .. } => route.finish_letter(failed),
-            // An operator has skipped it at another instance.
+            // Another instance committed this halted record, so an operator must have skipped it there.
             Fate::Halt => route.drop_records("operator", &[output.number]),
             Fate::Drop(reason) => route.drop_records(reason, &[output.number]),
         }

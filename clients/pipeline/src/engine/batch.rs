@@ -10,8 +10,8 @@ use crate::schema::framing::Schemas;
 use crate::sink::Lookup;
 use crate::transform::{Fault, Transformed};
 
-/// The cost charged for a record that cannot be decoded. Even a small one can take long to fail, so a task handles at
-/// most 100 of them before it delivers its results.
+/// The cost charged for a record that cannot be decoded. Decoding even a small record can take long to fail, so a task
+/// delivers its results after at most 100 such records.
 const FAILED_DECODE_COST: u64 = SLICE_COST / 100;
 
 /// Transforms the records of one partition.
@@ -26,7 +26,7 @@ pub(crate) struct Transformer<'a> {
 impl Transformer<'_> {
     /// Returns the output of each destination for each record. Fails only if a lookup cannot be answered.
     ///
-    /// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
+    /// Stops early once the total cost reaches [`SLICE_COST`]. The remaining records then get no results.
     pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
         let lookups = &self.evaluator.lookups;
         lookups.lock().known.clear();

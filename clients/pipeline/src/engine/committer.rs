@@ -1,8 +1,8 @@
-//! Runs one partition's transactions for `exactly_once`, and finds out what became of one that failed.
+//! Runs one partition's transactions for `exactly_once`, and finds out whether a failed one was committed.
 //!
-//! Every failure has the same remedy: take the transactional id again, which ends the transaction, and read the
-//! group's offset. If it has moved, the records before it are committed, by this instance or by another. The rest are
-//! still in memory and are sent again, so neither the source nor the steps have to be rewound.
+//! After any failure, the committer initializes its transactional id again, which ends the open transaction. Then it
+//! reads the group's offset. If the offset has moved, this instance or another has committed the records before it. The
+//! later records are still in memory and are sent again, so the task need not read or transform them again.
 
 use metrics::counter;
 use tokio::time::{Instant, sleep};
@@ -22,10 +22,10 @@ pub(super) struct Committer {
     producer: Box<dyn Producer>,
     /// The group's offset, as last committed or read.
     stored: Option<u64>,
-    /// The records before this offset are committed. It is `None` once the source's offsets start again.
+    /// The records before this offset are committed. Reset to `None` when the source is truncated or recreated.
     done: Option<u64>,
     pub(super) committed_at: Instant,
-    /// The transactions and recoveries that have failed since the last commit.
+    /// The number of failed transactions and failed recovery attempts since the last commit.
     failures: u32,
 }
 
@@ -59,8 +59,8 @@ impl Committer {
         Some(offset) < self.done
     }
 
-    /// Makes one attempt. After a failure no transaction is open, and [`has_committed`](Self::has_committed) tells the
-    /// outcome.
+    /// Tries once to commit a transaction. After a failure, no transaction is open, and
+    /// [`has_committed`](Self::has_committed) tells whether the records were committed anyway.
     pub(super) async fn commit(
         &mut self,
         engine: &Engine,
@@ -105,8 +105,8 @@ impl Committer {
         self.confirm(engine, ticket);
     }
 
-    /// Commits the offset at which a truncated or recreated source starts again. Otherwise the old offset could pass
-    /// for the commit of new records.
+    /// Commits the offset at which a truncated or recreated source starts again. Otherwise the old, higher offset would
+    /// make the new records look committed.
     pub(super) async fn rewind(&mut self, engine: &Engine, ticket: &Ticket, offset: u64) {
         self.done = None;
         self.advance(engine, ticket, offset).await;

@@ -274,8 +274,8 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Retries until every dead letter is stored, and never drops one. If one is too large, stores a reference to its
-    /// source record instead.
+    /// Writes dead letters, and retries until each is stored or an operator skips it. A dead letter that is too large
+    /// is replaced by a reference to its source record.
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
         let Some(sink) = &self.engine.endpoints.dead_letters else {
@@ -286,7 +286,8 @@ impl Route<'_> {
             partition: partition.clone(),
             lineage: String::new(),
         };
-        // A shortened dead letter only points to its source record, and a replay cannot read standard input again.
+        // Never shorten a dead letter from standard input. A replay would have to read the record from the source
+        // again.
         let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
@@ -425,7 +426,7 @@ impl Route<'_> {
         Ok(allowed)
     }
 
-    /// Gives back the rate limit's allowance for dead letters that were not stored.
+    /// Stops counting these dead letters against the rate limit, because they were not stored.
     fn return_allowance(&self, letters: usize) {
         let mut minute = self.engine.letters_sent.lock();
         minute.1 = minute.1.saturating_sub(letters as u64);
@@ -455,7 +456,7 @@ impl Route<'_> {
             == Ok(true)
     }
 
-    /// Whether the source is a file. Such a pipeline exits with an error instead of blocking.
+    /// Whether the source is a file. A pipeline that reads a file exits with an error where others would block.
     fn has_end(&self) -> bool {
         matches!(self.engine.plan.input, Input::File(..))
     }

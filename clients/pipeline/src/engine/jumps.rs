@@ -1,4 +1,4 @@
-//! Reports the records that a source lost before they were read, and a source whose offsets start again.
+//! Reports jumps in the read position: the source removed unread records, was truncated, or was recreated.
 
 use metrics::counter;
 use serde::{Deserialize, Serialize};

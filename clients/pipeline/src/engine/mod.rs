@@ -1,7 +1,7 @@
-//! Runs a pipeline: one task for each assigned partition, and one loop that follows the group and commits.
+//! Runs a pipeline. Each assigned partition has a task, and one main loop handles rebalances and commits offsets.
 //!
-//! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
-//! With `exactly_once`, each task commits in its own transactions instead; see [`crate::transaction`].
+//! Because the same loop does both, it never commits a partition after handling its revocation. With `exactly_once`,
+//! each task commits in its own transactions instead; see [`crate::transaction`].
 
 mod atomic;
 mod batch;
@@ -46,7 +46,7 @@ pub struct Endpoints {
     pub sinks: Vec<Arc<dyn Sink>>,
     /// Present if the file has dead letters.
     pub dead_letters: Option<Arc<dyn Sink>>,
-    /// Present if an expression looks something up.
+    /// Present if the pipeline is connected to Felix. It answers `cache()` and `counter()`.
     pub lookup: Option<Arc<dyn Lookup>>,
 }
 
@@ -58,9 +58,9 @@ pub struct Engine {
     tracker: Mutex<Tracker>,
     board: Mutex<Board>,
     commit_wanted: Notify,
-    /// Why the last commit failed, so that repeats are not logged.
+    /// Why the last commit failed. Kept so that the same failure is logged only once.
     commit_failure: Mutex<Option<Failure>>,
-    /// Changes after each commit.
+    /// The time of the last successful commit.
     committed: watch::Sender<Instant>,
     /// The id of the record that an operator last asked to skip.
     skipped: watch::Sender<String>,
@@ -73,7 +73,7 @@ struct PartitionTasks {
     tasks: JoinSet<Outcome>,
     /// Each partition's running task. Cancelling its token asks the task to stop after the current batch.
     running: BTreeMap<Partition, (CancellationToken, AbortHandle)>,
-    /// The tasks that have not been joined.
+    /// The tasks whose results have not been collected from `tasks` yet.
     unjoined: HashSet<Id>,
     failure: Option<Failure>,
 }
@@ -136,8 +136,8 @@ impl Engine {
         assigned.failure.map_or(Ok(()), Err)
     }
 
-    /// Commits the offsets that are due. A failure never stops the pipeline or rejoins the group: the next commit
-    /// covers it.
+    /// Commits the offsets that are due. After a failure, the pipeline keeps running and stays in the group, because
+    /// the next commit includes these offsets.
     async fn commit(&self) {
         let due = self.tracker.lock().due();
         if due.is_empty() || self.plan.delivery == Delivery::ExactlyOnce {

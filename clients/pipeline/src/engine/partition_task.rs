@@ -27,8 +27,8 @@ use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
 use crate::transform::{Fault, Transformed};
 
-/// The prefix of a lineage, the random id of one pass over a partition (see [`crate::once`]). It distinguishes that id
-/// from offset metadata that other consumers left in the group.
+/// The prefix of a lineage, which is the deduplication id of `effectively_once` (see [`crate::once`]). The prefix tells
+/// a lineage apart from offset metadata that other consumers committed.
 const LINEAGE_PREFIX: &str = "felix-";
 
 pub(super) struct PartitionTask {
@@ -88,8 +88,8 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Awaits a read. With `exactly_once`, commits a position that has passed offsets without records, unless records
-    /// follow within `commit_interval` and carry it.
+    /// Awaits a read. With `exactly_once`, the position may have moved past offsets that hold no records. If no records
+    /// arrive within `commit_interval` of the last commit, this commits that position alone.
     async fn commit_while<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if let Some(committer) = &self.committer {
@@ -102,7 +102,8 @@ impl PartitionTask {
         read.await
     }
 
-    /// With `exactly_once`, commits the position if it is not committed yet. Every record that was read is finished.
+    /// With `exactly_once`, commits the position if it is not committed yet. Call this only when every record that was
+    /// read is finished.
     async fn commit_position(&self) {
         let is_committed = self.engine.tracker.lock().is_committed(&self.ticket);
         if let Some(committer) = self.committer.as_ref().filter(|_| !is_committed) {
@@ -167,7 +168,7 @@ impl PartitionTask {
         )
     }
 
-    /// Returns the next run of records with rising offsets, limited by the tracker's free capacity.
+    /// Returns the next batch. Its offsets rise strictly, and it has no more records than the tracker has room for.
     async fn next_batch(
         &self,
         feed: &mut dyn Feed,
@@ -233,7 +234,8 @@ impl PartitionTask {
         self.deliver_batch(first, batch).await
     }
 
-    /// Delivers a batch. If a missing schema halts a destination, waits until the registry has it or the record is skipped.
+    /// Delivers a batch. If a missing schema halts a destination, waits until the registry has the schema or an
+    /// operator skips the record.
     async fn deliver_batch(&self, mut first: u64, mut batch: &[Record]) -> Outcome {
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
         let mut failures = 0_u32;
@@ -265,7 +267,8 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Drops a record at the destinations that it blocks. The others apply their `on_error`.
+    /// Skips a record whose schema is missing. The destinations that halted drop it, and the others apply their
+    /// `on_error`.
     async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
         let (routes, batch) = (Vec::from_iter(self.routes()), std::slice::from_ref(record));
         let fault = Fault {
@@ -317,8 +320,8 @@ impl PartitionTask {
                 deliveries.await.into_iter().collect::<Outcome>()?;
             }
             (first, rest) = (first + slice.len() as u64, after);
-            // Yield, or expensive records from a source that is always ready would starve other tasks and delay
-            // shutdown.
+            // Yield to the runtime. If the source is always ready, this task would otherwise starve other tasks and
+            // delay shutdown.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -405,8 +408,8 @@ impl<'a> Waiting<'a> {
         .await;
     }
 
-    /// Clears the blocked status if a read waits a long time without an error. An idle partition gives no other sign of
-    /// recovery.
+    /// Awaits a read, and clears the blocked status if the read waits a long time without an error. On an idle
+    /// partition, that is the only sign that the source has recovered.
     async fn clear_if_slow<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if self.failures > 0 {

@@ -12,7 +12,7 @@ pub(super) enum End<'a> {
     Failed(Failed<'a>),
 }
 
-/// Tracks each queued split record by its sequence number: the parts that remain, and the worst outcome so far.
+/// Maps each queued split record's sequence number to its number of remaining parts and its worst outcome so far.
 #[derive(Default)]
 pub(super) struct Parts<'a>(BTreeMap<u64, (usize, End<'a>)>);
 

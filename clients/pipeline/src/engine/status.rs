@@ -14,7 +14,7 @@ use crate::now_ms;
 use crate::record::Partition;
 use crate::source::no_answer;
 
-/// The names that the status shows instead of a destination when the source or the dead letter sink blocks a task.
+/// The status uses these names in place of a destination's name when the source or the dead letter sink blocks a task.
 pub(super) const SOURCE: &str = "source";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 
@@ -26,7 +26,7 @@ pub(crate) struct Status {
     pub(crate) delivery: String,
     pub(crate) updated_at_ms: i64,
     pub(crate) partitions: Vec<PartitionStatus>,
-    /// Present while the source cannot be reached. It blocks every partition too.
+    /// Present while the source cannot be reached. Every partition is then shown as blocked too.
     #[serde(default)]
     pub(crate) source_down: Option<Blocked>,
     /// The latest warnings that the source removed unread records, was truncated, or was recreated.
@@ -60,7 +60,7 @@ pub(super) struct Board {
     ends: BTreeMap<Partition, u64>,
     /// The partitions whose end offset could not be fetched while the others answered.
     silent: BTreeMap<Partition, Blocked>,
-    /// The current blocks, keyed by the number of the [`Alarm`] that reported each one.
+    /// The reasons why tasks are blocked now, keyed by the number of the [`Alarm`] that reported each one.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
     alarms: u64,
     source_down: Option<Blocked>,
@@ -122,16 +122,16 @@ impl Engine {
         }
     }
 
-    /// Fetches the end offsets of the assigned partitions, and records whether the source answers. The tasks cannot do
-    /// this: a blocked task reads nothing, and to a task an outage looks like an idle partition.
+    /// Fetches the end offsets of the assigned partitions, and records whether the source answers. The partition tasks
+    /// cannot do this: a blocked task reads nothing, and a reading task cannot tell an outage from an idle partition.
     pub(crate) async fn measure_lag(&self) {
         let progress = self.tracker.lock().progress();
         let mut partitions: Vec<Partition> =
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
         if partitions.is_empty() {
-            // An outage revokes the assigned partitions, so list the source's. Do not ask the group: it does not
-            // answer during a join.
+            // An outage revokes all assigned partitions, so ask the source for its partitions instead. The group cannot
+            // be asked, because it does not answer during a join.
             let mut all = source.partitions();
             let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
                 all
@@ -200,7 +200,7 @@ impl Engine {
         self.committed.borrow().elapsed().as_secs_f64()
     }
 
-    /// Drops the record with this id if it blocks a task. Returns whether it did.
+    /// Drops the record with this id if it blocks a task. Returns whether the record was dropped.
     pub(crate) fn skip(&self, id: &str) -> bool {
         let blocks = self
             .board
@@ -221,7 +221,7 @@ impl Engine {
 }
 
 impl Blocked {
-    /// Describes a block. If it continues the earlier block `before`, it keeps that block's start time.
+    /// Describes why a task is blocked. If it was already blocked, `before` supplies the start time.
     fn new(
         offset: Option<u64>,
         destination: &str,

@@ -33,7 +33,7 @@ pub(super) struct Needs {
     pub(super) warnings: Vec<&'static str>,
 }
 
-/// The names that only some expressions may use.
+/// The secrets and the `split` variables that this expression may use.
 #[derive(Clone, Copy)]
 pub(super) struct Names<'a> {
     pub(super) secrets: &'a [&'a str],
@@ -43,7 +43,7 @@ pub(super) struct Names<'a> {
 struct Walk<'a> {
     needs: Needs,
     names: Names<'a>,
-    /// The variables of the enclosing macros.
+    /// The variables bound by the enclosing macros, such as `x` in `list.map(x, x + 1)`.
     bound: Vec<&'a str>,
     depth: usize,
 }

@@ -1,6 +1,6 @@
 //! Converts JSON text to CEL values.
 //!
-//! `serde_json` rounds numbers before it hands them over, so their digits are read from the text alongside it.
+//! `serde_json` rounds long numbers, so the decoder reads each number's digits from the original text instead.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -111,7 +111,7 @@ pub(super) fn add(
     }
 }
 
-/// Adds `first()` and `last()`. As CEL defines them, they give an optional value.
+/// Adds `first()` and `last()` for lists. Both return an optional value, as CEL specifies.
 pub(super) fn list_ends(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_member_overload("first", "list.first()", LIST_TYPE, vec![], |list| {
         Ok(item_at(&list, |_| 0))
@@ -265,7 +265,7 @@ fn mask(text: &str, keep: usize) -> String {
         .collect()
 }
 
-/// Text without an offset or a zone is taken as UTC.
+/// Parses a time. Text without an offset or a zone is taken as UTC.
 fn parse_time(text: &str, format: &str) -> Option<Value> {
     let parts = jiff::fmt::strtime::parse(format, text).ok()?;
     let time = match (parts.to_timestamp(), parts.iana_time_zone()) {

@@ -1,5 +1,5 @@
-//! The hidden functions that [`rewrite`](super::rewrite) puts into expressions. They charge the meter, and keep long
-//! numbers from being rounded unnoticed.
+//! Defines the guards: hidden functions that [`rewrite`](super::rewrite) inserts into expressions. They charge work to
+//! the record's cost limit, and keep numbers that are too long for 64 bits from being silently rounded.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::failure::{Failure, Outcome};
 /// The cost of compiling a regular expression that is computed at run time.
 const PATTERN_COST: usize = 2000;
 
-/// A hidden function. The variants up to `Estimate` return their last argument.
+/// A hidden function. The variants from `Read` to `Estimate` return their last argument, and the rest return a boolean.
 #[derive(Clone, Copy)]
 pub(super) enum Guard {
     /// Charges the cost of reading a whole value.
     Read,
-    /// Charges for a list or a map only if it was just built.
+    /// Charges for reading a value, unless it is a list or a map that the expression only borrows.
     View,
-    /// Charges for a computed regular expression.
+    /// Charges for compiling a regular expression that is not a literal.
     Pattern,
     /// Converts a number that is too long for 64 bits to its digits as text.
     Digits,
@@ -130,7 +130,7 @@ impl Guard {
             (Self::View, _) => last.is_owned() || text(last.as_ref()).is_some(),
             (Self::In, _) => last.is_owned() || items(last.as_ref()).is_some(),
             (Self::Loop | Self::Estimate, _) | (_, None) => true,
-            // Values of different kinds are compared without reading them.
+            // Comparing values of different kinds does not read their contents, so it is not charged.
             (_, Some(first)) => {
                 last.is_owned() || first.get_type().kind() == last.get_type().kind()
             }
@@ -210,7 +210,7 @@ fn read(meter: &Meter, value: &dyn Val) -> Outcome {
     meter.charge(values, bytes + values)
 }
 
-/// Counts the values in a value, including itself, and the bytes of their text.
+/// Returns the size of a value: how many values it contains, including itself, and how many bytes of text.
 fn size(value: &dyn Val) -> (usize, usize) {
     let add = |total: (usize, usize), part: (usize, usize)| (total.0 + part.0, total.1 + part.1);
     if let Some(text) = text(value) {
@@ -272,7 +272,7 @@ fn sorted_keys<'c, 'v>(range: &(dyn Val + 'v)) -> Option<CowVal<'c, 'v>> {
 
 fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<bool> {
     if let Some(list) = items(container) {
-        // Each comparison parses the digits of a number that is too long for 64 bits again, so charge for them.
+        // If the wanted number is too long for 64 bits, every comparison processes its digits. Charge for that.
         let digits = with_long(wanted, |long| long.text.len()).unwrap_or(0);
         meter.charge((digits / 16).saturating_mul(list.len()), 0)?;
         return Ok(list.iter().any(|item| equals(item.as_ref(), wanted)));

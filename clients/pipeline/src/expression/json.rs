@@ -42,7 +42,7 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The same document for a shorter lifetime, without parsing it again.
+    /// Borrows this document for a shorter lifetime. The copy shares the parsed fields.
     pub(super) fn share(&self) -> Document<'_> {
         let mut shared = Document::new(self.bytes);
         if let Some(parsed) = self.parsed.get() {
@@ -51,7 +51,7 @@ impl<'a> Document<'a> {
         shared
     }
 
-    /// The whole value, which is valid JSON.
+    /// The text of the whole value. Fails unless it is valid JSON.
     pub(crate) fn text(&self) -> Outcome<&'a str> {
         self.parsed().map(|(text, _)| *text)
     }
@@ -72,7 +72,7 @@ impl<'a> Document<'a> {
         }))
     }
 
-    /// The value with only these of its fields.
+    /// Converts the value to CEL, with only the named top-level fields.
     pub(super) fn with_fields(&self, names: &BTreeSet<String>, meter: &Meter) -> Outcome<Value> {
         let (text, fields) = self.parsed()?;
         if fields.is_none() {
@@ -115,7 +115,7 @@ pub(crate) fn field_path(text: &str) -> Vec<String> {
     }
 }
 
-/// Appends `text` with a nested field set to the JSON `new`. Missing objects on the way are created.
+/// Appends `text` to `out`, with the field at `path` set to the JSON `new`. Creates missing parent objects.
 pub fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) -> Outcome {
     let Some((first, rest)) = path.split_first() else {
         out.extend_from_slice(new);
@@ -152,7 +152,7 @@ pub fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) -> Outcom
     )
 }
 
-/// Appends `text` without a nested field. In an array, the field is removed from every element.
+/// Appends `text` to `out`, without the field at `path`. In an array, the field is removed from every element.
 pub fn remove(text: &str, path: &[String], out: &mut Vec<u8>) -> Outcome {
     remove_within(text, path, 128, out)
 }
@@ -303,7 +303,7 @@ fn split(text: &str) -> Outcome<Option<Fields<'_>>> {
     Ok(Some(entries.0))
 }
 
-/// As in most parsers, the last of repeated fields wins.
+/// Finds a field's text. If the name is repeated, the last one wins, as in most JSON parsers.
 fn find<'a>(fields: &Fields<'a>, wanted: &str) -> Option<&'a str> {
     fields
         .iter()

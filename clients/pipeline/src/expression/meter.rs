@@ -1,6 +1,6 @@
-//! Counts the work that one destination spends on one record, and stops it at the file's limits.
+//! Counts the work that one destination spends on one record, and fails the record if it exceeds the file's `limits`.
 //!
-//! Only the record and the expressions decide the count, never the clock, so every attempt has the same result.
+//! The count depends only on the record and the expressions, not on time, so every attempt has the same result.
 
 use parking_lot::Mutex;
 
@@ -63,7 +63,7 @@ impl Meter {
         (result, std::mem::take(&mut *self.0.lock()).spent)
     }
 
-    /// Charges for some operations, and for one value of this many bytes.
+    /// Charges for `operations`, and for handling one value of `bytes` bytes. Fails if that exceeds a limit.
     pub(crate) fn charge(&self, operations: usize, bytes: usize) -> Outcome {
         self.check_size(bytes)?;
         let mut state = self.0.lock();

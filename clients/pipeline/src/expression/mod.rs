@@ -53,7 +53,7 @@ pub(crate) struct Expression {
     root: Part,
 }
 
-/// An expression, or a value in its map literal.
+/// A whole expression, or the expression for one value of a map literal.
 struct Part {
     /// The syntax tree, with calls inserted that count the cost and check the precision of numbers.
     tree: IdedExpr,
@@ -64,7 +64,7 @@ struct Part {
 /// The shape of an expression. Plain fields and map literals are copied as JSON text, which keeps their bytes and
 /// order.
 enum Form {
-    /// A variable, and the names that lead to one of its fields.
+    /// A variable and a path of field names, as in `value.a.b`.
     Field(String, Vec<String>),
     Object(Vec<Entry>),
     Computed,
@@ -157,12 +157,12 @@ impl Expression {
         self.reads("item") || self.reads("index")
     }
 
-    /// Whether it only names a field, as `value.a.b` does.
+    /// Whether the expression only names a field, as `value.a.b` does.
     pub(crate) fn is_field(&self) -> bool {
         matches!(&self.root.form, Form::Field(_, path) if !path.is_empty())
     }
 
-    /// Warnings about parts of the expression that do not do what they appear to do.
+    /// Warnings about likely mistakes in the expression.
     pub(crate) fn warnings(&self) -> &[&'static str] {
         &self.root.needs.warnings
     }
@@ -174,7 +174,8 @@ impl Expression {
 
 impl Part {
     fn of(tree: &IdedExpr, names: Names<'_>) -> Result<Self, String> {
-        // Analyse the tree first, because the analysis refuses one that is too deep for the later recursive steps.
+        // Analyse the tree first. The analysis refuses a tree that is too deep, which protects the recursive steps
+        // below.
         let needs = Needs::of(tree, names)?;
         let form = if let Some((variable, path)) = analysis::path(tree) {
             Form::Field(variable.to_owned(), path)
@@ -233,7 +234,7 @@ impl Evaluator {
         expression: &Expression,
         subject: &Subject<'_>,
     ) -> Outcome<Option<Bytes>> {
-        // A number keeps its digits, so that long ids stay distinct.
+        // Copy a field's JSON text unless it is a string or null. A long numeric id then keeps all its digits.
         let copied = self.field(&expression.root, subject)?;
         if let Some(text) = copied.filter(|text| !text.starts_with(['"', 'n'])) {
             return Ok(Some(text.to_owned().into()));
@@ -308,7 +309,7 @@ impl Evaluator {
         Ok(true)
     }
 
-    /// The text of the field that a part names, if the record has it.
+    /// If `part` only names a field and the record has that field, returns the field's JSON text.
     fn field<'a>(&self, part: &Part, subject: &Subject<'a>) -> Outcome<Option<&'a str>> {
         let Form::Field(variable, path) = &part.form else {
             return Ok(None);
@@ -345,7 +346,7 @@ impl Evaluator {
     }
 }
 
-/// Looks inside an optional value. `None` if it is empty.
+/// Unwraps an optional value, and returns `None` if it is empty. Returns any other value unchanged.
 fn present(value: &Value) -> Option<&Value> {
     let optional = match value {
         Value::Opaque(opaque) => opaque.downcast_ref::<OptionalValue>(),

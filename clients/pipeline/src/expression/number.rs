@@ -7,9 +7,9 @@ use cel::Value;
 use cel::objects::Opaque;
 
 pub(super) const TYPE_NAME: &str = "long_number";
-/// The most digits needed to print a double exactly enough to read it back.
+/// Any double can be printed and read back unchanged with this many digits.
 const DOUBLE_DIGITS_MAX: usize = 17;
-/// A double keeps any number of this many digits.
+/// A number with at most this many digits survives conversion to a double and back.
 const DOUBLE_DIGITS_SAFE: usize = 15;
 
 /// A number that would change if it were read as a double and written again.
@@ -77,7 +77,7 @@ impl LongNumber {
         self.text.parse().unwrap_or(f64::NAN)
     }
 
-    /// The nearest double, if the number has no more digits than a printed double may have.
+    /// The nearest double, or `None` if the number has more than `DOUBLE_DIGITS_MAX` digits or is out of range.
     pub(super) fn to_double_if_short(&self) -> Option<f64> {
         Some(self.to_double())
             .filter(|double| double.is_normal() && self.decimal.digits.len() <= DOUBLE_DIGITS_MAX)
@@ -117,7 +117,7 @@ impl Decimal {
         }
     }
 
-    /// The digits that JSON output has for this double.
+    /// Converts a double, using the digits that it would have in JSON output.
     fn of_double(double: f64) -> Self {
         Self::of(&serde_json::Value::from(double).to_string())
     }

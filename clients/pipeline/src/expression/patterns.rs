@@ -55,7 +55,7 @@ impl Patterns {
         Ok(out)
     }
 
-    /// Charges for a search of the text, and compiles the pattern unless it is known.
+    /// Charges for searching the text, and returns the compiled pattern. Compiles it only if it is not cached.
     fn prepare(&self, text: &str, pattern: &str) -> Outcome<Arc<Regex>> {
         self.meter
             .charge(text.len().saturating_mul(pattern.len()) / 256, text.len())?;

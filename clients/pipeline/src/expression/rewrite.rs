@@ -1,4 +1,5 @@
-//! Puts calls to [`Guard`]s into a parsed expression, because the CEL library has no other way to watch an evaluation.
+//! Inserts calls to [`Guard`]s into a parsed expression, because the CEL library has no hook for measuring an
+//! evaluation.
 
 use cel::IdedExpr;
 use cel::common::ast::{
@@ -8,10 +9,10 @@ use cel::common::ast::{
 use super::analysis::{literal, namespace};
 use super::guard::Guard;
 
-/// The accumulator variable of CEL's macros. The library appends to it in place only if the loop step keeps its
-/// shape, so the step's operands are not wrapped in hidden functions.
+/// The accumulator variable of CEL's macros. A loop step that uses it gets no guards around its operands, because the
+/// library appends in place only if it recognizes the step's original form.
 const ACCUMULATOR: &str = "@result";
-/// Holds the target and the arguments of a call while its cost is estimated.
+/// The hidden variable that holds a call's target and arguments while the call's cost is estimated.
 const OPERANDS: &str = "@operands";
 /// The methods whose work or result can be far larger than their operands.
 const EXPENSIVE: [&str; 6] = [
@@ -44,7 +45,8 @@ fn operand(node: &mut IdedExpr, guard: Guard) -> i64 {
     operations
 }
 
-/// Rewrites a map or list from which only one element is read. Reading part of a variable copies nothing.
+/// Rewrites a map or list from which only one element is read. A variable or a field needs no guard, because it is not
+/// copied.
 fn container(node: &mut IdedExpr) -> i64 {
     if matches!(node.expr, Expr::Ident(_) | Expr::Select(_)) {
         visit(node)
@@ -53,7 +55,8 @@ fn container(node: &mut IdedExpr) -> i64 {
     }
 }
 
-/// Rewrites a node and returns its number of operations, excluding those that its loops charge themselves.
+/// Rewrites a node and returns its number of operations. Loop steps are not counted here, because the loop's guard
+/// charges for them at run time.
 fn visit(node: &mut IdedExpr) -> i64 {
     let read = |node: &mut IdedExpr| operand(node, Guard::Read);
     1 + match &mut node.expr {

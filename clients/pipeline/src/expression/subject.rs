@@ -30,7 +30,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// The same record with one of its items, which is JSON.
+    /// Returns a view of the same record for one item of `split`. `item` is the item's JSON text.
     pub(crate) fn with_item<'b>(&'b self, index: u32, item: &'b str) -> Subject<'b> {
         Subject {
             partition: self.partition,
@@ -40,7 +40,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Whether the record is a tombstone that lacks what the expression reads.
+    /// Whether the expression cannot be evaluated, because it needs a value or an item and the record is a tombstone.
     pub(crate) fn lacks(&self, expression: &Expression) -> bool {
         self.record.value.is_none()
             && (expression.reads_value() || (expression.reads_item() && self.item.is_none()))

@@ -14,8 +14,8 @@ use crate::once::Log;
 use crate::record::{Partition, Record};
 use crate::source::{Cause, Feed, Jump};
 
-/// How often to check an in-memory shard's log id. Such a shard can lose its records while the stream's id (its
-/// incarnation) stays the same.
+/// How often to check whether an in-memory shard's log was replaced. Such a shard can lose its records without any
+/// change to the stream's id (its incarnation).
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ShardFeed {
@@ -93,7 +93,8 @@ impl ShardFeed {
                     self.mark.lock().generation = generation;
                 }
                 self.next = Some(next);
-                // Move past trailing markers too, or the partition would show lag until its next record.
+                // Move past control records at the end of the page. Otherwise the partition would show lag until its
+                // next record.
                 let read_to = records.last().map_or(from, |last| last.offset + 1);
                 if next > read_to {
                     self.jump_to(Cause::NoRecords, read_to, next);

@@ -1,7 +1,7 @@
 //! Shares the shards of streams among a pipeline's instances, with Kafka's classic group protocol.
 //!
-//! The leader gives each member only its rank and the number of members. Each works out its own shards from those, so
-//! a stream that grows needs no rebalance.
+//! The group's leader tells each member only its rank and the number of members. Each member computes its own shards
+//! from those two numbers, so adding shards to a stream needs no rebalance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +115,7 @@ impl Group {
         }
     }
 
-    /// Returns this member's rank and the number of members.
+    /// Joins the group, and returns this member's rank and the number of members.
     async fn join(&self) -> Outcome<(u64, u64)> {
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let join = KafkaJoin {
@@ -174,7 +174,7 @@ impl Group {
             .ok_or_else(|| bad_call("the group's assignment does not hold a valid member rank"))
     }
 
-    /// Holds this member's shards until the generation ends, and returns the reason.
+    /// Takes this member's shards and sends heartbeats until the group's generation ends. Returns why it ended.
     async fn hold(
         &self,
         (rank, count): (u64, u64),

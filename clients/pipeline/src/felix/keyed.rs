@@ -66,7 +66,7 @@ impl CacheSink {
         Ok(entry.and_then(|entry| entry.version))
     }
 
-    /// Writes only if the key still has this version, and returns its new one.
+    /// Writes the record only if its key still has `version`. Returns the key's new version.
     pub(crate) async fn replace(
         &self,
         record: &Record,

@@ -21,7 +21,8 @@ pub(crate) use self::source::StreamSource;
 use crate::config::Plan;
 use crate::failure::{Class, Failure, Outcome};
 
-/// The limits that a single record can exceed. Any other limit, such as a quota, affects all records.
+/// The limits that one record can exceed by itself, which fail only that record. Any other limit, such as a quota,
+/// affects all records.
 const RECORD_LIMITS: [&str; 4] = ["record_bytes", "message_too_large", "key_bytes", "overflow"];
 
 #[derive(Clone)]
@@ -48,7 +49,7 @@ impl Connection {
         Ok(Self { client, namespace })
     }
 
-    /// The name of a stream at the Kafka listener.
+    /// The topic name under which Felix's Kafka listener serves a stream.
     pub(crate) fn topic_name(&self, stream: &str) -> String {
         match self.namespace.as_str() {
             "default" => stream.to_owned(),
@@ -56,7 +57,8 @@ impl Connection {
         }
     }
 
-    /// Fails if the stream is known to be in memory. Other errors show when the stream is written.
+    /// Fails if the stream is known to be in memory. Ignores a failed lookup, because the first write reports that
+    /// error.
     pub(crate) async fn refuse_in_memory(&self, stream: &str) -> Outcome {
         match self.describe(stream).await {
             Ok(found) if !found.is(DescribedStream::DURABLE) => Err(Failure::rejected(

@@ -12,7 +12,7 @@ use crate::once::Log;
 use crate::record::{Partition, Record};
 use crate::source::{Feed, Seek};
 
-/// Each shard with its next offset and its end.
+/// The shards that remain to be read, each with its next offset and its end offset.
 struct Scan(Vec<(Shard, u64, u64)>);
 
 /// Reads a whole stream.

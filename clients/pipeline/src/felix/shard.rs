@@ -36,8 +36,8 @@ pub(super) enum Page {
         /// The generation of the last batch.
         generation: Option<u64>,
     },
-    /// The log was truncated after a leader change: `generation` ended at offset `end`, and records read from there on
-    /// are no longer in the shard.
+    /// A leader change truncated the log. `generation` now ends at offset `end`, so any records that were read from
+    /// `end` on are no longer in the shard.
     Diverged { generation: u64, end: u64 },
 }
 
@@ -67,8 +67,8 @@ impl Shard {
         Ok(answer)
     }
 
-    /// Fetches records. Unless the incarnation (the stream's id) is 0, it must match the stream. `last_generation` is
-    /// the leader generation of the record before `from`.
+    /// Fetches records, starting at offset `from`. The fetch fails if `incarnation` is neither 0 nor the stream's
+    /// current id. `last_generation` is the leader generation of the record before `from`.
     pub(super) async fn page(
         &self,
         from: u64,
@@ -224,8 +224,8 @@ impl Log for Shard {
         })
     }
 
-    /// Finds the leader's next offset. It sends a conditional publish that is certain to fail, because the refusal
-    /// reports that offset.
+    /// Finds the leader's next offset. Sends a conditional publish with an impossible offset, and reads the real offset
+    /// from the broker's refusal.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>> {
         Box::pin(async move {
             let (Partition { topic, index }, probe) =
@@ -284,8 +284,8 @@ impl Log for Shard {
     }
 }
 
-/// Builds a batch. The producer id must be 63 random bits. A hash of `producer` serves, because that name contains a
-/// random id (the lineage).
+/// Builds a batch for an idempotent producer. The producer id must be 63 random bits. A hash of the name `producer` is
+/// random enough, because the name contains the random lineage.
 fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
     let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
     let stamp = ProducerStamp {
@@ -296,7 +296,7 @@ fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, Bui
     build_batch(stamp, records.iter()).map(BytesMut::freeze)
 }
 
-/// Encodes records anew, so that a batch has nothing of its source's producer or transaction.
+/// Encodes records as a new batch, which carries no producer id or transaction flag from the source.
 pub(super) fn build_batch<'a>(
     producer: ProducerStamp,
     records: impl Iterator<Item = &'a Record>,

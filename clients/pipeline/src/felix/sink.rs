@@ -24,8 +24,8 @@ pub(crate) struct StreamSink {
     destination: String,
     partitioning: Partitioning,
     publisher: Publisher,
-    /// The largest batch in a transaction. The broker applies the stream's record limit only to a record that is alone
-    /// in its batch, so a batch must not exceed that limit.
+    /// The size limit for a batch in a transaction. It is at most the stream's record limit, so that an oversized
+    /// record is sent alone. The broker checks the record limit only in a batch of one record.
     batch_bytes: usize,
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
@@ -61,8 +61,8 @@ impl StreamSink {
         })
     }
 
-    /// The stream's shard count. `effectively_once` never refreshes it, because a repeat must reach the same shard as
-    /// its first copy.
+    /// The stream's shard count. `effectively_once` never refreshes it, because a resent record must go to the same
+    /// shard as before.
     async fn width(&self, origin: &Origin) -> Width {
         let (width, counted) = *self.width.lock();
         if counted.elapsed() < REFRESH_INTERVAL || !origin.lineage.is_empty() {
@@ -97,7 +97,7 @@ impl StreamSink {
         })
     }
 
-    /// Stops at the first failure.
+    /// Appends records to one shard, and returns an outcome for each. Records after the first failure are not tried.
     async fn send_to(&self, shard: u32, origin: &Origin, records: &[Record]) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(records.len());
         let mut most = usize::MAX;

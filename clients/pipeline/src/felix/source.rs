@@ -1,4 +1,5 @@
-//! Reads streams. The offsets are kept in a Kafka group, which fences the commits of replaced members.
+//! Reads streams. The offsets are stored in a Kafka consumer group, which refuses commits from members that it has
+//! replaced.
 
 use std::sync::Arc;
 

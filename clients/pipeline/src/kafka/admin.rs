@@ -17,8 +17,8 @@ use crate::failure::{Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::source::Layout;
 
-/// The settings that decide which records a topic keeps. The others describe its cluster, or would change the copied
-/// records, as `message.timestamp.type` does.
+/// The topic settings that a copy inherits. They decide which records a topic keeps. Other settings depend on the
+/// cluster, or would change the copied records, as `message.timestamp.type` does.
 const COPIED: [&str; 7] = [
     "cleanup.policy",
     "delete.retention.ms",
@@ -97,7 +97,7 @@ impl Admin {
     }
 }
 
-/// The number of partitions, or `None` if the topic does not exist. Blocks.
+/// The number of partitions, or `None` if the topic does not exist. This call blocks.
 pub(super) fn partitions_of_topic<C: ClientContext>(
     client: &Client<C>,
     topic: &str,

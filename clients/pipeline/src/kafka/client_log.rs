@@ -1,4 +1,4 @@
-//! Passes librdkafka's messages to the log. It repeats them at every attempt to connect, so each kind is rate-limited.
+//! Logs librdkafka's messages. librdkafka repeats them at every attempt to connect, so each kind is rate-limited.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

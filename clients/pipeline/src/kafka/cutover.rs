@@ -8,7 +8,7 @@ use crate::cutover::{Next, Translation};
 use crate::failure::{Failure, Outcome};
 use crate::record::Partition;
 
-/// The move of one group to one destination. Every call blocks.
+/// Moves one consumer group to one destination. Every method blocks.
 pub(crate) struct GroupMove<'a> {
     pipeline: &'a str,
     topic: &'a Topic,
@@ -27,7 +27,8 @@ pub(crate) struct Moved {
     pub(crate) after: u64,
     /// Why the group may receive records that it has already read.
     pub(crate) warning: Option<Failure>,
-    /// The source offset of an unread record that lies before the beginning of the copy.
+    /// The source offset of a record that the group would miss: it has not read the record, and the copy begins after
+    /// it.
     pub(crate) missing: Option<u64>,
 }
 
@@ -46,7 +47,8 @@ impl<'a> GroupMove<'a> {
         })
     }
 
-    /// Translates the offsets in every topic that the group reads. `mirrored` has the pipeline's own offset for each partition.
+    /// Translates the offsets in every topic that the group reads. `mirrored` holds the pipeline's own committed offset
+    /// in each source partition.
     pub(crate) fn translate(
         &self,
         partitions: &[Partition],
@@ -138,7 +140,8 @@ impl<'a> GroupMove<'a> {
         if changes.is_empty() {
             return Ok(());
         }
-        // The translation may have taken long enough for a consumer to join, commit and leave.
+        // Check the group's offsets in the copy again. A consumer may have joined, committed and left during the
+        // translation.
         let copies: Vec<Partition> = moves.iter().map(|moved| moved.copy.clone()).collect();
         let now = self.copy.committed(&copies)?;
         if moves

@@ -1,4 +1,5 @@
-//! Asks each leader for the ends of its own partitions, because librdkafka fails a whole call for one partition.
+//! Fetches end offsets with one call for each leader. In a single call, one unavailable partition would make librdkafka
+//! fail them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ pub(super) async fn each_end(
         .collect()
 }
 
-/// Leaves out the partitions that have no leader. Blocks.
+/// Groups partitions by their leader, and leaves out those that have none. This call blocks.
 fn by_leader(
     consumer: &BaseConsumer<Member>,
     partitions: &BTreeSet<Partition>,

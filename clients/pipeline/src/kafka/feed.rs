@@ -31,10 +31,10 @@ pub(super) struct QueueFeed {
     mark: SharedMark,
     /// The offset after the last record that was handed out.
     next: Option<u64>,
-    /// Set when the position is lost, and cleared once the consumer has been moved.
+    /// Set when the consumer's position is no longer valid. Cleared once the consumer has moved to the oldest record.
     lost: Option<Lost>,
-    /// The offset at which the consumer last lost its position and restarted from the oldest record. A fetch that was
-    /// already in flight may report another offset reset at this offset; that report is ignored.
+    /// The offset of the last reset that was handled. A fetch that was already in flight may report the same reset
+    /// again, so further resets at this offset are ignored.
     handled: Option<u64>,
     /// Records taken from the queue, held until librdkafka's log is checked for an offset reset or a recreated topic.
     held: Vec<Record>,
@@ -77,8 +77,8 @@ impl Feed for QueueFeed {
                 }
                 self.keep_until_lost(&mut records);
                 if let Some(last) = records.last() {
-                    // After a rewind, the consumer reaches the handled offset again, so stop ignoring offset resets
-                    // there.
+                    // If the consumer went back, it will reach the handled offset again. Stop ignoring resets there,
+                    // because the next one would be new.
                     self.handled = self.handled.filter(|at| Some(*at) < self.next);
                     self.next = Some(last.offset + 1);
                     return Ok(records);
@@ -96,8 +96,8 @@ impl Feed for QueueFeed {
                         self.jump_to(Cause::NoRecords, self.next.unwrap_or(to), to);
                     }
                 } else {
-                    // The callback fires only when an empty queue gets a message, and a poll may leave the queue
-                    // non-empty.
+                    // Wait with a timeout. librdkafka notifies only when an empty queue gets a message, and a poll may
+                    // have left messages in the queue.
                     is_idle = timeout(IDLE_AFTER, self.filled.notified()).await.is_err();
                     may_have_passed |= !is_idle;
                 }
@@ -159,8 +159,8 @@ impl QueueFeed {
         })
     }
 
-    /// Makes the broker check the committed leader epoch against its log. librdkafka does this on a seek, but not on
-    /// resuming.
+    /// Makes the broker check the committed leader epoch against its log. This needs a seek, because librdkafka skips
+    /// the check when it resumes from a committed offset.
     async fn validate(&mut self) -> Outcome {
         let (consumer, partition) = (self.consumer.clone(), self.partition.clone());
         let sought = blocking(move || {
@@ -189,7 +189,8 @@ impl QueueFeed {
         Ok(())
     }
 
-    /// Takes the queued records. An error that follows a record is not returned; the consumer's callbacks log it.
+    /// Takes the queued records. Returns an error only if it comes before the first record. The consumer's callbacks
+    /// log later errors.
     fn drain(&self) -> Outcome<Vec<Record>> {
         let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
         while bytes < READ_BYTES && records.len() < READ_RECORDS {
@@ -207,9 +208,9 @@ impl QueueFeed {
         Ok(records)
     }
 
-    /// Whether to wait for librdkafka's log lines (the notices) before delivering the held records. True for the first
-    /// records read, since the topic may have been recreated, and after an offset gap, since fetching may have been
-    /// reset.
+    /// Whether librdkafka's log must be checked before the held records are delivered. That is needed on the first
+    /// read, because the topic may have been recreated. It is also needed after a gap in the offsets, which may be an
+    /// offset reset.
     fn may_follow_notice(&self) -> bool {
         let mut next = self.next.filter(|_| self.has_read);
         self.held
@@ -217,7 +218,8 @@ impl QueueFeed {
             .any(|record| next.replace(record.offset + 1) != Some(record.offset))
     }
 
-    /// Drops the records that were fetched after the position was lost. They are fetched again.
+    /// Drops the records that were fetched after an offset reset or from a recreated topic. They are fetched again
+    /// after the restart.
     fn keep_until_lost(&mut self, records: &mut Vec<Record>) {
         let member = self.consumer.context();
         let mut notices = member.notices.lock();

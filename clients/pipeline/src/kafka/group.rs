@@ -54,8 +54,8 @@ pub(super) struct Group {
     config: ClientConfig,
     /// Names of topics, and patterns.
     pub(super) names: Vec<String>,
-    /// The consumer. It is replaced when a topic is recreated, because librdkafka would wait for the old topic's leader
-    /// epoch.
+    /// The consumer. It is replaced when a topic is recreated, because librdkafka would keep waiting for the new topic
+    /// to reach the old topic's leader epoch.
     consumer: Mutex<Arc<BaseConsumer<Member>>>,
     /// The topics that matched `names` at the last lookup.
     topics: Mutex<Vec<String>>,
@@ -73,7 +73,8 @@ pub(super) struct Member {
     pub(super) cluster_id: OnceLock<Option<String>>,
     log: ClientLog,
     poller: OnceLock<Thread>,
-    /// Senders that are dropped once the poller finds its queue empty, which wakes `await_notices`.
+    /// One sender for each waiting `await_notices` call. The polling thread drops them when its event queue is empty,
+    /// which wakes those calls.
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
     /// Whether a callback ran during the poll. A poll returns nothing both when the queue is empty and when a callback
     /// handled an event, so this flag tells the two apart.

@@ -40,8 +40,8 @@ impl Identity {
         .await
     }
 
-    /// Whether the cluster is Felix, whose ids begin with `felix.TENANT`. Single nodes and older clusters add no
-    /// suffix.
+    /// Whether the cluster is Felix. A Felix cluster id is `felix.TENANT`, followed by a suffix except on single nodes
+    /// and older clusters.
     pub(crate) fn is_felix(&self) -> bool {
         self.id.as_ref().is_some_and(|id| id.starts_with("felix."))
     }

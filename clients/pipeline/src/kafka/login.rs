@@ -27,7 +27,7 @@ enum Credentials<'a> {
     Token(TokenSource),
 }
 
-/// Records why connections fail. librdkafka reports that only as events, and its calls merely time out.
+/// Records why connections fail. librdkafka reports the reason only in an event, while the failing call just times out.
 #[derive(Default)]
 struct Probe {
     cause: Mutex<Option<Failure>>,
@@ -101,7 +101,7 @@ pub(super) fn set_sasl(config: &mut ClientConfig, sasl: &Sasl, directory: &Path)
     Ok(())
 }
 
-/// Creates a consumer that has its first token, if it needs one.
+/// Creates a consumer. With OAUTHBEARER, also fetches its first token.
 pub(super) fn consumer<C: ConsumerContext>(
     config: &ClientConfig,
     context: C,
@@ -114,7 +114,7 @@ pub(super) fn consumer<C: ConsumerContext>(
     Ok(consumer)
 }
 
-/// Fails if the cluster refuses the login, or TLS fails. A cluster that is merely down passes.
+/// Fails if the cluster refuses the login or if TLS fails. Succeeds if the cluster is only down.
 pub(crate) fn try_login(cluster: &Cluster, directory: &Path) -> Outcome {
     if cluster.settings.sasl.is_none() && cluster.settings.tls.is_none() {
         return Ok(());
@@ -130,7 +130,8 @@ fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
         .create_with_context(Probe::default())
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
     let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
-    // A broker may close the connection before the client reads why. The reason can then arrive on the next attempt.
+    // Keep polling until a reason arrives. A broker may close the connection before the client has read the reason,
+    // which may then arrive on the next attempt.
     let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && probe.cause.lock().is_some();
     while !is_refused() && Instant::now() < deadline {
         consumer.poll(PROBE_INTERVAL);

@@ -86,7 +86,7 @@ pub(crate) fn matches(names: &[String], topic: &str) -> bool {
     })
 }
 
-/// How to reach a cluster. The file's `properties` override `defaults`.
+/// Builds the librdkafka configuration for a cluster. The file's `properties` override `defaults`.
 fn client_config(
     cluster: &Cluster,
     directory: &Path,
@@ -159,7 +159,8 @@ fn record_of(message: &BorrowedMessage<'_>, block: &mut BytesMut) -> Record {
         return record;
     };
     for index in 0..headers.count() {
-        // The library panics on a name that is not UTF-8, which the protocol forbids and brokers may let through.
+        // rdkafka panics on a header name that is not UTF-8. The protocol forbids such names, but brokers may accept
+        // them.
         match catch_unwind(AssertUnwindSafe(|| headers.get(index))) {
             Ok(header) => record.headers.push((
                 header.key.to_owned().into(),

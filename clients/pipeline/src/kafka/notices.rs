@@ -1,8 +1,10 @@
-//! Learns the ids of topics, and where fetching was reset, from librdkafka's log.
+//! Learns topic ids and offset resets by parsing librdkafka's log, because its Rust interface exposes neither.
 //!
-//! librdkafka's Rust interface exposes neither. It queues each log line before it fetches the affected records, but
-//! another thread reads the lines, so a feed must wait for that thread. librdkafka is linked statically, and the tests
-//! of recreated and trimmed topics fail if a new version changes these lines.
+//! librdkafka queues each log line before it fetches the affected records. Another thread parses the lines, so a feed
+//! must wait for that thread before it trusts its records.
+//!
+//! librdkafka is linked statically. If a new version changes these lines, the tests of recreated and trimmed topics
+//! fail.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,8 @@ const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 pub(super) struct Notices {
     topic_ids: BTreeMap<String, String>,
     has_recreated_topic: bool,
-    /// The offsets of each partition that the broker did not have, in the order of the fetches.
+    /// For each partition, the offsets at which librdkafka reset because the broker did not have them, earliest reset
+    /// first.
     resets: BTreeMap<Partition, Vec<u64>>,
 }
 
@@ -30,7 +33,7 @@ impl Notices {
         }
     }
 
-    /// `Topic orders changed id from OLD to NEW`
+    /// Parses a line such as `Topic orders changed id from OLD to NEW`.
     fn read_topic_id(&mut self, line: &str) -> Option<()> {
         let (before, ids) = line.split_once(" changed id from ")?;
         let (topic, id) = (before.rsplit(' ').next()?, ids.rsplit(' ').next()?);
@@ -41,7 +44,7 @@ impl Notices {
         Some(())
     }
 
-    /// `orders [0]: offset reset (at offset 10 (leader epoch 0), broker 1) to ...`
+    /// Parses a line such as `orders [0]: offset reset (at offset 10 (leader epoch 0), broker 1) to ...`.
     fn read_reset(&mut self, line: &str) -> Option<()> {
         let (before, after) = line.split_once("]: offset reset (at offset ")?;
         let (before, index) = before.rsplit_once(" [")?;
@@ -60,7 +63,7 @@ impl Notices {
         self.has_recreated_topic
     }
 
-    /// The first offset that the broker did not have. Resets at `handled` are discarded.
+    /// The offset of the partition's earliest reset. Discards any resets at the offset `handled` first.
     pub(super) fn reset(&mut self, partition: &Partition, handled: Option<u64>) -> Option<u64> {
         let resets = self.resets.get_mut(partition)?;
         resets.retain(|offset| Some(*offset) != handled);

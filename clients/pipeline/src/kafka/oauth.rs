@@ -13,12 +13,14 @@ use crate::failure::{Failure, Outcome};
 use crate::http;
 use crate::limits::{FILE_BYTES_MAX, LOGIN_TIMEOUT};
 
-/// librdkafka asks for a new token after 80 % of this time, so the file is read again every four seconds.
+/// The lifetime of a token from a file. librdkafka renews a token after 80 % of its lifetime, so the file is read every
+/// four seconds.
 const FILE_LIFETIME: Duration = Duration::from_secs(5);
 /// The token lifetime to assume if the endpoint does not give one.
 const DEFAULT_LIFETIME_SECONDS: u64 = 60;
 const LIFETIME_SECONDS_MAX: u64 = 86_400;
-/// The errors of RFC 6749, section 5.2. No other text of an answer is shown, because it could repeat the secret.
+/// The error codes of RFC 6749, section 5.2. Only these are shown from an error response, because other text could
+/// contain the client's secret.
 const ERRORS: [&str; 6] = [
     "invalid_request",
     "invalid_client",
@@ -60,7 +62,7 @@ macro_rules! token_callback {
 }
 pub(super) use token_callback;
 
-/// Blocks until it has a token from the [`TokenSource`] that is given as JSON.
+/// Gets a token. `source` is a [`TokenSource`] as JSON. This call blocks.
 pub(super) fn token(source: Option<&str>) -> Outcome<OAuthToken> {
     let source = serde_json::from_str(source.unwrap_or_default())
         .map_err(|_| no_token("`sasl` has neither `token_file` nor `token_url`"))?;

@@ -81,8 +81,8 @@ impl GroupOffsets {
         Ok((oldest.max(0).cast_unsigned(), end.max(0).cast_unsigned()))
     }
 
-    /// Whether a partition ends before an offset. The end offset that Felix reports excludes trailing control records,
-    /// and a consumer may have committed past them.
+    /// Whether the partition ends before `offset`. Comparing with the end offset is not enough: Felix reports an end
+    /// that excludes trailing control records, and a consumer may have committed past them.
     pub(super) fn ends_before(&self, partition: &Partition, offset: u64) -> Outcome<bool> {
         let (_, end) = self.bounds(partition)?;
         if offset <= end {
@@ -123,7 +123,7 @@ impl GroupOffsets {
                     ControlFlow::Continue(()) => last_record = Instant::now(),
                 },
                 Some(Err(KafkaError::PartitionEOF(_))) => return Ok(None),
-                // One broker may be down while another leads the partition.
+                // Ignore connection errors for a while. The unreachable broker may not be the partition's leader.
                 Some(Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure
                     | Code::Resolve
@@ -136,7 +136,8 @@ impl GroupOffsets {
         }
     }
 
-    /// The offset of the first record within `from..to`. Compaction and transactions leave offsets without one.
+    /// The offset of the first record within `from..to`, if any. Compaction and transactions leave offsets that hold no
+    /// record.
     pub(super) fn first_record(
         &self,
         partition: &Partition,

@@ -126,7 +126,8 @@ impl Scan {
                     self.unread.retain(|unread| *unread != index);
                     deadline = Instant::now() + REQUEST_TIMEOUT;
                 }
-                // librdkafka reports every broker that it cannot reach, and goes on with the others.
+                // Ignore connection errors until the deadline. librdkafka reports each unreachable broker, but keeps
+                // using the others.
                 Some(Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure
                     | Code::AllBrokersDown
@@ -136,7 +137,7 @@ impl Scan {
                 Some(Err(error)) => return Err(unavailable(error)),
                 None if !records.is_empty() => break,
                 None if left.is_zero() => return Err(unavailable("the broker does not answer")),
-                // A poll also returns early when it has served a log line.
+                // A poll also returns early after it has handled a log line.
                 None => {}
             }
         }

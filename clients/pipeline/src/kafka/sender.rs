@@ -27,8 +27,8 @@ pub(super) struct Sender(Mutex<(ClientConfig, Option<Arc<ThreadedProducer<Report
 #[derive(Default)]
 pub(super) struct Reports(ClientLog);
 
-/// Collects the failures of one call. Each record in flight holds a reference, and dropping the last sends the
-/// failures.
+/// Collects the failures of one `deliver` call. Each record in flight holds a reference to it. When the last reference
+/// is dropped, the failures are sent to the caller.
 pub(super) struct Call {
     failures: Mutex<Vec<(usize, Failure)>>,
     done: Option<oneshot::Sender<Vec<(usize, Failure)>>>,
@@ -74,16 +74,16 @@ impl Sender {
         if bytes < self.batch_bytes() {
             let (config, producer) = &mut *self.0.lock();
             config.set("batch.size", bytes.max(1).to_string());
-            // Stopping a producer blocks.
+            // Drop the old producer on a blocking thread, because stopping it blocks.
             let old = producer.take();
             tokio::task::spawn_blocking(move || drop(old));
         }
     }
 
-    /// Gives one outcome for each record.
+    /// Sends records, and returns one outcome for each.
     ///
-    /// An idempotent producer has one request per partition in flight, and its thread spins while another batch is due.
-    /// So each batch is queued only after the one before it is answered.
+    /// Each batch is queued only after the previous one is answered. An idempotent producer sends one request per
+    /// partition at a time, and its thread would busy-wait while a second batch is queued.
     pub(super) async fn send(
         &self,
         topic: &str,

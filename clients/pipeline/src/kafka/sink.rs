@@ -1,4 +1,5 @@
-//! Writes to a topic, or to one topic for each source topic. Creates them like their sources if the file says so.
+//! Writes to one topic, or to one topic for each source topic. With `create: true`, creates missing topics with the
+//! settings of their sources.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,14 +23,14 @@ use crate::sink::{Origin, Sink};
 use crate::source::{Layout, Source};
 use crate::transaction::Address;
 
-/// How many topics are prepared at once. Each takes its own clients.
+/// How many topics are checked or created at once. Each of them needs its own Kafka clients.
 const PREPARING_MAX: usize = 4;
 const CREATION_POLL: Duration = Duration::from_millis(50);
 
 pub(super) const PRODUCER_DEFAULTS: [(&str, &str); 6] = [
     ("partitioner", "murmur2_random"),
     ("linger.ms", "2"),
-    // Let the broker enforce the size. It refuses whole batches, so a record near the limit is sent alone.
+    // Leave the size limit to the broker. The broker refuses whole batches, so the sink resends their records singly.
     ("message.max.bytes", "1000000000"),
     // librdkafka's own default, which fits Kafka's default limit.
     ("batch.size", "1000000"),
@@ -63,7 +64,8 @@ struct Model {
 }
 
 impl TopicSink {
-    /// `model` is the source and the destination, if missing topics are to be created like their sources.
+    /// Connects to the topic's cluster. `model` holds the source and the destination, and is set if missing topics must
+    /// be created with the source's settings.
     pub(crate) async fn connect(
         plan: &Plan,
         topic: &Topic,
@@ -131,13 +133,14 @@ impl TopicSink {
         Ok(name)
     }
 
-    /// The partition of every record, unless their keys decide.
+    /// With `partition: preserve`, the partition for all of these records. `None` if each record's key picks its
+    /// partition.
     fn partition_for(&self, origin: &Origin) -> Option<u32> {
         (self.topic.partitioning == Partitioning::Preserve).then_some(origin.partition.index)
     }
 
-    /// Ensures that the topic exists and that batches fit its limit. Without `source`, the topic receives every source
-    /// topic.
+    /// Ensures that the topic exists, and limits batches to its `max.message.bytes`. `source` is the topic that it
+    /// copies, or `None` if it gets the records of all source topics.
     async fn prepare(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
         let is_prepared = || self.prepared.lock().contains(name);
         if is_prepared() {
@@ -150,7 +153,7 @@ impl TopicSink {
         if self.batches.partitions(name).await?.is_none() {
             self.create(name, source).await?;
         }
-        // The login may lack permission to read settings.
+        // Ignore a failure, because the login may lack permission to read settings.
         let settings = async {
             Admin::new(&self.topic.cluster, &self.directory)?
                 .settings(name)
@@ -272,7 +275,7 @@ impl Model {
         Ok(topics)
     }
 
-    /// The most partitions that any of the sources has, and the settings on which they agree.
+    /// Merges the sources' layouts: takes the highest partition count, and the settings that all sources share.
     async fn layout(&self, sources: &[Arc<str>]) -> Outcome<Option<Layout>> {
         let mut merged: Option<Layout> = None;
         for source in sources {
@@ -354,7 +357,7 @@ impl Sink for TopicSink {
         true
     }
 
-    /// Discards all queued records. That includes the records of other tasks, which send them again.
+    /// Discards all queued records, including those of other tasks. Those tasks send their records again.
     fn cancel(&self) {
         self.batches.purge();
         self.singles.purge();

@@ -31,7 +31,7 @@ use crate::record::{Partition, Position};
 use crate::source::{Change, Feed, Layout, Source};
 use crate::transaction::{self, Producer};
 
-/// librdkafka's default for `max.poll.interval.ms`, and the most that it accepts.
+/// The bounds for `max.poll.interval.ms`: librdkafka's default, and the highest value that it accepts.
 const POLL_GAP_MIN: Duration = Duration::from_secs(300);
 const POLL_GAP_MAX: Duration = Duration::from_secs(86_400);
 
@@ -75,7 +75,7 @@ impl TopicSource {
         ))
     }
 
-    /// Makes a call about partitions, and reads each one's answer.
+    /// Runs a blocking librdkafka `call` on these partitions, and converts each partition's result with `read`.
     async fn ask<T: Send + 'static>(
         &self,
         partitions: &[Partition],
@@ -124,7 +124,8 @@ impl Source for TopicSource {
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>> {
         Box::pin(async move {
-            // librdkafka repeats a call until none of its offsets is pending, which a busy pipeline may never allow.
+            // With transactions, ask for one partition at a time. librdkafka retries a request until no transaction is
+            // open on any of its partitions, and in a busy pipeline that may never happen.
             let most = if self.is_transactional { 1 } else { usize::MAX };
             let mut stored = Vec::new();
             for some in partitions.chunks(most) {
@@ -235,12 +236,13 @@ impl Source for TopicSource {
     }
 }
 
-/// Builds the list to commit from each partition's offset and metadata. Blocks.
+/// Builds the list to commit from each partition's offset and metadata. This call blocks.
 pub(super) fn commit_list(
     consumer: &BaseConsumer<Member>,
     entries: &[(Partition, u64, String)],
 ) -> Outcome<TopicPartitionList> {
-    // Only this list carries leader epochs, which let the next owner notice a truncated log.
+    // Start from the consumer's positions, because only they carry leader epochs. The partition's next owner needs the
+    // epoch to notice a truncated log.
     let mut list = consumer.position().map_err(unavailable)?;
     // Mark every offset as invalid first. librdkafka does not commit partitions whose offset stays invalid.
     list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;
@@ -265,8 +267,8 @@ fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
     let session = millis(plan.session_timeout);
     let heartbeat =
         millis((plan.session_timeout / 6).clamp(Duration::from_millis(1), Duration::from_secs(3)));
-    // The poll interval must cover the time that tasks take to drain, when the group is not polled. librdkafka also
-    // requires it to be at least the session timeout.
+    // The group is not polled while tasks drain, so the poll interval must cover `drain_timeout`. librdkafka also
+    // requires the interval to be at least the session timeout.
     let poll_gap =
         millis((plan.session_timeout + plan.drain_timeout).clamp(POLL_GAP_MIN, POLL_GAP_MAX));
     let mut defaults = vec![

@@ -271,7 +271,8 @@ fn colon_filter(text: &str, root: &str, depth: usize) -> Option<String> {
     }
 }
 
-/// Splits at colons, keeping each keyword with its argument. A nested `AND` or `OR` has no clear end.
+/// Splits the operands of `AND` or `OR` at colons, and keeps each keyword with its argument. Returns `None` for a
+/// nested `AND` or `OR`, because its end is ambiguous.
 fn operands(text: &str) -> Option<Vec<String>> {
     let (mut operands, mut open) = (Vec::new(), String::new());
     for part in text.split(':') {
@@ -323,7 +324,8 @@ fn compared(operator: &str, constant: &str) -> Kind {
     }
 }
 
-/// Each entry is `NAME=VALUE`. A value is the `pointer` of a field, which is left out if it is missing, or `computed`.
+/// Builds a CEL map from `NAME=VALUE` entries. If `pointer` reads the value as a field, the entry is left out when that
+/// field is missing. Otherwise `computed` translates the value.
 fn object<'a>(
     entries: impl Iterator<Item = &'a str>,
     pointer: impl Fn(&str) -> Option<String>,
@@ -441,7 +443,7 @@ fn function_comparison(left: &str, operator: &str, right: &str, depth: usize) ->
     }
 }
 
-/// Makes a test false when a field that these expressions read is missing or null.
+/// Wraps `test` so that it is false when a field that `expressions` read is missing or null.
 fn unless_null(expressions: &[&str], test: String) -> Option<String> {
     let pointers = expressions.iter().flat_map(|text| pointers(text));
     let guards = pointers.map(|path| holds("value", &path, Kind::NotNull));
@@ -449,7 +451,8 @@ fn unless_null(expressions: &[&str], test: String) -> Option<String> {
     Some(format!("({})", all.join(" && ")))
 }
 
-/// The fields that an expression reads. Only the first argument of a function may be a pointer in quotes.
+/// The JSON pointers of the fields that an expression reads. Quoted text counts as a pointer only in a function's first
+/// argument.
 fn pointers(text: &str) -> Vec<String> {
     let call = text.strip_suffix(')').and_then(|call| call.split_once('('));
     let (None, Some((_, arguments))) = (pointer(text), call) else {

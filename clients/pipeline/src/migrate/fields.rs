@@ -3,7 +3,7 @@
 use super::quoted;
 use crate::expression::json::field_path;
 
-/// How many names a pointer may have.
+/// The limit on the number of field names in a JSON pointer.
 const NAMES_MAX: usize = 32;
 
 /// The kind of value that a field must hold before a test can be applied to it.
@@ -47,7 +47,7 @@ pub(super) fn holds(root: &str, pointer: &str, kind: Kind) -> Option<String> {
     })
 }
 
-/// A test of a field that is false, rather than an error, when the field is missing or of another kind.
+/// CEL that applies `test` to the field. It gives false instead of an error if the field is missing or of another kind.
 pub(super) fn guarded(
     root: &str,
     pointer: &str,

@@ -1,7 +1,7 @@
 //! Converts a StreamForge file to a pipeline file.
 //!
-//! Each key is taken out of the old file as it is converted, so whatever remains is reported. A step that cannot be
-//! converted becomes a line that `check` refuses: a pipeline must never run without its filter or its redaction.
+//! Each key is removed from the old file as it is converted, and the keys that remain are reported. A step that cannot
+//! be converted becomes a line that `check` refuses, so that a pipeline never runs without its filter or its redaction.
 
 mod dsl;
 mod fields;
@@ -537,7 +537,7 @@ fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// An expression in YAML's single quotes, inside which its own quotes need no escapes.
+/// Puts an expression in YAML's single quotes, so that its double quotes need no escapes.
 fn scalar(cel: &str) -> String {
     format!("'{}'", cel.replace('\'', "''"))
 }

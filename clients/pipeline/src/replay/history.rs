@@ -8,8 +8,8 @@ use crate::failure::{Failure, Outcome};
 use crate::record::{Partition, Record};
 use crate::source::Seek;
 
-/// The dead letters of a destination that keeps one value for each key, and the later source records that wrote their
-/// keys.
+/// Tracks a destination's dead letters, and the later source records that wrote the same keys. It is used for
+/// destinations that keep one value for each key.
 #[derive(Default)]
 pub(super) struct History {
     letters: BTreeMap<Partition, BTreeMap<u64, Letter>>,
@@ -54,9 +54,10 @@ impl History {
         self.by_key.keys()
     }
 
-    /// Returns the positions from which to scan a partition for newer writes. Its own dead letters need a scan from the
-    /// first one's offset. Offsets do not compare across partitions, so the other partitions' letters need a scan from
-    /// their oldest timestamp.
+    /// Returns the positions from which to scan a partition for newer writes.
+    ///
+    /// For dead letters from this partition, the scan starts at their lowest offset. For dead letters from other
+    /// partitions, it starts at their oldest timestamp, because offsets cannot be compared across partitions.
     pub(super) fn seeks(&self, partition: &Partition) -> Vec<Seek> {
         let own = self.letters.get(partition);
         let own = own.and_then(|letters| letters.keys().next().copied());
@@ -103,7 +104,8 @@ impl History {
         }
     }
 
-    /// Fails unless it is known that no newer record has one of these keys.
+    /// Checks that a dead letter is safe to replay. Fails if a newer record has one of its keys, or if the source
+    /// cannot rule that out.
     pub(super) fn check(&self, partition: &Partition, record: &Record, keys: &[Bytes]) -> Outcome {
         let same_source_key = record
             .key
@@ -139,14 +141,15 @@ pub(super) fn superseded(why: impl std::fmt::Display) -> Failure {
 }
 
 impl Writes {
-    /// A record without a timestamp may be newer than any other.
+    /// Records a write. A record without a timestamp counts as the newest, because its age is unknown.
     fn add(&mut self, partition: &Partition, record: &Record) {
         let (offset, ms) = self.0.entry(partition.clone()).or_default();
         *offset = record.offset.max(*offset);
         *ms = record.timestamp_ms.unwrap_or(i64::MAX).max(*ms);
     }
 
-    /// The id of a record that follows this one: by offset in its partition, and by time in the others.
+    /// The id of a write that is newer than `record`. Compares offsets within the same partition, and timestamps across
+    /// partitions.
     fn after(&self, partition: &Partition, record: &Record) -> Option<String> {
         let (found, (offset, _)) = self.0.iter().find(|(other, (offset, ms))| {
             if *other == partition {

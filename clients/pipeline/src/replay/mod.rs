@@ -1,8 +1,9 @@
 //! Runs dead letters through their destination again, without overwriting newer data.
 //!
 //! A cache or a compacted topic holds one value for each key, and forgets deleted keys. So only the source can show
-//! whether a key was written after a letter failed. A replay therefore collects its letters, reads the later records in
-//! the source, and then writes. A write to a cache also requires the version that the key had before that read.
+//! whether a key was written after a record failed. A replay therefore collects its dead letters, reads the later
+//! records in the source, and then writes. A write to a cache succeeds only if the key has not changed since the replay
+//! began to read the source.
 
 mod history;
 
@@ -37,7 +38,7 @@ pub(crate) struct Replay<'a> {
     guards: BTreeMap<GuardName, Option<Guard>>,
 }
 
-/// A destination's name, and the source topic if the destination has a separate topic for each.
+/// Identifies a guard: the destination's name, and also the source topic if the destination's topic contains `{topic}`.
 type GuardName = (String, Option<Arc<str>>);
 
 #[derive(Default)]
@@ -63,7 +64,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Keeps the replay of this letter from overwriting newer data. [`read_source`](Self::read_source) must follow.
+    /// Registers a dead letter for the check for newer data. Call [`read_source`](Self::read_source) after the last
+    /// one.
     pub(crate) async fn guard(&mut self, letter: &DeadLetter) -> Outcome {
         // Ignore errors here: the replay reports them later.
         let Ok(destination) = self.destination(&letter.destination) else {
@@ -81,7 +83,7 @@ impl<'a> Replay<'a> {
             let keys = keys_of(&outputs);
             guard.history.add_letter(&letter.partition, &record, &keys);
             if letter.stage == "send" && outputs.len() > 1 {
-                // The record was split and only some parts failed, so count its keys as written.
+                // The record was split, and some of its parts may have been delivered. Count its keys as written.
                 guard.history.add_written(&letter.partition, &record, &keys);
             }
         }
@@ -100,7 +102,8 @@ impl<'a> Replay<'a> {
                 ..Guard::default()
             }));
         }
-        // A login may lack permission to read a topic's settings, even though the topic is compacted.
+        // The login may lack permission to read the topic's settings. To be safe, assume then that the topic is
+        // compacted.
         let is_compacted = self
             .connector
             .is_compacted(&destination.target, partition)
@@ -161,8 +164,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Computes a record's key without its other steps. A record that now fails or is filtered out may have passed
-    /// before the file changed, so its key counts too.
+    /// Computes a record's destination key without running the other steps. A record that now fails or is filtered out
+    /// may have been delivered under an earlier pipeline file, so its key counts as written too.
     fn key_of(
         &self,
         destination: &Destination,
@@ -180,7 +183,7 @@ impl<'a> Replay<'a> {
                     .0
                     .ok()?
             }
-            // Different source bytes can decode to the same key.
+            // Use the decoded key, because different source bytes can decode to the same key.
             None if decoded.key != record.key => decoded.key.clone(),
             None => return None,
         };
@@ -357,7 +360,7 @@ impl Guard {
     }
 }
 
-/// Makes one attempt, and gives up on a broker that does not answer.
+/// Sends one record without retrying. Fails if the broker does not answer in time.
 pub(crate) async fn send_one(sink: &dyn Sink, origin: &Origin, record: &Record) -> Outcome {
     let sent = sink.send(origin, std::slice::from_ref(record));
     let sent = tokio::time::timeout(REQUEST_TIMEOUT * 2, sent).await;

@@ -23,7 +23,7 @@ pub(crate) struct Decoder {
 /// The `encode.key` or `encode.value` of a destination.
 pub(crate) struct Encoder {
     pub(crate) part: KeyOrValue,
-    /// `None` for the schema of the source record.
+    /// The schema to write with. `None` means the source record's schema.
     pub(crate) fixed: Option<FixedSchema>,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Schemas<'a> {
         Ok(Self::Fetched(decoder, registry.get_all(ids, retry).await?))
     }
 
-    /// The index of the first record whose schema the registry did not give, and why.
+    /// The index of the first record whose schema could not be fetched, and the reason.
     pub(crate) fn first_missing(&self, batch: &[Record]) -> Option<(usize, &Failure)> {
         let Self::Fetched(Some(decoder), by_id) = self else {
             return None;
@@ -129,7 +129,8 @@ impl<'a> Schemas<'a> {
         outage.cloned().map_or(Ok(()), Err)
     }
 
-    /// The record with JSON in place of its encoded parts. With `fields`, the value may lack its other fields.
+    /// Returns the record with its encoded key or value converted to JSON. If `fields` is given, the value's other
+    /// fields may be left out.
     pub(crate) fn decode<'r>(
         &self,
         record: &'r Record,
@@ -220,7 +221,8 @@ fn ids_of<'a>(record: &'a Record, parts: &'a [KeyOrValue]) -> impl Iterator<Item
         .filter_map(|part| Some(split(part.of(record)?)?.0))
 }
 
-/// Splits framed data into its schema id and the rest. Ids are signed integers and never negative.
+/// Splits framed data into its schema id and the rest. The id is a signed 32-bit integer, and a negative one is
+/// refused.
 fn split(framed: &[u8]) -> Option<(u32, &[u8])> {
     let ([0, id @ ..], data) = framed.split_first_chunk::<5>()? else {
         return None;
@@ -263,7 +265,7 @@ impl FixedSchema {
         matches!(self.choice, Choice::File { register: true, .. })
     }
 
-    /// The writer of a schema that is in a file. Its id is 0, because no registry was asked.
+    /// A writer for checks, if the schema is available without asking a registry. Its schema id is a placeholder, 0.
     pub(crate) fn local(&self) -> Option<Outcome<Writer>> {
         let schema = match &self.choice {
             Choice::Id(id) => self.registry.known(*id)?,
@@ -306,7 +308,7 @@ impl Writer {
         if part == KeyOrValue::Value {
             return frame(text);
         }
-        // A key holds a string without its quotes, and anything else as JSON.
+        // A decoded key is either a string without its quotes, or the JSON of any other type. Work out which this is.
         let as_string = || frame(&serde_json::Value::from(text).to_string());
         let json = serde_json::from_str::<serde::de::IgnoredAny>(text);
         if json.is_err() || text.trim_ascii_start().starts_with(['"', 'n']) {

@@ -11,7 +11,8 @@ use crate::failure::Outcome;
 /// The base URL for relative references. Nothing is fetched from it.
 const BASE: &str = "schema://registry/schema.json";
 
-/// Reading does not need the compiled schema, so only writing fails if the schema cannot be compiled.
+/// A compiled JSON Schema, or the error from compiling it. Only encoding reports that error, because decoding does not
+/// use the schema.
 pub(super) struct JsonSchema(Outcome<(Schemas, SchemaIndex)>);
 
 /// Resolves a schema's references. It replaces the library's loader, which would read any file that a schema names.

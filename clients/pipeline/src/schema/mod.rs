@@ -49,7 +49,7 @@ enum Parsed {
 pub type Reference = (String, String);
 
 impl Schema {
-    /// Parses a schema. Each reference must come after those that it refers to.
+    /// Parses a schema. In `references`, each schema must come after the schemas that it depends on.
     pub fn parse(language: Language, text: &str, references: &[Reference]) -> Outcome<Self> {
         let parsed = catch_unwind(|| match language {
             Language::Avro => Avro::parse(text, references).map(Parsed::Avro),
@@ -74,7 +74,8 @@ impl Schema {
         self.decode_fields(data, None, size_max)
     }
 
-    /// Like [`Self::decode`], but may leave out top-level fields that are not among `fields`. It still checks their data.
+    /// Like [`Self::decode`], but may leave out top-level fields that are not in `fields`. Their data is still
+    /// validated.
     fn decode_fields(
         &self,
         data: &[u8],
@@ -93,8 +94,8 @@ impl Schema {
         Ok(out.bytes)
     }
 
-    /// Appends the bytes that follow the schema's id. Only Protobuf uses `message`, which comes from
-    /// [`message_named`](Self::message_named) or [`message_of`](Self::message_of).
+    /// Encodes `json`, and appends the result to `out` without the schema's id. Only Protobuf uses `message`, which
+    /// comes from [`message_named`](Self::message_named) or [`message_of`](Self::message_of).
     pub fn encode(&self, json: &str, message: &[usize], out: &mut Vec<u8>) -> Outcome {
         let json = json.trim_ascii();
         serde_json::from_str::<serde::de::IgnoredAny>(json)
@@ -106,7 +107,7 @@ impl Schema {
         }
     }
 
-    /// The index path that identifies the named Protobuf message in the schema. Without a name, that of the first
+    /// The index path that identifies the named Protobuf message in the schema. Without a name, uses the schema's first
     /// message.
     pub fn message_named(&self, name: Option<&str>) -> Outcome<Vec<usize>> {
         match (&self.0, name) {
@@ -119,7 +120,7 @@ impl Schema {
         }
     }
 
-    /// The indexes of the Protobuf message in the bytes that follow the schema's id.
+    /// Reads the index path of the Protobuf message type. `data` is the bytes that follow the schema's id.
     pub fn message_of(&self, mut data: &[u8]) -> Outcome<Vec<usize>> {
         match &self.0 {
             Parsed::Protobuf(_) => protobuf::read_indexes(&mut data),

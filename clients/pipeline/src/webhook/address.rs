@@ -69,7 +69,8 @@ impl Targets {
 #[error("{0}")]
 pub(super) struct RefusedAddress(&'static str);
 
-/// The client connects to the same addresses that were checked, so DNS cannot change them in between.
+/// Resolves a host name and checks its addresses. The client connects to exactly these addresses, so a later DNS answer
+/// cannot bypass the check.
 impl Resolve for Targets {
     fn resolve(&self, name: Name) -> Resolving {
         let targets = *self;

@@ -36,8 +36,8 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// The client uses no redirects or proxies, because either could reach a private address. `secret` may hold several
-    /// keys, one on each line, and every request is signed with all of them.
+    /// Creates a webhook. `secret` may hold several keys, one on each line, and every request is signed with all of
+    /// them. The client uses no redirects or proxies, because either could reach a private address.
     pub fn new(url: &str, secret: Option<&str>, targets: Targets) -> Outcome<Self> {
         let client = http::client()
             .redirect(reqwest::redirect::Policy::none())
@@ -54,8 +54,8 @@ impl Webhook {
         })
     }
 
-    /// Sends one request. The receiver can detect duplicates by `id`. It fails without sending during the receiver's
-    /// `Retry-After`, and always after the receiver has answered 410.
+    /// Sends one request. The receiver can detect duplicates by `id`. Fails without sending while a `Retry-After` pause
+    /// lasts, or once the receiver has answered 410 Gone.
     pub async fn post(&self, id: &str, content_type: Option<&str>, body: Bytes) -> Outcome {
         let mut headers = HeaderMap::new();
         if let Some(Ok(content_type)) = content_type.map(str::parse) {
@@ -113,7 +113,7 @@ impl Webhook {
     }
 }
 
-/// Leaves out the URL, whose path is often a secret.
+/// Converts a request error to a failure. Leaves out the URL, because its path is often a secret.
 fn failure_of(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let cause = http::root_cause(&error);

@@ -41,7 +41,8 @@ impl Pause {
         }
     }
 
-    /// Waits for the pause to end. A long pause fails with its cause instead, so that the status shows it.
+    /// Waits briefly for the pause to end. If it lasts longer, returns the failure that caused it, so that the status
+    /// shows that failure.
     pub(super) async fn wait(&self) -> Outcome {
         let patience = Instant::now() + ALARM_AFTER / 2;
         loop {

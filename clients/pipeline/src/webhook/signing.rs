@@ -8,7 +8,7 @@ use crate::failure::{Failure, Outcome};
 
 const PREFIX: &str = "whsec_";
 
-/// A secret is `whsec_` and base64, or else plain text.
+/// Parses a secret, which is either `whsec_` followed by base64, or plain text.
 pub fn signing_key(secret: &str) -> Outcome<hmac::Key> {
     let bytes = match secret.strip_prefix(PREFIX) {
         Some(encoded) => STANDARD_NO_PAD

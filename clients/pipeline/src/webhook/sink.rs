@@ -25,7 +25,7 @@ const RESERVED: [&str; 5] = [
 #[derive(Default)]
 pub(super) struct Additions {
     ids: EventIds,
-    /// The record headers to send, by their names in the record and in the request. Other headers are not sent.
+    /// The record headers to forward, each with its name in the record and its HTTP name. Other headers are not sent.
     forwarded: Vec<(String, HeaderName)>,
     secrets: HeaderMap,
 }
@@ -130,8 +130,8 @@ fn header_value(bytes: &[u8]) -> Outcome<HeaderValue> {
     })
 }
 
-/// Checks a user-chosen `webhook-id`. It may have no dots, which separate the fields of the signed text, and no spaces,
-/// which receivers trim.
+/// Checks a user-chosen `webhook-id`. Dots are refused because they separate the fields of the signed text. Spaces are
+/// refused because receivers trim them.
 fn chosen_id(header: &HeaderValue) -> Outcome<String> {
     match header.to_str() {
         Ok(id) if !id.is_empty() && !id.contains(['.', ' ', '\t']) => Ok(id.to_owned()),

@@ -8,14 +8,14 @@ use crate::limits::DECIMAL_DIGITS_MAX;
 /// Each decimal digit takes fewer bits than this.
 const BITS_PER_DIGIT: u64 = 4;
 
-/// The digits of a JSON number, with the zeros of its scale. `None` if there are too many.
+/// Writes a decimal as a JSON number, and keeps its trailing zeros. `None` if it has too many digits.
 pub(super) fn to_text(decimal: &BigDecimal) -> Option<String> {
     let scale = decimal.fractional_digit_count().max(0);
     is_short(decimal).then(|| decimal.with_scale(scale).to_plain_string())
 }
 
 pub(super) fn parse(text: &str) -> Option<BigDecimal> {
-    // Parsing takes quadratic time.
+    // Check the length first, because parsing takes quadratic time.
     let text = Some(text).filter(|text| text.len() as u64 <= 2 * DECIMAL_DIGITS_MAX)?;
     text.parse().ok().filter(is_short)
 }

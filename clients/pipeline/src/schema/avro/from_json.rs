@@ -110,13 +110,14 @@ impl<'a> Reader<'_, 'a> {
             let null = self.value("null", &field.schema);
             return null.map_err(|_| mismatch("the field is missing and has no default"));
         };
-        // Each value in a default takes at least two characters.
+        // Estimate how many values the default holds. Each takes at least two characters.
         self.count_values(default.to_string().len().div_ceil(2))?;
         let first = match &field.schema {
             Schema::Union(union) => union.variants().first().unwrap_or(&field.schema),
             schema => schema,
         };
-        // A default encodes each byte as one character, but the library would read it as UTF-8.
+        // In an Avro default, each character of the string is one byte. The library would convert the string to UTF-8
+        // instead.
         let value = match (self.names.resolve(first), default.as_str()) {
             (Schema::Bytes | Schema::Fixed(_), Some(text)) => {
                 Value::Bytes(text.chars().map(|char| char as u8).collect())
@@ -144,7 +145,8 @@ impl<'a> Reader<'_, 'a> {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        // Trying each of several records would take exponential time.
+        // Narrow the variants by the JSON's first character. Trying each variant in turn would take exponential time
+        // for nested records.
         candidates.retain(|(_, variant)| match self.names.resolve(variant) {
             Schema::Null => json == "null",
             Schema::Record(_) | Schema::Map(_) | Schema::Duration(_) => json.starts_with('{'),
@@ -160,7 +162,7 @@ impl<'a> Reader<'_, 'a> {
                 names()
             )));
         }
-        // The types that round, or read text as base64, come last.
+        // Try exact types first, and then those that round a number or read text as base64.
         candidates.sort_by_key(|(_, variant)| match self.names.resolve(variant) {
             Schema::Float => 2,
             Schema::Double | Schema::Bytes | Schema::Fixed(_) => 1,

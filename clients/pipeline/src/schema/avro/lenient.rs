@@ -1,4 +1,4 @@
-//! Adapts the schemas that registries hold, so that the library accepts them and does not change their values.
+//! Adapts schemas from a registry, so that `apache_avro` accepts them and decodes their data unchanged.
 
 use apache_avro::AvroResult;
 use apache_avro::error::Details;
@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::failure::Outcome;
 use crate::schema::invalid_schema;
 
-/// The attribute that holds a field's default. The library would refuse a schema with an invalid default, although only
-/// writing needs it.
+/// The attribute to which a field's `default` is moved, so that the library does not check it. The library would refuse
+/// a whole schema for one invalid default, although reading never uses defaults.
 pub(super) const DEFAULT: &str = "felix.default";
 
 /// Accepts any name. Debezium puts a topic's prefix, which may have hyphens, into its namespaces.
@@ -45,7 +45,8 @@ fn adapt_type(schema: &mut Value) {
     match schema {
         Value::Array(items) => items.iter_mut().for_each(adapt_type),
         Value::Object(keys) => {
-            // The library would rewrite the text of a UUID, and let an alias take the place of another field.
+            // Remove a string's logical type, or the library would reformat UUIDs. Remove aliases, or the library could
+            // confuse an alias with another field's name.
             if keys.get("type").is_some_and(|name| name == "string") {
                 keys.remove("logicalType");
             }

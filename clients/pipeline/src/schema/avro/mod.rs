@@ -45,8 +45,8 @@ struct Prepared<'a> {
 
 enum Reader<'a> {
     Whole(GenericDatumReader<'a>),
-    /// Reads the outermost record field by field, and borrows its strings from the data, so string fields have no
-    /// reader. The library would copy every name and string, which takes half of a pipeline's time.
+    /// Reads the outermost record field by field. String fields have no reader, because they are borrowed straight from
+    /// the data. This avoids the library's copies of every name and string, which take half of a pipeline's time.
     Fields(Vec<(&'a RecordField, Option<GenericDatumReader<'a>>)>),
 }
 
@@ -66,7 +66,8 @@ impl Avro {
         .map_err(invalid_schema)
     }
 
-    /// Confluent's serializers leave out the length if the whole value is `bytes`.
+    /// Whether the data has no length prefix. Confluent's serializers leave it out if the whole value is of type
+    /// `bytes`.
     fn omits_length(&self) -> bool {
         let root = &self.borrow_owner().0;
         !root.is_named() && type_name(root) == "bytes"
@@ -99,8 +100,8 @@ impl Avro {
                     out.text(":")
                 };
                 for (RecordField { name, schema, .. }, reader) in fields {
-                    // Skip only unwanted strings. Other types are written, because the JSON's size limit bounds their
-                    // work.
+                    // Only a string is left out when it is not wanted. Fields of other types are always written, so
+                    // that the size limit on the JSON also limits the work of decoding them.
                     if let Some(reader) = reader {
                         begin(name, out)?;
                         to_json::write(&read_value(reader, &mut data)?, schema, names, out)?;
@@ -159,7 +160,7 @@ fn prepare((root, references): &Schemas) -> AvroResult<Prepared<'_>> {
     };
     Ok(Prepared {
         reader,
-        // `from_json` has checked each value.
+        // Turn validation off, because `from_json` has already checked each value.
         writer: GenericDatumWriter::builder(root)
             .resolved_schemata(names.clone())
             .validate(false)
@@ -180,7 +181,7 @@ fn read_value(reader: &GenericDatumReader<'_>, data: &mut &[u8]) -> Outcome<Valu
 }
 
 fn read_string<'d>(data: &mut &'d [u8]) -> Option<&'d str> {
-    // The lowest bit of a length is its sign.
+    // Lengths are zigzag-encoded, so the lowest bit is the sign.
     let length = decode_varint(data).ok().filter(|zigzag| zigzag & 1 == 0)? >> 1;
     std::str::from_utf8(data.split_off(..usize::try_from(length).ok()?)?).ok()
 }
@@ -205,7 +206,8 @@ fn needs_too_much_memory() -> Failure {
     ))
 }
 
-/// Whether the JSON of this union's values names their type.
+/// Whether this union's values are wrapped in their type's name in JSON. That is so if it has several types besides
+/// null.
 fn is_tagged(variants: &[Schema]) -> bool {
     let mut types = variants.iter().filter(|one| !matches!(one, Schema::Null));
     types.nth(1).is_some()

@@ -42,7 +42,7 @@ impl Unit {
         Some(Self { kind, digits })
     }
 
-    /// `None` if the calendar has no such time.
+    /// Formats a date or time as ISO 8601 text. `None` if the number is out of range.
     pub(super) fn format(self, number: i64) -> Option<String> {
         let nanos = i128::from(number) * self.nanos();
         let seconds = i64::try_from(nanos / SECOND).ok()?;
@@ -57,13 +57,14 @@ impl Unit {
         })
     }
 
-    /// `None` if the text has more or fewer parts than the type, such as an offset or further digits.
+    /// Parses ISO 8601 text. `None` if it does not fit the type exactly, for example because of an extra offset or
+    /// extra digits.
     pub(super) fn parse(self, text: &str) -> Option<i64> {
         let text = match self.kind {
             Kind::Time => &format!("1970-01-01T{text}"),
             _ => text,
         };
-        // The library would read a leap second as the one before it.
+        // Refuse a leap second, which the library would read as second 59.
         let pieces = Pieces::parse(text).ok().filter(|_| !text.contains(":60"))?;
         let offset = pieces.to_numeric_offset();
         let fits = pieces.time().is_none() == (self.kind == Kind::Date)

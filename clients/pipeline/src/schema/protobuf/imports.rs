@@ -70,14 +70,16 @@ impl FileResolver for Imports {
     }
 }
 
-/// Kafka Connect's converter uses the options of this file without importing it.
+/// Adds an import of `confluent/meta.proto` if it is missing. Kafka Connect's converter uses that file's options
+/// without importing it.
 fn with_meta_import(name: &str, text: &str) -> String {
     let is_missing = name != META && text.contains("(confluent.") && !text.contains(META);
     let import = is_missing.then(|| format!("\nimport \"{META}\";"));
     text.to_owned() + &import.unwrap_or_default()
 }
 
-/// Most serializers register a compiled file in base64, and some registries give it back that way.
+/// Parses a schema that is a compiled file descriptor in base64. Most serializers register schemas in that form, and
+/// some registries return it unchanged.
 fn descriptor(text: &str) -> Option<FileDescriptorProto> {
     FileDescriptorProto::decode(STANDARD.decode(text).ok()?.as_slice()).ok()
 }

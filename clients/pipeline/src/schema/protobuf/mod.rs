@@ -1,6 +1,6 @@
 //! Converts Protobuf to its JSON form and back.
 //!
-//! The data begins with the indexes that lead from the schema's file to the message's type.
+//! The data begins with an index path, which says which message type of the schema it holds.
 
 mod imports;
 
@@ -29,8 +29,8 @@ const DOUBLE_EXACT_MAX: u64 = 1 << 53;
 
 pub(super) struct Protobuf {
     file: FileDescriptor,
-    /// Whether the schema writes maps as `map<K, V>`. Java's serializer then omits their entry types from indexes, but
-    /// Python's counts them.
+    /// Whether the schema writes maps as `map<K, V>`, which declares a hidden entry type. Java's serializer skips those
+    /// types when it numbers nested messages, but Python's counts them.
     has_implicit_entries: bool,
 }
 
@@ -140,7 +140,8 @@ fn decode(message: MessageDescriptor, data: &[u8]) -> Outcome<DynamicMessage> {
     DynamicMessage::decode(message, data).map_err(invalid_data)
 }
 
-/// Checks a message and all within it. The library unpacks an `Any` without a bound on the depth, so this comes first.
+/// Runs `check` on a message and on every nested message, up to a depth limit. Call this before converting to JSON,
+/// because the library unpacks `Any` values without such a limit.
 fn visit(
     message: &DynamicMessage,
     depth: usize,
@@ -211,8 +212,8 @@ fn check_required(message: &DynamicMessage) -> Outcome {
     })
 }
 
-/// Refuses an integer that lost precision. The library reads some integers through a double, and a changed one no
-/// longer appears in the JSON text.
+/// Refuses an integer that was rounded because the library parsed it as a double. A large integer counts as rounded if
+/// its digits do not appear in the JSON text.
 fn check_integers<'a>(
     message: &DynamicMessage,
     digits: &LazyCell<HashSet<&'a str>, impl FnOnce() -> HashSet<&'a str>>,

@@ -24,7 +24,7 @@ const NOT_FOUND: std::ops::RangeInclusive<u32> = 40401..=40499;
 pub(crate) struct Client {
     url: Url,
     settings: file::Registry,
-    /// Relative paths in `settings` start here.
+    /// The directory against which relative paths in `settings` are resolved.
     directory: PathBuf,
     /// The HTTP client. It is built on first use, so that `check` needs no certificates.
     http: OnceLock<reqwest::Client>,
@@ -106,7 +106,7 @@ impl Client {
         Ok(id)
     }
 
-    /// The id that this schema has in a subject. With `register`, the subject gets it if it is new.
+    /// The id that this schema has in a subject. With `register`, adds the schema to the subject if it is new.
     pub(crate) async fn id_of_file(
         &self,
         subject: &str,
@@ -135,7 +135,8 @@ impl Client {
                     "it refers to more than {SCHEMA_REFERENCES_MAX} others"
                 )));
             }
-            // A record can name a schema whose references were deleted since.
+            // Include deleted versions, because an old record may use a schema whose references have since been
+            // deleted.
             let path = [
                 "subjects",
                 &link.subject,
@@ -219,7 +220,8 @@ impl Client {
         Ok(self.http.get_or_init(|| client))
     }
 
-    /// An unreadable file counts as an outage, so that it fails no record.
+    /// Reads a secret or a certificate. An unreadable file counts as an outage of the registry, not as the record's
+    /// fault.
     fn read(&self, file: &Path) -> Outcome<String> {
         read_secret(&self.directory.join(file)).map_err(|failure| unavailable(failure.message))
     }

@@ -18,7 +18,7 @@ use crate::limits::{SCHEMA_REQUESTS_MAX, SCHEMAS_KEPT_MAX};
 const UNKNOWN: &str = "unknown_schema";
 const UNAVAILABLE: &str = "registry_unavailable";
 
-/// Each schema, or why the records that name it fail.
+/// For each schema id, the schema or the error from fetching it.
 pub(super) type ById = HashMap<u32, Outcome<Arc<Schema>>>;
 
 /// An entry of `registries`.
