@@ -129,7 +129,8 @@ step long-outage        long  first    70 'programs cluster' python3 tests/clust
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
-step long-kafka-once    long  first    40 'programs kafka flink' "$kafka_python" tests/kafka/exactly_once.py "$bin"
+step long-kafka-once    long  first    50 'programs kafka flink spring' "$kafka_python" tests/kafka/exactly_once.py "$bin"
+step long-kafka-late    long  first    20 'programs kafka' "$kafka_python" tests/kafka/late_requests.py "$bin"
 step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
 step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache
 step long-pipeline-txn  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin" --long

@@ -69,6 +69,7 @@ tool_kafka() {
 }
 
 tool_flink() { tool_kafka && tests/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
+tool_spring() { tool_kafka && tests/kafka/install "$FELIX_KAFKA_CLIENTS" spring && [ -d "$FELIX_KAFKA_CLIENTS/spring" ]; }
 
 # A schema registry for the pipelines' tests.
 tool_apicurio() {
