@@ -1,6 +1,6 @@
-//! Sends the requests of the control plane's client, and turns failures into messages and exit codes.
+//! Sends requests to the control plane, and turns failures into messages and exit codes.
 //!
-//! Most answers stay JSON, so that fields and values of a newer server are kept.
+//! Most answers are kept as untyped JSON, so that fields from a newer server are not lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub enum Created {
 }
 
 impl Created {
-    /// Completes a sentence that begins with the thing's name.
+    /// The end of a message such as "stream orders is created".
     pub(crate) const fn outcome(self) -> &'static str {
         match self {
             Self::New => "is created",
@@ -93,8 +93,8 @@ impl Api {
         })
     }
 
-    /// Gets a new token from `source` if the first one is refused. Its key may have been retired, or its session may
-    /// have gained roles.
+    /// Makes the client get a new token from `source` if the server refuses the first one. The token's signing key may
+    /// have been retired, or the session may have gained roles since.
     #[must_use]
     pub fn renewed_by(mut self, source: Arc<Source>) -> Self {
         self.renewal = Some(source);
@@ -179,7 +179,7 @@ impl Api {
     }
 
     async fn send(&self, request: &Request) -> Result<(StatusCode, Value), Failure> {
-        // URL parsing resolves `.` and `..`, so the request would reach another route.
+        // Refuse `.` and `..` as names. URL parsing would resolve them, and the request would reach another route.
         let path = request.target.split('?').next().unwrap_or_default();
         if let Some(name) = path.split('/').find(|part| matches!(*part, "." | "..")) {
             return Err(Failure::usage(format!("{name:?} is not a valid name")));
@@ -241,7 +241,7 @@ impl Api {
         Ok((status, value))
     }
 
-    /// Only a write that may have arrived has an unknown outcome.
+    /// Converts an HTTP failure. The outcome is reported as unknown only for a write that may have reached the server.
     fn failure(&self, url: &str, failed: HttpFailed, writes: bool) -> Failure {
         let who = self.who;
         match failed {
@@ -312,7 +312,7 @@ pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
     if reason.contains("UnknownIssuer") || reason.contains("BadSignature") {
         "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE` with a context that works, such as a member's"
     } else if reason.contains("not valid for name") {
-        "use an address that its certificate names"
+        "use an address that is in the server's certificate"
     } else if reason.contains("UDP") {
         "clients reach brokers over UDP (QUIC) or TCP; open that port, and run `felixctl doctor` to see whether they are up"
     } else {

@@ -19,8 +19,8 @@ impl From<bool> for Asking {
     }
 }
 
-/// Asks the user to type the name of the item to destroy, which guards against a wrong terminal or a reflex. Without
-/// a terminal, the command is refused.
+/// Asks the user to type the name of the item to destroy. That guards against running the command in the wrong
+/// terminal, or confirming out of habit. Without a terminal, the command is refused.
 ///
 /// # Errors
 /// When the answer is wrong, there is no terminal, or the terminal fails.

@@ -48,7 +48,8 @@ pub async fn run(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     run_boxed(args, surroundings).await
 }
 
-/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+/// Boxes the future, so that it is compiled only in this crate. A plain `async fn` is compiled in every crate that
+/// awaits it.
 #[inline(never)]
 fn run_boxed(
     args: Vec<OsString>,

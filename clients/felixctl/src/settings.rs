@@ -19,7 +19,7 @@ use crate::secret::Secret;
 use crate::sign_in::SignIn;
 use crate::trust::{Identity, Tls};
 
-/// No server accepts a larger token.
+/// The largest token that a server accepts.
 pub(crate) const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 
 /// The origin of a setting, from the lowest precedence to the highest.
@@ -188,7 +188,7 @@ impl Settings {
     fn take_from_credentials(&mut self, file: CredentialsFile) {
         let before = self.origins.clone();
         self.credentials = Some(file.clone());
-        // The file is also a PEM bundle.
+        // A credentials file also works as a PEM bundle of certificate authorities.
         let authorities = self.authorities_file().filter(|_| self.ca_file().is_none());
         self.take_from(Connection {
             brokers: Some(file.brokers),
@@ -388,7 +388,8 @@ impl Settings {
     /// The trusted authorities and the client certificate for the control plane.
     pub fn controlplane_tls(&self) -> Result<Tls, Failure> {
         let own = self.connection.controlplane_ca_file.as_deref();
-        // Without an authority of its own, the control plane may have a public certificate.
+        // Trust the machine's authorities unless one was configured for the control plane, because it may have a public
+        // certificate.
         let system_roots = match self.credentials() {
             Some(file) if self.origin("controlplane_ca_file") == Origin::Credentials => {
                 file.system_roots

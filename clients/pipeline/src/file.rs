@@ -215,7 +215,7 @@ impl Sink for FileSink {
                         self.warning.call_once(|| {
                             tracing::warn!(
                                 id = origin.partition.record_id(record.offset),
-                                "a tombstone becomes an empty line, and a value with line breaks several lines; \
+                                "a tombstone becomes an empty line, and a value with line breaks becomes several lines; \
                                  add `format: records` to keep such records apart"
                             );
                         });

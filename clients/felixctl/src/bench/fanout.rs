@@ -42,7 +42,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// The most acknowledgements that the publisher leaves outstanding. The window is what limits its rate.
+/// The most acknowledgements that the publisher leaves outstanding. This does not set its rate; the window does.
 const ACKS_OUTSTANDING: usize = 64;
 /// The records in flight to all subscribers together. The default window is derived from it.
 const RECORDS_IN_FLIGHT: u64 = 64 * 1024;
@@ -85,7 +85,8 @@ pub(super) async fn run(app: &App, settings: &Settings, args: &Fanout) -> Result
     measured
 }
 
-/// The number of batches in flight: enough to keep all tasks busy, but too few for queueing to inflate the throughput.
+/// The number of batches in flight. It is large enough to keep all tasks busy, and small enough that queueing does not
+/// inflate the throughput.
 fn window(args: &Fanout) -> u64 {
     let batch = args.batch as u64;
     let records = args.window.unwrap_or_else(|| {
@@ -166,7 +167,7 @@ async fn receive(
     shared: Arc<Shared>,
     own: Arc<Received>,
 ) -> Result<(), Failure> {
-    // The number of records passed so far, including lost ones.
+    // How many records this subscriber has received or lost so far.
     let mut position: u64 = 0;
     let mut completed: u64 = 0;
     loop {

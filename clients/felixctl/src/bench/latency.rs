@@ -168,8 +168,8 @@ impl Pace {
         Ok(())
     }
 
-    /// Waits until the next record is due, and returns the time that its latency counts from. If the previous record
-    /// delayed this one, the delay counts as latency. If the benchmark's own timer overslept, it does not.
+    /// Waits until the next record is due, and returns the time from which its latency is measured. A delay caused by
+    /// the previous record counts as latency. A late wake-up of the benchmark's own timer does not.
     async fn due(&self, next: &mut Instant) -> Instant {
         let Some(interval) = self.interval else {
             return Instant::now();

@@ -19,7 +19,7 @@ pub(super) struct Kind<'a> {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) name: String,
-    /// The API that deletes it, if the benchmark created it.
+    /// The API with which to delete the stream or cache. Set only if the benchmark created it.
     own: Option<Collection>,
 }
 

@@ -22,7 +22,8 @@ Pipeline commands (each has its own --help):
 /// Adds examples to each command's help, and hides the global options. Only `felixctl --help` lists those.
 #[must_use]
 pub fn with_short_help(root: Command) -> Command {
-    // clap does not copy a global option into a command that already has one of that name.
+    // Hide the global options by giving each command a hidden copy. clap does not add a global option to a command that
+    // already has one of that name.
     let hidden: Vec<Arg> = root
         .get_arguments()
         .map(|arg| arg.clone().hide(true))

@@ -116,8 +116,8 @@ struct Answer {
     nearest: Vec<String>,
 }
 
-/// Decides with the same matcher as the servers, and names the grant that decided. Only the servers can check the
-/// signature, revocations and the signing key.
+/// Decides whether the token allows the request, with the same matcher as the servers, and names the deciding grant.
+/// Does not check the signature, revocations or the signing key, which only the servers can do.
 fn answer(claims: &Claims, request: &Permission, now: u64) -> Answer {
     let permissions = Permissions::compile_claim(claims.tenant(), claims.permissions());
     let found = match request.object.as_resource() {

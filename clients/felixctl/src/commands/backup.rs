@@ -104,8 +104,8 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))?;
     let bar = progress::bar("copying the shards", None, progress::Unit::Bytes);
     bar.enable_steady_tick(Duration::from_millis(120));
-    // Copy the shards first. A stream that is created meanwhile is then in the catalogue but empty, which is a valid
-    // prefix. In the other order, the backup could hold records of a stream that its catalogue lacks.
+    // Copy the shards before the catalogue. A stream that is created in between is then restored empty, which is valid.
+    // In the other order, the backup could hold records of a stream that its catalogue lacks.
     let shards = copy(&broker, routes::broker_backup(&to.join(BROKER).display())).await?;
     bar.set_message("copying the catalogue");
     let route = routes::backup(&to.join(CONTROLPLANE).display());
@@ -137,7 +137,7 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
     };
     let answer = api.call(route).await.map_err(|failure| {
         if failure.exit == Exit::OutcomeUnknown {
-            // An unconfirmed copy is useless and a retry is safe, so report a plain failure.
+            // Do not report an unknown outcome. An unconfirmed copy is useless, and trying again is safe.
             unusable(Failure {
                 exit: Exit::Unavailable,
                 ..failure

@@ -66,7 +66,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
         BrokerCommand::Restore { name } => {
             let patch = json!({ "lifecycle": "live" });
             api.call(routes::update_broker(&name, &patch)).await?;
-            app.output.say(&format!("Broker {name} takes shards again. `felixctl shard rebalance` gives it its share now."))?;
+            app.output.say(&format!("Broker {name} takes shards again. Run `felixctl shard rebalance` to move shards to it now."))?;
         }
         BrokerCommand::Remove { name, yes } => {
             confirm::destroy(
@@ -76,7 +76,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             )?;
             api.call(routes::remove_broker(&name)).await?;
             app.output.say(&format!(
-                "Broker {name} is removed. Once `felixctl shard ls` no longer names it, stop it and delete its data."
+                "Broker {name} is removed. Once `felixctl shard ls` no longer lists it, stop it and delete its data."
             ))?;
         }
         BrokerCommand::Adopt { name, yes } => {
@@ -120,8 +120,8 @@ fn row(broker: &Value) -> Value {
     })
 }
 
-/// The control plane reports `draining` until a broker is restored. The table shows `drained` once no moves are
-/// left.
+/// Like [`row`], but shows `drained` once a draining broker has no moves left. The control plane keeps reporting
+/// `draining` until the broker is restored.
 fn table_row(broker: &Value) -> Value {
     let mut row = row(broker);
     let moves_left = broker

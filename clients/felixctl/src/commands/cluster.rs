@@ -86,7 +86,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
     }
 }
 
-/// The routes of the `felix-host` at `url`, which accept the control plane's tokens.
+/// A client for the `felix-host` at `url`. Hosts accept the control plane's tokens.
 pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Result<Api, Failure> {
     let tokens = app.tokens(settings, Audience::ControlPlane)?;
     let (token, tls) = (tokens.token().await?, settings.controlplane_tls()?);
@@ -97,11 +97,11 @@ pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Resul
     })
 }
 
-/// The routes of the hosts that the context names as its control plane.
+/// A client for the `felix-host` API on the machines that run the context's control plane.
 async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
     let host_url = |url: &str| {
         let url = reqwest::Url::parse(url.trim()).ok()?;
-        // A load balancer's default HTTPS port does not reveal the hosts' ports, so assume the default ones.
+        // A URL without a port names a load balancer. Assume then that the hosts use the default ports.
         let port = url.port().unwrap_or(CONTROL_PLANE_PORT);
         let port = port.checked_add(HOST_PORT - CONTROL_PLANE_PORT)?;
         let host = url.host_str().filter(|_| url.scheme() == "https")?;
@@ -121,7 +121,7 @@ async fn invite(
     ttl: Duration,
 ) -> Result<(), Failure> {
     let mut body = json!({ "replace": replace, "ttl_seconds": ttl.as_secs() });
-    // Hosts of older releases refuse this field.
+    // Send `role` only if it was given, because hosts of older releases refuse the field.
     if let (Some(role), Some(fields)) = (role, body.as_object_mut()) {
         fields.insert("role".into(), role.into());
     }
@@ -204,8 +204,8 @@ struct Host {
     tenant: String,
 }
 
-/// Copies the host's administrator key beside the contexts, and selects a context with it. The authority's file is not
-/// copied, because a rotation changes it.
+/// Copies the host's administrator key next to the contexts file, and selects a context that uses it. The context
+/// refers to the host's `ca.pem` instead of a copy, because a rotation changes that file.
 fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
     let read = |name: &str| {
         crate::text::read(&dir.join(name), FILE_BYTES_MAX).map_err(|error| {
@@ -239,7 +239,7 @@ fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
         ..Connection::default()
     };
     let mut contexts = Contexts::load(&file)?;
-    // This also checks the name, before it is used in a path.
+    // `add` also validates the context's name, so it must run before the key file of that name is written.
     contexts.add(&context, connection, Taken::Replace)?;
     contexts.select(&context)?;
     write_private(&key_file, read(ADMIN_KEY)?.as_bytes())?;

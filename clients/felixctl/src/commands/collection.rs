@@ -57,8 +57,8 @@ impl Collection {
     }
 }
 
-/// Suggests names close to one that a broker did not find. Returns none on failure, because the caller already has
-/// an error to show.
+/// Suggests names similar to one that a broker did not find. If the lookup fails, returns no names, because the caller
+/// already has an error to show.
 pub(super) async fn matches(
     app: &App,
     settings: &Settings,

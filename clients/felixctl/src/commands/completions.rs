@@ -10,7 +10,7 @@ use crate::cli::{self, Global};
 use crate::exit::Failure;
 use crate::settings::Given;
 
-/// Short, so that the shell does not hang when the control plane is down.
+/// The timeout for listing names. It is short, so that the shell does not hang when the control plane is down.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// A placeholder for the word that is being completed.
 const CURSOR: &str = "cursor-position";

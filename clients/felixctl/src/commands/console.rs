@@ -30,7 +30,7 @@ pub(super) async fn run(app: &App, args: &Console) -> Result<(), Failure> {
     let secret = user.link_secret.clone();
     let console = start_local_console(args.port.unwrap_or(0), user).await;
     let console = console.map_err(|error| Failure::failed(error.to_string()))?;
-    // Browsers do not send the fragment, so it reaches no log.
+    // Put the secret in the URL's fragment. Browsers do not send the fragment, so it reaches no log.
     let link = format!(
         "http://{}/console/#link={}",
         console.address(),
@@ -50,7 +50,7 @@ pub(super) async fn run(app: &App, args: &Console) -> Result<(), Failure> {
 
 async fn local_user(app: &App, args: &Console) -> Result<LocalUser, Failure> {
     let settings = app.settings()?;
-    // Wrong settings fail here, with the same advice as in other commands.
+    // Connect once, so that wrong settings fail with the same advice as in other commands.
     connect(app, &settings).await?.close().await;
     let controlplane = match controlplane(app, &settings).await {
         Err(failure) if matches!(failure.exit, Exit::Usage | Exit::Refused) => {
@@ -87,7 +87,7 @@ async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSourc
 fn trust(settings: &Settings) -> Result<Trust, Failure> {
     let files = settings.controlplane_tls()?;
     let trust = match &files.ca_file {
-        // This reloads the file, so it keeps working when the authority is rotated.
+        // `roots_file` reloads the file, so the console keeps working when the authority is rotated.
         Some(file) if !files.system_roots => {
             Trust::roots_file(file).map_err(|error| Failure::usage(error.to_string()))?
         }
@@ -139,12 +139,13 @@ fn random() -> Result<Secret, Failure> {
     Ok(URL_SAFE_NO_PAD.encode(bytes).into())
 }
 
-/// A private file that redirects to the link. The browser is given the file's name, because every user of the machine
-/// can read a process's arguments.
+/// A private HTML file that redirects to the console's link. The browser is started with the file's name instead of the
+/// link, because every user of the machine can read a process's arguments.
 struct RedirectFile(PathBuf);
 
 impl RedirectFile {
-    /// `None` if no browser was started. The user then opens the printed link.
+    /// Writes the file and opens it in a browser. Returns `None` if no browser was started; the user then opens the
+    /// printed link.
     fn open(link: &str) -> Option<Self> {
         let name = format!("felix-console-{}.html", random().ok()?.reveal());
         let file = Self(std::env::temp_dir().join(name));
@@ -157,7 +158,7 @@ impl RedirectFile {
 
 impl Drop for RedirectFile {
     fn drop(&mut self) {
-        // The link in it is useless once the console has stopped.
+        // Ignore a failure, because the link is useless once the console has stopped.
         let _ = std::fs::remove_file(&self.0);
     }
 }

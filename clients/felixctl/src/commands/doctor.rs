@@ -19,9 +19,9 @@ use crate::exit::Failure;
 use crate::output::{Field, Report, counted, escape_line};
 use crate::settings::Settings;
 
-/// Token checks tolerate about a minute of clock skew.
+/// The largest clock skew that `doctor` accepts. Token checks tolerate about a minute.
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
-/// A certificate lasts 90 days and is renewed daily.
+/// A certificate lasts 90 days and is renewed daily, so fewer days than this mean that renewal is failing.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
 const CHECK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,8 @@ impl Findings {
         });
     }
 
-    /// Records a failure with its own hint, or else with `advice`.
+    /// Returns the value of a successful check. Records a failure as a problem, with the failure's hint, or with
+    /// `advice` if it has none.
     fn expect<T>(&mut self, check: &str, outcome: Result<T, Failure>, advice: &str) -> Option<T> {
         let note = |failure: Failure| {
             let hint = failure.hint.filter(|hint| !hint.contains("felixctl dev"));
@@ -134,7 +135,7 @@ async fn check_cluster(
         return Ok(());
     }
     retention::check_brokers(&brokers, findings);
-    // A `felix-host` always has an https control plane.
+    // Hosts always serve the control plane over HTTPS, so a cluster with an `http` address has no `felix-host`.
     let has_hosts = settings.controlplane_url()?.starts_with("https://");
     let mut hosts = BTreeMap::new();
     for broker in &brokers {

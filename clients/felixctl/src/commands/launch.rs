@@ -1,4 +1,4 @@
-//! Starts the programs that `felixctl` does not link.
+//! Starts the separate Felix programs, such as `felix-pipeline` and `felix-host`.
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt as _;
@@ -69,7 +69,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
             (argument.and_then(clap::Arg::get_env), setting.value)
             && setting.origin > Origin::Default
             && !setting.setting.contains("token")
-            // A client of brokers reads the credentials file itself, and notices when it changes.
+            // Do not pass on settings from a credentials file to a broker client. It reads the file itself, and notices
+            // when the file changes.
             && (setting.origin != Origin::Credentials
                 || audience == Audience::ControlPlane
                 || setting.setting == "namespace")
@@ -86,8 +87,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
         Ok(Credential::Token(secret)) => command.env(token, secret.reveal()),
         Ok(Credential::TokenFile(file)) => command.env(token_file, file),
         Ok(Credential::ServiceAccount(file)) => command.env(KEY_VARIABLE, file),
-        // A sign-in's tokens come from the context. If there is no credential, the program reports whether it needs
-        // one.
+        // The program finds these credentials through the context or the credentials file. If there is no credential
+        // and it needs one, it reports that itself.
         Ok(Credential::SignIn(_) | Credential::File(_)) | Err(_) => &mut command,
     };
     command.envs(

@@ -14,7 +14,7 @@ use crate::sign_in::{self, Chosen, Flow, SignIn};
 
 /// The name of the context that the first sign-in creates, unless the user names one.
 const FIRST_CONTEXT: &str = "default";
-/// Signing in from a context with its own credential creates a copy with this suffix.
+/// If a context has its own credential, `login` signs in to a copy of it whose name has this suffix.
 const LOGIN_SUFFIX: &str = "-login";
 /// A token is valid either for brokers or for the control plane.
 const AUDIENCES: [Audience; 2] = [Audience::Broker, Audience::ControlPlane];
@@ -42,7 +42,8 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
     for audience in AUDIENCES {
         match exchange.exchange(&chosen.token, audience).await {
             Ok(issued) => kept.keep(audience, issued),
-            // Rights at either the brokers or the control plane are enough.
+            // One refusal is not fatal, because the user may have rights only on the brokers or only on the control
+            // plane.
             Err(failure) if failure.exit == Exit::Refused => refused = Some(failure),
             Err(failure) => return Err(failure),
         }
@@ -189,7 +190,7 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
 /// Adds a hint to a refused sign-in. Usually the user has no role yet, so the hint names the principal to give one
 /// to.
 fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failure {
-    // The control plane has added the reason.
+    // The control plane's message already gives the reason.
     if failure.message.contains("no permissions:") {
         return failure;
     }
@@ -203,7 +204,8 @@ fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failu
             "`felixctl idp ls` lists the providers and audiences that the tenant trusts",
         );
     }
-    // Only the control plane knows which claim names the user; `sub` is the default.
+    // Prefer the principal id from the control plane, which knows which claim names the user. Otherwise compute the id
+    // from `sub`, the default claim.
     let named = failure
         .details
         .get("principal_id")

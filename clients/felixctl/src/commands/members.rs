@@ -77,7 +77,9 @@ async fn until_it_votes(api: &Api, member: u64) -> Result<(), Failure> {
                     VOTES_WITHIN.as_secs()
                 ),
             )
-            .with_hint("it keeps catching up; see felixctl controlplane members ls"));
+            .with_hint(
+                "it continues to catch up in the background; see felixctl controlplane members ls",
+            ));
         }
         sleep(Duration::from_millis(500)).await;
     }

@@ -26,7 +26,7 @@ pub(super) fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     // move.
     let scratch = scratch(&restore.data_dir)?;
     must_be_empty(&scratch)?;
-    // It will hold private keys.
+    // Make the directory private, because it will hold private keys.
     let mut private = fs::DirBuilder::new();
     let created = private.recursive(true).mode(0o700);
     let created = created.create(scratch.join(CONTROLPLANE));
@@ -84,7 +84,7 @@ pub(super) fn read(
     let found = found.map_err(|refused| Failure::failed(refused.to_string()))?;
 
     let mut expected = manifest.contents.clone();
-    // A copy without records may have no files.
+    // Expect a log only for shards that have records. An empty shard may have no files in the backup.
     for shard in shards.iter().filter(|shard| shard.start < shard.end) {
         let log = log_of(shard).ok_or_else(|| {
             let name = &shard.stream;

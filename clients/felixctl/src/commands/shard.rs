@@ -43,7 +43,7 @@ const ASSIGNMENT_FIELDS: &[Field] = &[
     Field::plain("advice"),
     Field::plain("code"),
 ];
-/// A table leaves the advice to `shard info` and `doctor`.
+/// The fields of the table. It omits the advice, which `shard info` and `doctor` show.
 const TABLE_FIELDS: &[Field] = ASSIGNMENT_FIELDS.split_at(13).0;
 
 pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure> {
@@ -166,7 +166,7 @@ pub(super) fn admin_api(app: &App, settings: &Settings) -> Result<Api, Failure> 
     Api::new(url, None, &Tls::default(), app.timeout(), "the broker")
 }
 
-/// Asks the control plane to wait briefly for new leaders to take over.
+/// Adds the query parameter that makes the control plane wait briefly for new leaders before it answers.
 pub(super) fn settled<T>(assignments: routes::Route<T>) -> routes::Route<T> {
     assignments.query("settle", "true")
 }
@@ -214,7 +214,8 @@ fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
     ))
 }
 
-/// A shard's health. A control plane of an older release sends none, and says only which brokers are down.
+/// A shard's health. A control plane of an older release does not report health, so it is then derived from the brokers
+/// that are down.
 pub(super) fn health_of(assignment: &Value) -> Value {
     if let Some(health) = assignment.get("health") {
         return health.clone();

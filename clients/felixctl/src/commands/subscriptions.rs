@@ -69,7 +69,7 @@ impl Subscriptions {
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         })
         .await;
-        // A busy stream must not starve the others.
+        // Move this reader to the back, so that a busy stream does not starve the others.
         self.0.rotate_left(index + 1);
         Ok(self
             .0
@@ -79,7 +79,7 @@ impl Subscriptions {
     }
 }
 
-/// The readable streams that match `prefix*` now. Any other text is a name.
+/// Expands `prefix*` to the matching streams that the caller may read. A pattern without `*` is returned as it is.
 async fn matching(client: &Client, namespace: &str, pattern: &str) -> Result<Vec<String>, Failure> {
     let Some(prefix) = pattern.strip_suffix('*') else {
         return Ok(vec![pattern.to_owned()]);

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use felix_client::{Client, PageLimits, ReadFailed};
 
-/// The offset at which to read each shard, so that together they give the newest `count` records
-/// before `ends`.
+/// The offset at which to start reading each shard, so that the shards together yield the newest `count` records before
+/// `ends`.
 pub(super) async fn starts(
     client: &Client,
     stream: &str,
@@ -15,9 +15,11 @@ pub(super) async fn starts(
     let (mut newest, mut starts) = (Vec::new(), BTreeMap::new());
     for (&shard, &end) in ends {
         let (records, reached) = search(client, stream, (shard, end), count).await?;
-        // Starting beyond the stable mark would show only a part of an open transaction.
+        // By default, start where the search stopped. That is before any open transaction; a later start would show
+        // only part of it.
         starts.insert(shard, reached);
-        // Producers may set any timestamp, so within a shard use the log's order.
+        // Producers may set any timestamp, so keep times from going backwards within a shard. That preserves the log's
+        // order.
         let mut time = 0;
         for (offset, micros) in records {
             time = micros.max(time);
@@ -41,7 +43,8 @@ pub(super) async fn last_records(
     Ok(search(client, stream, place, count).await?.0)
 }
 
-/// Like [`last_records`], and also returns the offset at which reading stopped: `end`, or the stable mark before it.
+/// Like [`last_records`], but also returns the offset at which reading stopped. That is `end`, unless an open
+/// transaction begins earlier.
 async fn search(
     client: &Client,
     stream: &str,

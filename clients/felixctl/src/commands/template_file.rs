@@ -10,7 +10,7 @@ use crate::cli::same_word;
 use crate::exit::Failure;
 use crate::parse::{retention_age, size};
 
-/// The control plane accepts no larger request.
+/// The largest template file. The control plane would refuse a larger request.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The control plane's spelling of each choice.

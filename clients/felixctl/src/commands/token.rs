@@ -20,7 +20,7 @@ use crate::settings::{TOKEN_BYTES_MAX, trimmed};
 use crate::text;
 use crate::trust::Tls;
 
-/// A minted token's lifetime in seconds. One day is enough for a working day.
+/// A minted token's lifetime in seconds.
 const MINTED_SECONDS: u64 = 86_400;
 
 pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {

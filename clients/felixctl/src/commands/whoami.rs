@@ -35,7 +35,8 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
     ];
     let mut claims = Vec::new();
     let mut refused = None;
-    // A token on the command line has none of the rights of the context's other token.
+    // Show only the credentials with the highest precedence. If one token was given on the command line, the rights of
+    // the context's other token must not appear as its own.
     let audiences = [Audience::Broker, Audience::ControlPlane];
     let origin = |audience| {
         settings

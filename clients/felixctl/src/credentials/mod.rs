@@ -1,7 +1,7 @@
 //! Saves and renews the Felix tokens of a sign-in or a service account.
 //!
 //! Each context has a file, `credentials/NAME.json`, that only its owner may read. A command locks the file while it
-//! renews a token. A refresh token works only once, and the control plane treats a second use as theft and ends the
+//! renews a token, because a refresh token works only once. The control plane treats a second use as theft and ends the
 //! session.
 
 mod exchange;
@@ -27,8 +27,8 @@ use crate::secret::Secret;
 
 /// The file format's version. A file with another version is refused.
 pub const VERSION: u16 = 1;
-/// A token is renewed this many seconds before two thirds of its lifetime. The client library asks for a new token
-/// at exactly two thirds, and must not get the old one.
+/// A token is renewed this many seconds before two thirds of its lifetime have passed. The client library asks for a
+/// new token at exactly two thirds, and must not get the old one again.
 const EARLIER_SECONDS: u64 = 5;
 
 /// The saved tokens of one context.
@@ -88,7 +88,7 @@ impl Issued {
     pub fn is_fresh(&self, now: u64) -> bool {
         let life = self.expires_at.saturating_sub(self.issued_at);
         let due = (life * 2 / 3).saturating_sub(EARLIER_SECONDS.min(life / 6));
-        // A clock that was set back makes a token look as if it came from the future.
+        // If the token seems to be issued in the future, the clock was set back, so renew it.
         now >= self.issued_at && now < self.issued_at + due
     }
 

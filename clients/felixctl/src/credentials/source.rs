@@ -35,7 +35,8 @@ pub struct Source {
     exchange: Exchange,
     /// Saves tokens between commands. `None` when there is no home directory, as in some containers.
     store: Option<Store>,
-    /// The token that was last returned. A process without a store reuses it, and `next_token` avoids it.
+    /// The token that was last returned. Without a store, it is reused until it is due. `next_token` tries to return a
+    /// different one.
     last: Mutex<Option<Issued>>,
 }
 
@@ -174,7 +175,8 @@ impl Source {
             (Some(Ok(issued)), _) => return Ok(issued),
             (Some(Err(failure)), Holder::Person) => return Err(failure),
             (None, Holder::Person) => return Err(self.no_session(held)),
-            // An unanswered refresh may have used up the token, but a key can always open a new session.
+            // If the refresh was refused or got no answer, the refresh token may be used up, so open a new session with
+            // the key. Return any other failure.
             (Some(Err(failure)), _)
                 if ![Exit::Refused, Exit::OutcomeUnknown].contains(&failure.exit) =>
             {
@@ -183,7 +185,8 @@ impl Source {
             (_, Holder::ServiceAccount(file)) => ServiceKey::read(file)?,
             (_, Holder::CredentialsFile(file)) => ServiceKey::from_credentials(file)?,
         };
-        // Only the control plane knows whether this is an operator's key, which works in every tenant.
+        // Try the key even if it belongs to another tenant. It may be an operator's key, which works in every tenant,
+        // and only the control plane can tell.
         let (issued, tenant) = (
             self.exchange.exchange(&key.text, self.audience).await,
             &self.exchange.tenant,
@@ -196,7 +199,7 @@ impl Source {
                     "the service account's key is for tenant {}, not {tenant}",
                     key.tenant
                 ))
-                .with_hint("an operator's key works in every tenant until it is removed; `felixctl cluster connect` saves a member's current one"),
+                .with_hint("an operator's key works in every tenant until it is removed; to save the current key, run `felixctl cluster connect` on a member"),
                 false => failure,
             }
         })
@@ -209,7 +212,7 @@ impl Source {
         Failure::new(
             Exit::Refused,
             format!(
-                "you had no rights with {} when you signed in",
+                "you had no permissions on {} when you signed in",
                 match self.audience {
                     Audience::Broker => "brokers",
                     Audience::ControlPlane => "the control plane",
@@ -219,9 +222,10 @@ impl Source {
         .with_hint("`felixctl whoami` shows your rights; sign in again after you get a role")
     }
 
-    /// Handles a failed renewal. Falls back to the old token while it is valid, unless the caller already tried that
-    /// token and the control plane is unreachable. A refusal ends the session, so the refresh token is dropped:
-    /// sending it again would look like theft.
+    /// Handles a failed renewal by returning the old token while it is valid. Returns the failure instead if the caller
+    /// already tried that token and the control plane is unreachable.
+    ///
+    /// A refusal ends the session, so the refresh token is then deleted. Sending it again would look like theft.
     fn fall_back(
         &self,
         store: &Store,

@@ -44,7 +44,8 @@ fn escape_where(bytes: &[u8], keeps: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            // Persian, Indic scripts and emoji need joiners. After ASCII they only hide a difference.
+            // Keep a zero-width joiner or non-joiner after a non-ASCII character, because Persian, Indic scripts and
+            // emoji need them. After an ASCII character, it could only make different texts look alike.
             let joins = matches!(c, '\u{200c}' | '\u{200d}')
                 && text.ends_with(|last: char| !last.is_ascii() && !is_dangerous(last));
             if keeps(c) || joins || !is_dangerous(c) {

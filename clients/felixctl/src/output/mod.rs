@@ -120,8 +120,8 @@ impl Output {
         ));
     }
 
-    /// Formats a name for `-o name`. In a pipe it is exact, unless it has a line break and would look like two
-    /// names.
+    /// Formats a name for `-o name`. In a pipe the name is printed exactly, unless it has a line break and would look
+    /// like two names. Otherwise it is escaped.
     #[must_use]
     pub fn name(&self, name: &str) -> String {
         if !self.terminal {

@@ -5,7 +5,8 @@ use console::{Alignment, measure_text_width, pad_str, truncate_str};
 use super::Style;
 
 const GAP: &str = "  ";
-/// The narrowest that a column is truncated to, which still fits a timestamp. Beyond that, columns are left out.
+/// A column is never truncated below this width, which fits a timestamp. If the table is still too wide, columns are
+/// left out.
 const CUT_WIDTH_MIN: usize = 24;
 
 /// Column widths, kept from one page of a table to the next.
@@ -37,7 +38,7 @@ impl Table {
     }
 }
 
-/// Keeps as many columns as fit, and gives the spare room to the leftmost that need it.
+/// Computes the column widths. Keeps as many columns as fit, then widens the truncated ones from left to right.
 fn fit(wanted: &[usize], terminal: Option<usize>) -> Vec<usize> {
     let Some(terminal) = terminal else {
         return wanted.to_vec();
@@ -45,7 +46,7 @@ fn fit(wanted: &[usize], terminal: Option<usize>) -> Vec<usize> {
     let mut room = terminal + GAP.len();
     let mut widths = Vec::new();
     for wanted in wanted {
-        // The first column names the row, and people copy it.
+        // Give the first column more room, because it holds the name that people copy.
         let least = if widths.is_empty() {
             terminal / 2
         } else {

@@ -15,15 +15,15 @@ use crate::trust::{self, Tls};
 
 /// How long the user may take in the browser.
 const RESPONSE_WAIT: Duration = Duration::from_secs(300);
-/// Characters of a provider's code or page address that are shown.
+/// The most characters of a provider's code or URL that are printed.
 const SHOWN_CHARS_MAX: usize = 300;
 
 /// How the user reaches the provider's page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// We open the browser of this machine.
+    /// `felixctl` opens the page in this machine's browser.
     OpenBrowser,
-    /// The user opens it.
+    /// `felixctl` prints the page's address, and the user opens it.
     PrintAddress,
     /// The user types a code on any machine.
     Device,

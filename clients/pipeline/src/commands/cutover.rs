@@ -145,7 +145,7 @@ fn missing(moved: &Moved) -> Option<Failure> {
     Some(Failure::rejected(
         "records_missing",
         format!(
-            "the group has not read {id}, and the copy begins after it; copy the topic again, or accept that with --allow-missing"
+            "the group has not read {id}, and the copy begins after it; copy the topic again, or skip the missing records with --allow-missing"
         ),
     ))
 }

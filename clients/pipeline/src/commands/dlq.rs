@@ -151,7 +151,7 @@ impl Command {
             }
             let read = replay.read_source().await;
             read.map_err(|failure| {
-                failure.during("looking for newer data, which --overwrite skips")
+                failure.during("checking for newer data (--overwrite skips this check)")
             })?;
             letters.checked = Some(std::mem::take(&mut letters.pass).seen);
         }
@@ -305,7 +305,9 @@ impl DeadLetterReader<'_> {
             );
         }
         if *undecided > 0 {
-            eprintln!("warning: left out {undecided} dead letters on which --filter fails");
+            eprintln!(
+                "warning: left out {undecided} dead letters because --filter could not be evaluated on them"
+            );
         }
         if *late > 0 {
             eprintln!(

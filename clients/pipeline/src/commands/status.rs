@@ -252,7 +252,7 @@ pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {
         )),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Exit(
             1,
-            "the instance refused the request; give it and this command the same `admin.skip_token_file`"
+            "the instance refused the request; the instance and this command must use the same `admin.skip_token_file`"
                 .to_owned(),
         )),
         other => Err(Exit(1, format!("the instance answered {other}"))),

@@ -82,7 +82,7 @@ impl Checker<'_> {
         {
             self.refuse(
                 at.place,
-                "dead letters would mix with a destination's records; give them their own place",
+                "dead letters would mix with a destination's records; give them their own topic, stream or file",
             );
         }
         let source = &file.source.value;

@@ -27,7 +27,7 @@ impl Checker<'_> {
             ),
             (
                 has_many_sources && !name.contains(SOURCE_TOPIC),
-                "needs a copy of each source topic; put `{topic}` in the topic's name",
+                "needs a separate copy of each source topic; put `{topic}` in the topic's name",
             ),
             (
                 self.delivery == Delivery::AtMostOnce,

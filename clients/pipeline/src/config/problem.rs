@@ -34,7 +34,7 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> 
         let place = (span.start.line() as u64, span.start.col() as u64);
         return Err(Problem::new(
             place,
-            "YAML takes a leading `!` for a tag; put the value in quotes",
+            "YAML reads a leading `!` as a tag; put the value in quotes",
         ));
     }
     let mut options = serde_saphyr::Options::default();

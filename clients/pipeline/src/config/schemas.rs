@@ -61,7 +61,7 @@ impl Checker<'_> {
                     _ => {
                         self.refuse(
                             path.place,
-                            format!("`{id}` is not a schema's id, or is given twice; write `ID: FILE` once for each"),
+                            format!("`{id}` is not a schema id, or is given twice; write one `ID: FILE` entry for each schema"),
                         );
                         return None;
                     }
@@ -138,7 +138,7 @@ impl Checker<'_> {
         if source.file.is_some() && source.format != Some(Format::Records) {
             self.refuse(
                 *place,
-                "lines cannot hold encoded data; add `format: records`",
+                "a file in the `lines` format cannot hold encoded data; add `format: records`",
             );
         }
         Some(Decoder {
@@ -183,7 +183,7 @@ impl Checker<'_> {
                 (Target::File(_, Format::Lines), _) => {
                     self.refuse(
                         at.place,
-                        "lines cannot hold encoded data; add `format: records`",
+                        "a file in the `lines` format cannot hold encoded data; add `format: records`",
                     );
                 }
                 (Target::Counter(_), _)

@@ -49,7 +49,7 @@ impl Checker<'_> {
             && written.null_value.is_none()
             && whole.as_ref().is_some_and(Expression::is_field)
         {
-            self.warn(place, "where this field is null, the cache gets the text `null`; add `null_value: tombstone` \
+            self.warn(place, "if this field is null, the cache gets the text `null`; add `null_value: tombstone` \
                 to delete the key instead, or `null_value: keep`");
         }
         let fields = written

@@ -21,7 +21,10 @@ impl Checker<'_> {
                 &["headers", "timestamp", "tombstones: pass"],
                 "a counter only adds values to keys",
             ),
-            Target::Webhook(_) => (&["timestamp"], "a request carries the time of its attempt"),
+            Target::Webhook(_) => (
+                &["timestamp"],
+                "a webhook request always carries the time at which it is sent",
+            ),
             Target::File(_, Format::Lines) => (
                 &["key", "headers", "timestamp"],
                 "a line holds only the value; add `format: records`",

@@ -27,11 +27,11 @@ impl Checker<'_> {
                 Ok(parsed) if headers.iter().any(|(_, other)| *other == parsed) => {
                     self.warn(
                         *place,
-                        format!("`{name}` is set twice, so this one is not sent"),
+                        format!("`{name}` is set twice, so the second value is not sent"),
                     );
                 }
                 Ok(parsed) => headers.push((name.clone(), parsed)),
-                Err(why) => self.warn(*place, format!("{why}, so this one is not sent")),
+                Err(why) => self.warn(*place, format!("{why}, so this header is not sent")),
             }
         }
         for (name, At { value, place }) in &to.secret_headers.0 {

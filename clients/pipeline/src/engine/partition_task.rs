@@ -374,7 +374,7 @@ impl PartitionTask {
             }
         };
         alarm
-            .if_slow(None, "the group accepts no commit", committed)
+            .if_slow(None, "offsets cannot be committed to the group", committed)
             .await;
     }
 }

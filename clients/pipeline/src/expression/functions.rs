@@ -204,7 +204,7 @@ impl State {
                     .map(|value| value.type_of().to_string())
                     .collect();
                 return Err(failed(&format!(
-                    "it takes ({}), and got ({})",
+                    "expected the arguments ({}), but got ({})",
                     parameters(name).unwrap_or_default(),
                     types.join(", ")
                 )));
@@ -222,7 +222,7 @@ impl State {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
             return Err(Failure::rejected(
                 LOOKUP_LIMIT,
-                "too many lookups follow each other; use `split` for a list",
+                "too many lookups follow each other; to look up each item of a list, use `split`",
             ));
         };
         self.meter.charge(0, found.as_ref().map_or(0, Bytes::len))?;

@@ -127,7 +127,7 @@ impl Expression {
             let first = errors.errors.first();
             let (column, why) = first.map_or((0, ""), |error| (error.pos.1, error.msg.as_str()));
             let why = why.split(" expecting {").next().unwrap_or_default();
-            format!("the expression is faulty at its character {column}: {why}")
+            format!("the expression is faulty at character {column}: {why}")
         })?;
         Ok(Self {
             text: text.to_owned(),

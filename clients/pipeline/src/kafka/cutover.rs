@@ -168,7 +168,7 @@ fn foreign(copy: &Partition, offset: u64) -> Failure {
     Failure::rejected(
         "not_translated",
         format!(
-            "the group reads everything from {} on, because this pipeline did not copy the next record with `cutover: true`",
+            "the group reads everything from {} on, because the next record was not copied by this pipeline with `cutover: true`",
             copy.record_id(offset)
         ),
     )

@@ -163,7 +163,7 @@ impl ConsumerContext for Quiet {}
 pub(super) fn group_active() -> Failure {
     Failure::rejected(
         "group_active",
-        "the group already reads the copy, so it was not moved; stop its consumers there to move it forward",
+        "the group already reads the copy, so it was not moved; to move it forward, stop its consumers on the copy first",
     )
 }
 

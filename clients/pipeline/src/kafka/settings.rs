@@ -80,7 +80,7 @@ fn difference(wanted: &ConfigEntry, found: &[ConfigEntry], is_felix: bool) -> Op
         .unwrap_or("not set");
     (found != value).then(|| {
         let why = format!(
-            "{name} is {value} in the source and {found} in the copy; change it there if it matters"
+            "{name} is {value} in the source and {found} in the copy; change it in the copy if it matters"
         );
         Failure::rejected("setting_differs", why)
     })

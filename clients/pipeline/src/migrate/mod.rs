@@ -165,7 +165,7 @@ impl Migration {
             .collect();
         if !obsolete.is_empty() {
             self.note(&format!(
-                "not needed, because `delivery` decides: {}",
+                "left out, because pipelines do not need these settings: {}",
                 obsolete.join(", ")
             ));
         }

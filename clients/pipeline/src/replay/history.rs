@@ -114,7 +114,9 @@ impl History {
         let writes = keys.iter().filter_map(|key| self.by_key.get(key));
         let mut writes = writes.chain(same_source_key);
         if let Some(newer) = writes.find_map(|writes| writes.after(partition, record)) {
-            return Err(superseded(format_args!("{newer} is newer and has its key")));
+            return Err(superseded(format_args!(
+                "{newer} is newer and has the same key"
+            )));
         }
         let letters = self.letters.get(partition);
         let letter = letters.and_then(|letters| letters.get(&record.offset));

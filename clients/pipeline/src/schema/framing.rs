@@ -179,7 +179,7 @@ impl<'a> Schemas<'a> {
                     Some(same) if part.of(decoded) == Some(json) => Ok(same.clone()),
                     Some(framed) => self.writer_of(framed)?.write(*part, json),
                     None => Err(mismatch(
-                        "the source record lacks this part, so there is no source schema to encode it with",
+                        "the source record lacks this key or value, so `as_source` has no schema to use",
                     )),
                 },
             };

@@ -11,7 +11,7 @@ use crate::failure::{Failure, Outcome};
 const PRIVATE: &str = "the address is private; add `allow_private: true` if that is intended";
 
 const RESERVED: &str =
-    "the address is reserved, or is where a cloud keeps credentials; no setting allows it";
+    "the address is reserved, or belongs to a cloud's metadata service; no setting allows it";
 
 /// Which addresses a webhook may have.
 #[derive(Clone, Copy, PartialEq, Eq)]

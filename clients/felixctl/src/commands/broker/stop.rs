@@ -12,7 +12,7 @@ use crate::output::{Field, Report, counted};
 
 const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
 
-/// The codes of obstacles that do not go away by waiting.
+/// The obstacle codes that waiting cannot resolve.
 const TOO_FEW_COPIES: &str = "too_few_copies";
 const OLD_RELEASE: &str = "old_release";
 
@@ -53,7 +53,7 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
             return Ok(Some(left));
         }
         let found = match obstacles(api, name).await {
-            // The control plane is of an older release.
+            // A control plane of an older release lacks this route.
             Err(failure) if failure.exit == Exit::NotFound => vec![json!({ "code": OLD_RELEASE })],
             found => found?,
         };

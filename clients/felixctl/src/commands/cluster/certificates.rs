@@ -102,7 +102,8 @@ async fn change(app: &App, change: Value) -> Result<Certificates, Failure> {
     }
 }
 
-/// Connects again for each call, because a rotation changes the trusted authorities.
+/// Applies `change`, if any, and returns the state of the certificates. Connects anew for each call, because a rotation
+/// changes the trusted authorities.
 async fn ask(app: &App, change: Option<&Value>) -> Result<Certificates, Failure> {
     let api = member_api(app, &app.settings()?).await?;
     let route = change.map_or_else(routes::host_certificates, routes::host_change_certificates);

@@ -1,4 +1,5 @@
-//! `cluster finalize`: turns on the features that need every broker, and waits for the migration that one of them starts.
+//! `cluster finalize`: turns on the features that every broker must support. Then waits for the hosts' accounts to move
+//! to the tenant `felix-system`, if they need to.
 
 use std::time::{Duration, Instant};
 
@@ -55,8 +56,8 @@ async fn await_migration(app: &App) -> Result<(), Failure> {
         tokio::time::sleep(CHECK_AGAIN).await;
     }
     app.output.note(
-        "The hosts have moved to the tenant felix-system, and any of their keys that no host \
-         holds are revoked. Until now, any administrator of their old tenant could take the \
+        "The hosts have moved to the tenant felix-system, and every host key that no host \
+         holds is revoked. Until now, any administrator of their old tenant could take the \
          certificate authority's key. Replace it with `felixctl cluster rotate-ca`.",
     );
     Ok(())

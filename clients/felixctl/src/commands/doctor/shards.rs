@@ -10,7 +10,7 @@ use crate::output::counted;
 use crate::parse::show_size;
 use crate::settings::Settings;
 
-/// Scripts look for this name. The check passes when none of its findings is a problem.
+/// The name of the check on shards. Scripts look for it, and treat the check as passed if it has no problems.
 const SHARDS: &str = "shards";
 const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;
@@ -106,7 +106,8 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
     let free = number("/node/status/disk/free_bytes").unwrap_or_default();
     let total = number("/node/status/disk/total_bytes").unwrap_or_default();
     let is_full = broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true));
-    // The reserve is at most a quarter of the disk.
+    // A broker keeps at most a quarter of its disk in reserve. If a third is free, the disk must be full for another
+    // reason.
     if is_full && free > total / 3 {
         let detail = format!("its disk is full, although {} is free", show_size(free));
         let advice = "check its inodes with `df -i`, and its quota";
@@ -143,7 +144,7 @@ fn check_losses(check: &str, losses: Option<&Value>, findings: &mut Findings) {
     }
 }
 
-/// A standalone broker sends no reports, so it is asked directly.
+/// Checks a standalone broker. It sends no reports to the control plane, so this asks its admin listener.
 pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: &mut Findings) {
     let listing = async { admin_api(app, settings)?.call(routes::broker_logs()).await };
     let listing = match listing.await {

@@ -29,7 +29,7 @@ const DRAIN: Duration = Duration::from_millis(500);
 /// How the work on a job ended.
 pub(super) enum Outcome {
     Done,
-    /// `reason` is `status` with the end of standard error.
+    /// The command failed. `reason` is `status` followed by the end of the command's standard error.
     Failed {
         status: String,
         reason: String,
@@ -87,7 +87,7 @@ pub(super) async fn run(
         spawned => spawned.map_err(cannot_start)?,
     };
     let (stdin, value) = (child.stdin.take(), record.value.clone().unwrap_or_default());
-    // The command need not read its input.
+    // Ignore write errors, because the command need not read its input.
     let feeding = tokio::spawn(async move { stdin?.write_all(&value).await.ok() });
     let mut tail = forward(child.stderr.take());
     let limit = args.job_timeout.unwrap_or(Duration::MAX);
@@ -99,13 +99,13 @@ pub(super) async fn run(
     };
     if let Some(signal) = signal {
         group.signal(signal);
-        // The shell may end before its children. They have ended when standard error closes.
+        // The shell may exit before its children, so also wait for standard error to close.
         let ended = async { tokio::join!(child.wait(), drained(&mut tail)) };
         tokio::select! {
             _ = timeout(args.grace, ended) => {}
             _ = signals.next() => {}
         }
-        // The command may have left the process group.
+        // Kill the command directly too, because it may have left the process group.
         let _ = child.start_kill();
     }
     let status = child.wait().await?;
@@ -123,7 +123,7 @@ pub(super) async fn run(
     } else if signals.received {
         return Ok(Outcome::Interrupted);
     } else if print::is_closed().await {
-        // Every job would fail in the same way.
+        // Standard output is closed, so every job would fail. Stop the worker.
         return Err(print::failure(&io::ErrorKind::BrokenPipe.into()));
     } else {
         describe(status)
@@ -147,8 +147,9 @@ fn spawn(stream: &str, command: &str, record: &GroupRecord, group: Pid) -> io::R
         .spawn()
 }
 
-/// Wraps a single command so that its shell survives a signal and reports the command's exit status. A shell with
-/// several commands must die instead, or it would run the next one and report success for half a job.
+/// Builds the shell script for a job. A single command gets a `trap`, so that the shell survives a signal and reports
+/// the command's exit status. A list of commands gets none: a surviving shell would run the next command, and could
+/// report success for half a job.
 fn script(command: &str) -> String {
     let runs_script = |word| matches!(word, "." | "source" | "eval" | "!");
     if command.contains([';', '&', '|', '(', '`', '\n'])
@@ -160,8 +161,9 @@ fn script(command: &str) -> String {
     }
 }
 
-/// A process group that dies with the worker. Its leader waits on a pipe from the worker and kills the group when the
-/// pipe closes, which also happens after `kill -9`. While the leader exists, no other group can have its id.
+/// A process group that is killed when the worker exits. The group's leader is a shell that waits on a pipe from the
+/// worker, and kills the group when the pipe closes. That works even after `kill -9`. The leader also keeps the group's
+/// id from being reused.
 struct ProcessGroup {
     leader: Child,
     id: Pid,

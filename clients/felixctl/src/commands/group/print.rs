@@ -1,4 +1,4 @@
-//! Prints claimed records. A closed pipe is an error here, because a printed record is acknowledged.
+//! Prints claimed records. A closed pipe counts as an error here, so that an unprinted record is not acknowledged.
 
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
@@ -14,7 +14,7 @@ use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Format, Seen, escape_json, write_for_people};
 
-/// One record as it is printed.
+/// Appends one record to `line`, in the chosen output format.
 pub(super) fn format(app: &App, stream: &str, record: &GroupRecord, line: &mut Vec<u8>) {
     let seen = Seen {
         stream: stream.to_owned(),
@@ -51,7 +51,8 @@ pub(super) fn write(text: &[u8]) -> io::Result<()> {
 pub(super) async fn is_closed() -> bool {
     /// The wait must be short, because a full pipe never becomes writable.
     const READY_TIMEOUT: Duration = Duration::from_millis(100);
-    // The checked constructor would make the descriptor non-blocking, also for the jobs that share it.
+    // Use the unchecked constructor. The checked one would make standard output non-blocking, also for the jobs that
+    // share it.
     let out = io::stdout().as_fd().try_clone_to_owned();
     let Ok(out) = out.and_then(Sender::from_owned_fd_unchecked) else {
         return false;

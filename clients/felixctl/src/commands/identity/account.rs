@@ -123,9 +123,10 @@ async fn make(
     let mut created = Created::Unchanged;
     let issued = save_key(app, api, &create.key, async {
         created = api.make(routes.create_account(&spec)).await?.0;
-        // Refuse an existing account, because the file would get whatever rights it already has.
+        // Refuse an existing account, because the new credentials file would get all the rights that the account
+        // already has.
         if created != Created::New && create.key.credentials.is_some() {
-            let hint = format!("for another file with its rights, run `felixctl service-account key add {name} --credentials FILE`");
+            let hint = format!("to get another credentials file for this account, run `felixctl service-account key add {name} --credentials FILE`");
             let message = format!("service account {name} exists already");
             return Err(Failure::new(Exit::Conflict, message).with_hint(hint));
         }
@@ -139,7 +140,7 @@ async fn make(
     .await;
     if issued.is_err() && created == Created::New {
         for role in &create.roles {
-            // This fails for the roles that were never given.
+            // Ignore errors, because some of the roles may not have been assigned.
             let _ = api.call(routes.remove_grouping(&grouping(role))).await;
         }
         if api.call(routes.delete_account(name)).await.is_err() {

@@ -58,8 +58,8 @@ struct Log {
 }
 
 impl Log {
-    /// Returns the records after a sequence number, oldest first. With a filter, even a page before the last may be
-    /// empty.
+    /// Returns a page of the records after a sequence number, oldest first. With a filter, a page may be empty even
+    /// though more follow.
     async fn page(&self, after: u64) -> Result<AuditPage, Failure> {
         let filter = &self.filter;
         let mut route = match filter.cluster {
@@ -159,7 +159,7 @@ async fn check(app: &App, log: &Log) -> Result<(), Failure> {
         .report(&Report::one("felixctl.audit.verify/1", FIELDS, &shown))?;
     Ok(app
         .output
-        .say("the hash chain is intact; store the head elsewhere to detect truncation")?)
+        .say("the hash chain is intact; keep a copy of the head hash, so that you can detect truncation later")?)
 }
 
 fn broken(why: &str) -> Failure {

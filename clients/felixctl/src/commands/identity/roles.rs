@@ -19,7 +19,8 @@ type Ready = (
     &'static [Action],
 );
 
-/// A publisher gets no transactional ids, because taking one fences another application.
+/// The ready roles. `role:publisher` may not use transactional ids, because using another application's id would fence
+/// that application.
 pub(super) const READY: [Ready; 3] = [
     ("role:publisher", &[Action::StreamPublish], &[], &[]),
     (
@@ -102,7 +103,9 @@ impl Roles {
         };
         if tenant == installation::TENANT {
             let roles = installation::ROLES.map(|(name, _)| name).join(", ");
-            let message = format!("{role} is for applications, and the tenant {tenant} has none");
+            let message = format!(
+                "{role} is for applications, but the tenant {tenant} is only for the cluster itself"
+            );
             return Err(Failure::usage(message)
                 .with_hint(format!("leave out --tenant, or give one of {roles}")));
         }

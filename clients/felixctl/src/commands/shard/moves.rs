@@ -122,8 +122,8 @@ pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<()
     .await
 }
 
-/// Reports progress until `left`, which is given the list of moves, returns `None`. It tolerates a restart of the
-/// control plane.
+/// Polls the list of moves and prints progress until `left` returns `None`. `left` describes the remaining work. Keeps
+/// waiting while the control plane restarts.
 pub(in crate::commands) async fn wait_until(
     app: &App,
     api: &Api,
@@ -208,7 +208,7 @@ fn row(item: &Value) -> Value {
     let mut row = item.clone();
     if let Some(fields) = row.as_object_mut() {
         fields.insert("stream".into(), full_name(item).into());
-        // Other tools depend on the API's step names, so translate them only here.
+        // Translate the step names here, and not in the API, because other tools depend on the API's names.
         let step = match text(item, "step") {
             "fenced" => "handing over",
             _ if item.get("caught_up") == Some(&Value::Bool(true)) => "finishing",

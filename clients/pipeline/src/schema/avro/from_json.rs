@@ -158,7 +158,7 @@ impl<'a> Reader<'_, 'a> {
         }
         if json.starts_with('{') && !candidates.is_empty() {
             return Err(mismatch(format_args!(
-                "put the object under the name of its type, one of {}",
+                "put the object under the name of its type; the union's types are {}",
                 names()
             )));
         }

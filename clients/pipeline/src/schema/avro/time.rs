@@ -79,7 +79,7 @@ impl Unit {
 
     pub(super) fn describe(self) -> String {
         let example = self.format(0).unwrap_or_default();
-        format!("a time like {example}, with no further digits")
+        format!("a time like {example}, with no extra digits after the seconds")
     }
 
     fn nanos(self) -> i128 {

@@ -111,7 +111,7 @@ impl Protobuf {
             let mut earlier = parent.child_messages().take(index.saturating_add(1));
             if self.has_implicit_entries && earlier.any(|child| child.is_map_entry()) {
                 return Err(invalid_schema(format_args!(
-                    "serializers disagree on how to number the messages that follow a map in {}; declare them before it",
+                    "serializers disagree on how to number the messages that follow a map in {}; declare those messages before the map",
                     parent.full_name()
                 )));
             }
