@@ -63,6 +63,25 @@ install_tools() {
   done
 }
 
+# take_over_build DIRECTORY: prepares this checkout to use a build directory that another one used last.
+#
+# Cargo compares only file times. A file that is the same in both checkouts therefore gets the time of the other's, and
+# any other file counts as new. So does one that compiles its checkout's path into a program.
+take_over_build() {
+  local other file
+  other=$(cat "$1/checkout" 2>/dev/null)
+  [ "$other" != "$PWD" ] || return 0
+  find . \( -name .git -o -name target -o -name node_modules \) -prune -o -type f -print0 |
+    while IFS= read -rd '' file; do
+      if [ -n "$other" ] && cmp -s "$file" "$other/$file" && ! grep -qF CARGO_MANIFEST_DIR "$file"; then
+        touch -cr "$other/$file" "$file"
+      else
+        touch -c "$file"
+      fi
+    done
+  pwd >"$1/checkout"
+}
+
 # The lane 'first' runs alone. The others then run side by side.
 run_steps() {
   local lane

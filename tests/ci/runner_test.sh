@@ -34,5 +34,23 @@ expect 'a broken build fails the quick run' 1 '0 passed, 1 failed, 0 skipped' \
 expect 'skips are counted' 0 '0 passed, 0 failed, 2 skipped' \
   'step a quick web 1 "" exit 77; step b quick cpu 1 "" echo "SKIPPED: no engine"'
 
+# Prints the files that a second checkout would compile again.
+rebuilt_files() (
+  source runner.sh
+  cd "${results:?}" && mkdir -p build first second || exit
+  echo same | tee first/same second/same first/changed >/dev/null
+  echo other | tee second/changed second/added >/dev/null
+  echo CARGO_MANIFEST_DIR | tee first/with-path second/with-path >/dev/null
+  touch -d 2001-01-01 first/* second/*
+  echo "$PWD/first" >build/checkout
+  cd second && take_over_build ../build && find . -type f -newer ../first/same | sort | xargs
+)
+if [ "$(rebuilt_files)" = './added ./changed ./with-path' ]; then
+  passed=$((passed + 1))
+else
+  failed=$((failed + 1))
+  echo "FAILED  a second checkout compiles only the files that differ: $(rebuilt_files)"
+fi
+
 echo "$passed passed, $failed failed"
 [ "$failed" -eq 0 ]
