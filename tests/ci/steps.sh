@@ -40,6 +40,7 @@ step model              full  cpu      15 'cc spin' tests/model/run
 step compat-data        quick clients  10 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
 step manual             quick clients   5 programs python3 tests/docs/commands.py "$bin"
+step guides             full  clients   5 'programs guides' python3 tests/docs/guides.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
 step kafka-one-broker   full  clients  10 'programs python' env FELIX_TEST_NODES=1 "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"

@@ -86,6 +86,7 @@ tool_cluster() {
 }
 
 tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl && debian socat socat; }
+tool_guides() { debian kcat kcat && debian curl curl && debian openssl openssl && debian jq jq; }
 tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && tool_helm; }
 tool_helm() { conda_forge helm 4.2.0 kubernetes-helm; }
 tool_kubernetes() {

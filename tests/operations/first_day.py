@@ -1,14 +1,16 @@
-"""Sets up, grows and repairs clusters as docs/guides/install.md says.
+"""Sets up, grows and repairs clusters as install.md, backup.md and operators.md in docs/guides say.
 
 As root: python3 tests/operations/first_day.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 """
 
 import json
 import os
+import re
 import shutil
 import time
 
-from hosts import main, until
+from hosts import ROOT, main, until
+from on_call import follow_to_the_laptop, open_console
 
 
 def follow_the_guide(network):
@@ -46,6 +48,27 @@ def test_the_guide_leads_to_a_quorum_publish_and_replaces_a_lost_host(network):
         network.add(name).start()
     follow_the_guide(network)
     assert "export" not in network.hosts["three"].log.read_text()
+
+
+def test_the_guides_restore_a_backup_and_connect_a_laptop_and_an_operator(network):
+    def commands_of(guide):
+        text = (ROOT / "docs/guides" / guide).read_text().replace(" /backup/", f" {network.scratch}/backup/")
+        return re.findall(r"^(?:one# )?(felixctl .*)$", text, re.MULTILINE)
+
+    backup, _to_s3, *restore = commands_of("backup.md")
+    [two] = network.cluster("two")
+    for line in ("felixctl stream create orders", "felixctl pub orders hello", backup):
+        two.run(line)
+    two.lose()
+    one, laptop = network.add("one").start(), network.add("laptop")
+    for line in restore + commands_of("operators.md"):
+        one.run(f"env --chdir {network.scratch} {line}")
+    _, running = follow_to_the_laptop(network)
+    *readers, (_, console_output) = running
+    until("the record", lambda: all("hello" in output.read_text() for _, output in readers))
+    assert open_console(laptop, console_output)()["brokers"]
+    for process, _ in running:
+        process.kill()
 
 
 def test_a_bad_join_changes_nothing(network):
