@@ -24,19 +24,16 @@ import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import confluent_kafka as kafka
 from brokers import NETWORK_FAULTS, PATIENCE_SECONDS, Cluster, pause, until
 
-sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("clients", "kafka")]
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "clients"))
 
 import packages  # noqa: E402
-import robot  # noqa: E402
-import transactional  # noqa: E402
-from protocol import Member, Partition  # noqa: E402
 
+CLIENTS = str(Path(__file__).with_name("bank_clients.py"))
 KINDS = ["kill", "kill-client", "move", "pause", "partition", "pause-client", "isolate", "block-peers"]
 STREAMS = ["debits", "credits", "copies"]
 ACCOUNTS = [f"account-{number}" for number in range(40)]
@@ -72,8 +69,7 @@ class Bank:
         run = f"{name}.{len(self.runs)}" if name in WORKERS else name
         self.runs.append(run)
         self.latest[name] = run
-        script = str(Path(__file__).with_name("bank_clients.py"))
-        arguments = [script, name.rstrip("-12"), self.cluster.ready["kafka_bootstrap"], name]
+        arguments = [CLIENTS, name.rstrip("-12"), self.cluster.ready["kafka_bootstrap"], name]
         self.processes[name] = self.cluster.spawn(run, arguments, program=sys.executable)
 
     def history(self, run: str) -> list[Row]:
@@ -100,7 +96,8 @@ class Bank:
                 if any(outcome == "hung" for outcome, _ in self.history(self.latest[name])):
                     print(f"{time.strftime('%T')} librdkafka hung in {self.latest[name]}", flush=True)
                     for node in self.cluster.nodes.values():
-                        takes_offsets(node["kafka_address"], name)
+                        probe = [sys.executable, CLIENTS, "probe", node["kafka_address"], name]
+                        subprocess.run(probe, env=self.cluster.environment, check=True, timeout=PATIENCE_SECONDS)
                 self.start(name)
         return {name: len(self.cluster.output(name)) for name in ("auditor", "subscriber", "kafka-reader")}
 
@@ -176,24 +173,6 @@ class Bank:
                         print(f"metrics of {name}:\n{page.read().decode()}", file=file)
                 except OSError as error:
                     print(f"no metrics of {name}: {error}", file=file)
-
-
-def takes_offsets(listener: str, name: str) -> None:
-    """Sends a hung copier's requests on a new connection, without librdkafka, and aborts. Each one must succeed."""
-
-    def fails() -> bool:
-        # A broker that has just returned may not serve yet. A request without a response raises TimeoutError.
-        with contextlib.suppress(ConnectionError, EOFError), robot.Wire(SimpleNamespace(kafka_bootstrap=listener)) as wire:
-            producer = transactional.Producer(wire, name)
-            return bool(
-                producer.init(PATIENCE_SECONDS * 1000)
-                or producer.add_offsets("copiers")
-                or producer.commit_offset(Member("copiers"), Partition(wire, "debits"), 0)
-                or producer.end(transactional.ABORT)
-            )
-        return True
-
-    until(fails, f"{listener} to take offsets from {name}")
 
 
 def the_bank_goes_on_after_each_fault(bank: Bank, kinds: list[str], count: int) -> None:

@@ -3,6 +3,7 @@
 Usage: bank_clients.py ROLE KAFKA_BOOTSTRAP NAME
 """
 
+import contextlib
 import json
 import os
 import random
@@ -12,10 +13,18 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import confluent_kafka as kafka
 import felix
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kafka"))
+
+import robot  # noqa: E402
+import transactional  # noqa: E402
+from protocol import Member, Partition  # noqa: E402
 
 ROLE, BOOTSTRAP, NAME = sys.argv[1:]
 TIMEOUT_SECONDS = 5
@@ -128,6 +137,25 @@ def copier() -> None:
             note("committed" if commits else "aborted", run)
 
 
+def probe() -> None:
+    """Sends a hung copier's requests on a new connection, without librdkafka, and aborts. Exits once all succeed."""
+    while True:
+        # A broker that has just returned may not serve yet. A request without a response raises TimeoutError.
+        with contextlib.suppress(ConnectionError, EOFError), robot.Wire(SimpleNamespace(kafka_bootstrap=BOOTSTRAP)) as wire:
+            producer = transactional.Producer(wire, NAME)
+            error = (
+                producer.init(PATIENCE_SECONDS * 1000)
+                or producer.add_offsets("copiers")
+                or producer.commit_offset(Member("copiers"), Partition(wire, "debits"), 0)
+                or producer.end(transactional.ABORT)
+            )
+            if not error:
+                return
+            print(f"{BOOTSTRAP} answered the probe with error {error}", file=sys.stderr)
+        # The refusal lasts until a failover ends, which no event announces.
+        time.sleep(0.5)
+
+
 def kafka_reader() -> None:
     consumer = kafka.Consumer(READER | {"group.id": "unused"})
     shards = [("debits", 2), ("credits", 2), ("copies", 2)]
@@ -138,4 +166,4 @@ def kafka_reader() -> None:
                 note(record.topic(), json.loads(record.value()))
 
 
-{"teller": teller, "auditor": auditor, "copier": copier, "kafka-reader": kafka_reader}[ROLE]()
+{"teller": teller, "auditor": auditor, "copier": copier, "probe": probe, "kafka-reader": kafka_reader}[ROLE]()
