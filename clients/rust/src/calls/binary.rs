@@ -149,6 +149,17 @@ impl Request for BinaryCall<'_> {
                 | Ask::CounterList(_)
                 | Ask::StateGet(_)
                 | Ask::StateList(_)
+                | Ask::GroupDeadLetters(_)
+                | Ask::GroupDescribe(_)
+                | Ask::GroupList(_)
+                | Ask::GroupPolicyGet(_)
+                | Ask::GroupSettingsGet(_)
+                | Ask::MemberList(_)
+                | Ask::ScheduleList(_)
+                | Ask::RecurringList(_)
+                | Ask::TransactionList(_)
+                | Ask::TransactionDescribe(_)
+                | Ask::ShardProducers(_)
         )
     }
 
