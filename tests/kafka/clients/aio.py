@@ -59,6 +59,9 @@ class Transactional:
     def send(self, topic: str, value: str) -> None:
         self.run(self.producer.send_and_wait(topic, value.encode()))
 
+    def send_offset(self, group: str, topic: str, offset: int) -> None:
+        self.run(self.producer.send_offsets_to_transaction({TopicPartition(topic, 0): offset}, group))
+
     def end(self, commit: bool) -> None:
         self.run(self.producer.commit_transaction() if commit else self.producer.abort_transaction())
 

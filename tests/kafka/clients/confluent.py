@@ -30,6 +30,11 @@ class Transactional:
         self.producer.list_topics(topic, rows.PATIENCE)
         assert self.producer.flush(rows.PATIENCE) == 0
 
+    def send_offset(self, group: str, topic: str, offset: int) -> None:
+        with contextlib.closing(Consumer({"group.id": group, "log_level": 0})) as consumer:
+            metadata = consumer.consumer_group_metadata()
+        self.producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], metadata, rows.PATIENCE)
+
     def end(self, commit: bool) -> None:
         (self.producer.commit_transaction if commit else self.producer.abort_transaction)(rows.PATIENCE)
 

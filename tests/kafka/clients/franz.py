@@ -10,3 +10,5 @@ HOME = home("go")
 
 class Client(Remote):
     PROGRAM = [f"{HOME}/franz"]
+    # Only a member of a group can, in `copy`.
+    SENDS_OFFSETS = False

@@ -72,6 +72,10 @@ class Transactional:
     def send(self, topic: str, value: str) -> None:
         self.producer.send(topic, value.encode()).get(rows.PATIENCE)
 
+    def send_offset(self, group: str, topic: str, offset: int) -> None:
+        offsets = {TopicPartition(topic, 0): kafka.OffsetAndMetadata(offset, "", -1)}
+        self.producer.send_offsets_to_transaction(offsets, group)
+
     def end(self, commit: bool) -> None:
         (self.producer.commit_transaction if commit else self.producer.abort_transaction)()
 

@@ -91,6 +91,7 @@ class Transactional:
 
 class Client(Logins, Transactions):
     TOPICS_IN_A_TRANSACTION = 1
+    SENDS_OFFSETS = False
     commits_offsets_in_a_transaction = None
 
     def __init__(self, node):

@@ -37,12 +37,12 @@ def waits_at_the_end(node: Node, read_one: Callable[[Node, str, int], int]) -> N
 
 
 @contextlib.contextmanager
-def relayed(node: Node) -> Iterator[dict[str, Relay]]:
+def relayed(node: Node, handler: type[Connection] | None = None) -> Iterator[dict[str, Relay]]:
     """A relay for each listener, by that listener's address."""
     relays: dict[str, Relay] = {}
     with robot.Wire(node) as wire, contextlib.ExitStack() as stack:
         for listener in listeners(wire):
-            relay = relays[listener] = stack.enter_context(Relay(listener, relays))
+            relay = relays[listener] = stack.enter_context(Relay(listener, relays, handler or Connection))
             threading.Thread(target=relay.serve_forever, args=[0.05], daemon=True).start()
             stack.callback(relay.shutdown)
         yield relays
@@ -59,9 +59,9 @@ class Relay(socketserver.ThreadingTCPServer):
 
     daemon_threads = True
 
-    def __init__(self, listener: str, relays: dict[str, Relay]) -> None:
+    def __init__(self, listener: str, relays: dict[str, Relay], handler: type[Connection]) -> None:
         host, port = listener.rsplit(":", 1)
-        super().__init__((host, 0), Connection)
+        super().__init__((host, 0), handler)
         self.listener, self.relays, self.fetches = (host, int(port)), relays, 0
         self.address = f"{host}:{self.server_address[1]}"
         self.theirs, self.ours = (host.encode() + struct.pack(">i", one) for one in (int(port), self.server_address[1]))
@@ -77,7 +77,7 @@ class Connection(socketserver.BaseRequestHandler):
             for frame in frames(self.request):
                 if int.from_bytes(frame[4:6], "big") == robot.FETCH:
                     self.fetches.add(frame[8:12])
-                upstream.sendall(frame)
+                self.send_request(frame, upstream)
             upstream.shutdown(socket.SHUT_RDWR)
 
     def answer(self, upstream: socket.socket) -> None:
@@ -87,7 +87,13 @@ class Connection(socketserver.BaseRequestHandler):
                 rewritten = frame
                 for relay in self.server.relays.values():
                     rewritten = rewritten.replace(relay.theirs, relay.ours)
-                self.request.sendall(rewritten)
+                self.send_response(rewritten)
+
+    def send_request(self, frame: bytes, upstream: socket.socket) -> None:
+        upstream.sendall(frame)
+
+    def send_response(self, frame: bytes) -> None:
+        self.request.sendall(frame)
 
 
 def frames(source: socket.socket) -> Iterator[bytes]:

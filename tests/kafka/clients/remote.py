@@ -413,6 +413,9 @@ class Transactional:
     def send(self, topic: str, value: str) -> None:
         self.ask("send", topic=topic, value=value)
 
+    def send_offset(self, group: str, topic: str, offset: int) -> None:
+        self.ask("send_offset", group=group, topic=topic, offset=offset)
+
     def end(self, commit: bool) -> None:
         self.ask("end", commit=commit)
 

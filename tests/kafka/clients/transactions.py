@@ -1,7 +1,7 @@
 """The rows about transactions, in terms of three things that each client does.
 
 * `transactional(name, timeout_ms)` gives a producer with `begin()`, `send(topic, value)`, `end(commit)` and `close()`.
-  `send` returns once the record is stored.
+  `send` returns once the record is stored. With `SENDS_OFFSETS` it also has `send_offset(group, topic, offset)`.
 * `read_committed(topic, count, max_bytes)` gives the first values of partition 0, fetched `max_bytes` at a time.
 * `copy(name, group, topic, to, count, commit)` joins the group, and writes the next records to another topic in one
   transaction with their offsets.
@@ -40,6 +40,7 @@ def error_of(attempt) -> str:
 
 class Transactions:
     TOPICS_IN_A_TRANSACTION = 2
+    SENDS_OFFSETS = True
 
     def new_topics(self) -> list[str]:
         return [self.node.create_stream() for _ in range(self.TOPICS_IN_A_TRANSACTION)]

@@ -76,6 +76,7 @@ public final class Driver {
                 senders.get(text(ask, "sender")).beginTransaction();
                 yield null;
             }
+            case "send_offset" -> Transactional.sendOffset(senders.get(text(ask, "sender")), ask);
             case "end" -> Transactional.end(senders.get(text(ask, "sender")), ask);
             case "copy" -> Transactional.copy(ask);
             case "send" -> {

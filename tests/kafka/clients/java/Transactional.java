@@ -4,8 +4,10 @@ import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
 
 final class Transactional {
     private Transactional() {}
@@ -17,6 +19,15 @@ final class Transactional {
             "linger.ms", 0));
         producer.initTransactions();
         return producer;
+    }
+
+    static Object sendOffset(KafkaProducer<String, String> producer, JsonNode ask) {
+        var partition = new TopicPartition(Driver.text(ask, "topic"), 0);
+        var offsets = Map.of(partition, new OffsetAndMetadata(ask.get("offset").asLong()));
+        try (var consumer = Driver.consumer(ask.get("at"), Map.of("group.id", Driver.text(ask, "group")))) {
+            producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
+        }
+        return null;
     }
 
     static Object end(KafkaProducer<String, String> producer, JsonNode ask) {

@@ -244,6 +244,10 @@ const verbs = {
   begin: async ({ sender }) => {
     transactions.set(sender, await senders.get(sender).transaction());
   },
+  send_offset: ({ sender, group, topic, offset }) => {
+    const topics = [{ topic, partitions: [{ partition: 0, offset: String(offset) }] }];
+    return transactions.get(sender).sendOffsets({ consumerGroupId: group, topics });
+  },
   end: ({ sender, commit }) => transactions.get(sender)[commit ? "commit" : "abort"](),
   copy,
   shut: async ({ sender }) => senders.get(sender).disconnect(),

@@ -172,6 +172,9 @@ func do(ask *line.Request) (any, error) {
 		return nil, err
 	case "begin":
 		return nil, senders[ask.Sender].BeginTxn()
+	case "send_offset":
+		offsets := map[string][]*sarama.PartitionOffsetMetadata{ask.Topic: {{Offset: ask.Offset, LeaderEpoch: -1}}}
+		return nil, senders[ask.Sender].AddOffsetsToTxn(offsets, ask.Group)
 	case "end":
 		return nil, end(senders[ask.Sender], ask.Commit)
 	case "copy":
