@@ -143,6 +143,7 @@ impl Request for BinaryCall<'_> {
         matches!(
             self.call.ask,
             Ask::CacheGet(_)
+                | Ask::TransactionGet(_)
                 | Ask::CacheGetMany(_)
                 | Ask::CacheList(_)
                 | Ask::CounterGet(_)
@@ -251,7 +252,9 @@ impl<'a> BinaryCall<'a> {
 
     /// Queues the call once the call stream is open and has capacity for it.
     async fn send(&self, via: &Via, deadline: Instant) -> Result<Sent, CallFailed> {
-        let sent = async { self.line(via).await?.send(&self.call, deadline).await };
+        let older = (!via.carries(Extension::Incarnations)).then(|| self.for_older_broker());
+        let call = older.as_deref().unwrap_or(&self.call);
+        let sent = async { self.line(via).await?.send(call, deadline).await };
         match within(deadline, pin!(sent)).await {
             Ok(Ok(sent)) => Ok(sent),
             Ok(Err(RequestFailed::Lost { why, .. })) => Err(not_sent(why)),
@@ -259,6 +262,14 @@ impl<'a> BinaryCall<'a> {
             Ok(Err(failed)) => Err(failed.into_failure(false)),
             Err(_) => Err(not_sent("the broker did not accept the call in time")),
         }
+    }
+
+    /// The call without its incarnation, which an older broker would refuse as malformed.
+    #[cold]
+    fn for_older_broker(&self) -> Box<Call> {
+        let mut call = Box::new(self.call.clone());
+        call.ask.take_incarnation();
+        call
     }
 
     /// Returns the connection's call stream, opening it if needed.
@@ -292,6 +303,7 @@ async fn within<F: Future + Unpin>(deadline: Instant, mut future: F) -> Result<F
 fn cache_key(ask: &Ask) -> Option<&str> {
     let key = match ask {
         Ask::CacheGet(ask) => &ask.key,
+        Ask::TransactionGet(ask) => &ask.key,
         Ask::CachePut(ask) => &ask.key,
         Ask::CacheDelete(ask) => &ask.key,
         Ask::CounterAdd(ask) => &ask.key,

@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use felix_client::{Claim, Client, ConsumerOptions, PollOptions, ReconnectPolicy};
+use felix_client::{Claim, Client, ConsumerOptions, Origin, PollOptions, ReconnectPolicy};
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Extension;
 use felix_wire::extension::requests::{
     self as wire, Ask, GroupPoll, GroupPolled, List, MemberAssigned, MemberLeft, Reply, Settled,
     Unsettled,
@@ -17,7 +18,7 @@ use felix_wire::extension::requests::{
 use felix_wire::message::{self, Message};
 use tokio::sync::mpsc;
 
-use super::fake::{FakeBroker, FakeStream};
+use super::fake::{FakeBroker, FakeStream, serving_calls};
 
 fn claimed(offset: u64) -> wire::Claimed {
     wire::Claimed {
@@ -129,6 +130,31 @@ async fn a_poll_hands_out_whole_records_and_an_ack_names_deliveries() {
     assert_eq!(records[0].key.as_deref(), Some(b"k".as_slice()));
     assert_eq!(unsettled[0].claim.offset, 8);
     assert_eq!(unsettled[0].code, "stale_claim");
+}
+
+#[tokio::test]
+async fn an_ack_names_the_incarnation_only_to_a_broker_with_the_extension() {
+    for (extension, expected) in [(Extension::Incarnations, Some(9)), (Extension::Raw, None)] {
+        let (broker, mut served) = (FakeBroker::start(), serving_calls());
+        served.extensions = [Extension::Requests, extension].into_iter().collect();
+        let serve = async {
+            let conn = broker.accept().await;
+            let pipe = conn.welcome_with(&served).await;
+            let mut line = conn.welcome_with(&served).await;
+            let (id, mut ask) = line.call().await;
+            assert_eq!(ask.take_incarnation(), expected);
+            line.reply(id, Reply::GroupAck(settled(Vec::new()))).await;
+            (conn, pipe, line)
+        };
+        let work = async {
+            let client = broker.builder().connect().await.unwrap();
+            let (group, incarnation) = (0, 9);
+            let origin = Origin { group, incarnation };
+            let group = client.group("orders", "billing").unwrap().pinned(origin);
+            group.ack(0, &[], None).await.unwrap();
+        };
+        tokio::join!(work, serve);
+    }
 }
 
 #[tokio::test]
