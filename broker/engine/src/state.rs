@@ -76,7 +76,7 @@ pub struct CommitOp {
     pub commit: Commit,
     /// The conditions, all of which must hold.
     pub preconditions: Vec<Precondition>,
-    /// The offset the record must get, appends in flight included.
+    /// If set, the commit is refused unless this is the shard's next offset, counting appends in flight.
     pub expected: Option<Offset>,
 }
 

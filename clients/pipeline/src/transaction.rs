@@ -18,8 +18,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(900);
 
 /// Runs the transactions of one source partition.
 pub trait Producer: Send {
-    /// Takes the transactional id. This ends its open transaction, and fences its earlier producers. A
-    /// [`Rejected`](crate::failure::Class::Rejected) failure needs an operator.
+    /// Takes the transactional id for this producer. Any transaction still open under that id ends, and earlier
+    /// producers are fenced. An operator must fix the cause of a [`Rejected`](crate::failure::Class::Rejected)
+    /// failure.
     fn init(&mut self) -> BoxFuture<'_, Outcome>;
 
     /// Commits the writes and the partition's next offset in one transaction. After a failure, the outcome is unknown

@@ -21,7 +21,7 @@ use super::refusal::Refusal;
 /// An update on its way to the browser.
 #[derive(Debug)]
 pub(super) enum Update<T> {
-    /// An item to show, with its shard and the next offset, if it has one.
+    /// An item to show. If it has a position, the pair is its shard and the offset after it.
     Item(T, Option<(u32, u64)>),
     /// A shard's position before its first item.
     At(u32, u64),

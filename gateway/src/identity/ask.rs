@@ -104,7 +104,7 @@ pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
                 cache,
             },
         ),
-        // A requested pattern must be covered as a whole.
+        // If the request names a pattern, the token must allow everything that the pattern matches.
         object @ (Object::Cluster
         | Object::Node(_)
         | Object::Tenant(_)

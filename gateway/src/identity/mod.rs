@@ -137,7 +137,7 @@ impl Identity {
         )))
     }
 
-    /// Tokens that allow only opening shared connections. Returns `None` if connections are not shared.
+    /// Returns a source of tokens that can only open a shared connection, or `None` if connections are not shared.
     pub(crate) fn connection_tokens(&self) -> Option<TokenSource> {
         self.shared.desk.actor()?;
         let desk = Arc::clone(&self.shared.desk);

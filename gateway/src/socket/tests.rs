@@ -1,4 +1,4 @@
-//! Tests the limits and timeouts of sockets that have not joined, and beacons.
+//! Tests beacons, and the limits and timeouts that apply to a socket before it joins.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

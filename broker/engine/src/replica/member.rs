@@ -222,7 +222,7 @@ impl Replica {
             self.senders.retain(|id, _| new.replicas.contains(id));
             self.assignment = new;
         } else if new.leader == self.local.me && (new != *old || is_used_up) {
-            // A control plane that was restored from a backup can give out an old assignment, even the same one again.
+            // After a restore from a backup, the control plane can repeat an old assignment, or the current one.
             self.ask_for_generation(Generation::ZERO, Cause::Used);
         }
     }

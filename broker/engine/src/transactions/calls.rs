@@ -52,7 +52,8 @@ pub enum Call {
         stamp: Stamp,
         /// The outcome that the sender wants.
         outcome: Outcome,
-        /// The participants whose writes travel with a commit. If one rejects them, the transaction aborts.
+        /// The participants whose writes are sent in the commit request. If one rejects its writes, the transaction
+        /// aborts.
         prepared: BTreeSet<Participant>,
     },
     /// Aborts the open transaction and fences its producer, as a timeout does.

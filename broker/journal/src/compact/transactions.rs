@@ -145,7 +145,7 @@ impl<'a> WithTransactions<'a> {
         }
         let name = |it: &Control| (it.coordinator, it.number);
         let begin = self.open.get(&producer).and_then(|it| it.begin.as_ref());
-        // A marker ends only its own number.
+        // A marker ends the producer's open transaction only if the coordinator and the number match.
         let seen = match begin.is_none_or(|(begin, _)| name(begin) == name(&control)) {
             true => self.open.remove(&producer).unwrap_or_default(),
             false => Seen::default(),

@@ -15,7 +15,7 @@ pub(crate) struct ListedSegment {
     pub(crate) base: u64,
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// The part that compaction wrote.
+    /// The leading part of the file that compaction wrote, or `None` if the segment was never compacted.
     pub(crate) sparse: Option<Sparse>,
     /// The serial number in the file's temporary name, if compaction committed the file but has not renamed it yet.
     pub(crate) swap: Option<u64>,

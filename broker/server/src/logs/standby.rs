@@ -82,7 +82,8 @@ impl<T> Standby<T> {
 }
 
 impl<T> Built<T> {
-    /// Whether this state is still usable: the log holds the batches that were applied, and every deletion after them.
+    /// Whether this state is still usable. It is not if truncation removed a batch that it applied, or if retention or
+    /// compaction may have removed a tombstone that it has yet to apply.
     fn fits(&self, log: &LogReader) -> bool {
         self.end >= log.start().max(log.tombstone_floor())
             && matches!(cut_below(log, self.generation, self.end), Ok(None))

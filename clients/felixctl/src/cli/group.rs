@@ -19,7 +19,7 @@ pub struct GroupOf {
     pub shard: Option<u32>,
 }
 
-/// Records in one shard of a group.
+/// Arguments that select a group's records in one shard.
 #[derive(Clone, Debug, Args)]
 pub struct GroupClaims {
     /// The stream

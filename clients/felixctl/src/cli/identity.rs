@@ -375,7 +375,7 @@ fn revoked_kind() -> impl TypedValueParser<Value = RevokedKind> {
     PossibleValuesParser::new(kinds).try_map(|name| name.parse::<RevokedKind>())
 }
 
-/// Refuse tokens that were issued until now.
+/// Arguments for revoking the tokens issued so far that match an id.
 #[derive(Clone, Debug, Args)]
 pub struct Revoke {
     /// The kind of id whose tokens are revoked

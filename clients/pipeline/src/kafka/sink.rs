@@ -64,8 +64,8 @@ struct Model {
 }
 
 impl TopicSink {
-    /// Connects to the topic's cluster. `model` holds the source and the destination, and is set if missing topics must
-    /// be created with the source's settings.
+    /// Connects to the topic's cluster. If `model` is given, missing topics are created with the settings of the source
+    /// in it.
     pub(crate) async fn connect(
         plan: &Plan,
         topic: &Topic,

@@ -20,7 +20,7 @@ const RANDOM_IDS_MAX: usize = 64;
 /// The longest pause that a commit takes for a quota. If that is too short, the coordinator refuses it.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
-/// Beyond this many pools, the unused ones are freed.
+/// Each configured id or pattern has a pool. With more pools than this, the client frees the unused ones.
 const POOLS_MAX: usize = 1024;
 
 /// The client remembers the producers of at least this many freed ids, and of at most twice as many.

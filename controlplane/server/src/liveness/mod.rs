@@ -39,8 +39,8 @@ impl Heartbeats {
         round.closed.remove(&id);
     }
 
-    /// Records a heartbeat and awaits `wait`. The server drops this future when the connection closes, and that is
-    /// recorded too, so a killed broker is noticed at once.
+    /// Records a heartbeat, then awaits `wait`. If the connection closes first, the server drops this future, which
+    /// marks the broker as disconnected. A killed broker is therefore noticed at once.
     pub(crate) async fn hold(&self, id: BrokerId, wait: impl Future) {
         struct OnClose<'a>(&'a Heartbeats, Option<BrokerId>);
         impl Drop for OnClose<'_> {

@@ -151,7 +151,7 @@ impl Consumer {
         })
     }
 
-    /// Removes the members that use a login. Returns whether there were any.
+    /// Removes the members whose login id is `login`. Returns whether there were any.
     pub(in crate::coordinator) fn expel(&mut self, now: TimeMs, login: u64) -> bool {
         let mut found = false;
         for member in self.members.values_mut() {

@@ -176,7 +176,7 @@ fn recover(
     Ok(producers)
 }
 
-/// Whether a replay from a snapshot could miss how a transaction in this copy of the log ended.
+/// Whether replaying this log from `snapshot` could miss a transaction's commit or abort.
 fn may_miss_outcomes(snapshot: &ProducerSnapshot, log: &LogReader) -> bool {
     let whole_from = log.start().max(log.cleaned_to());
     // Retention or compaction may have removed the marker that would end one of its transactions.

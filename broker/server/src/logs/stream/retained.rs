@@ -106,8 +106,8 @@ impl Streams {
         });
         if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
             let marks = actor.marks();
-            // Call this only because it assigns append times to the newest records. The periodic retention task removes
-            // the old ones.
+            // This call assigns append times to the newest records. Its result is ignored, because the periodic
+            // retention task removes expired records.
             log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
             if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
                 Recording::begin(&groups, change).wait()?;

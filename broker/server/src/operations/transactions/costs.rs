@@ -132,7 +132,7 @@ fn charge_commit(
                 None => (RejectionKind::WriteRefused, 0),
             };
             let message = exceeded.to_string();
-            // This counts the refusal.
+            // Count the refusal in the metrics. The returned error is not needed.
             client.shared.exceeded(exceeded);
             rejected(kind, message, throttle_ms)
         }

@@ -115,8 +115,8 @@ impl Core {
         *logged = now;
     }
 
-    /// Triggers a checkpoint once many bytes were added, however few entries they were. After a crash, openraft reads
-    /// all entries since the checkpoint into memory at once.
+    /// Triggers a checkpoint after `UNWRITTEN_BYTES`, whatever the number of entries. This limits memory after a crash,
+    /// when openraft loads all entries since the last checkpoint.
     async fn checkpoint_if_due(&self) {
         let much = self.records.held().unwritten >= UNWRITTEN_BYTES;
         if much && let Err(error) = self.raft.trigger().snapshot().await {

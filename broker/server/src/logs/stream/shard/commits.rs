@@ -188,7 +188,7 @@ impl StreamActor {
         Some((front, snapshot, saved))
     }
 
-    /// Records that the snapshot that began with `begun` is on disk.
+    /// Marks a snapshot as saved to disk. `begun` is the value that `state_snapshot` returned for it.
     pub(crate) fn state_saved(&self, begun: Saved) {
         let saved = &mut self.lock().saved;
         saved.covered = begun.covered;

@@ -235,7 +235,7 @@ async fn by_time(
     .await
 }
 
-/// The first record from `start` on whose time is at or after `time`.
+/// Finds the first record in `start..end` whose timestamp is at least `time`.
 fn first_from(
     reader: &LogReader,
     scope: TimeScope,
