@@ -239,10 +239,11 @@ impl NewestByKey {
 
     fn stays(&mut self, record: &Record) -> bool {
         let Some(key) = &record.key else { return true };
+        let hash = self.hash(key);
         if has_operations(record) {
+            self.kept_values.insert(hash);
             return true;
         }
-        let hash = self.hash(key);
         let newest = self.newest.get(&hash).copied();
         if newest.is_some_and(|newest| newest > record.offset.0) {
             return false;

@@ -238,6 +238,31 @@ fn a_scheduled_record_is_compacted_like_a_published_one() {
 }
 
 #[test]
+fn a_tombstone_stays_while_a_commit_holds_an_earlier_value_of_its_key() {
+    let disk = SimDisk::new(1);
+    let (mut log, _) = open(&disk, small());
+    let operation: [(&[u8], Option<&[u8]>); 1] = [(b"c", None)];
+    for (base, value) in [(0, Some(b"event".as_slice())), (1, None)] {
+        let mut batch = BatchBuilder::new(BatchOptions {
+            internal: value.is_some(),
+            ..BatchOptions::default()
+        });
+        let headers = value.map_or(&[][..], |_| &operation);
+        batch.push(0, Some(b"key"), value, headers).unwrap();
+        let mut batch = batch.finish().unwrap();
+        patch(&mut batch, Offset(base), Generation::ZERO);
+        log.append(&[batch.freeze()]).unwrap();
+    }
+    let below = log.close_segment().unwrap();
+    let reader = log.reader();
+    let mut keep = NewestByKey::gather(&reader, upto(below), &mut |_| ControlFlow::Continue(()))
+        .unwrap()
+        .with_deletions_until(TimeMs(2_000), 1_000);
+    let done = log.compact(upto(below), &mut keep).unwrap();
+    assert_eq!(done.records_dropped, 0);
+}
+
+#[test]
 fn dropping_tombstones_after_their_grace_period_raises_the_floor() {
     let disk = SimDisk::new(1);
     let (mut log, written) = filled(&disk, 40);
