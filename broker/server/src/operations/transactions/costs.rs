@@ -76,11 +76,19 @@ pub(crate) fn charge(
     })
 }
 
-/// Charges the offsets of a transaction, as one record each. The answer to the next `Add` asks for the pause.
-pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) -> Result<(), Failure> {
-    let records = streams.iter().map(|of| of.shards.len() as u64).sum();
-    let bytes = streams.bytes_len() as u64;
-    client.charge_ahead("", bytes, records).map(drop)
+/// Charges the offsets of a transaction, as one record each. It never refuses them: the listener's retry would look like
+/// another connection's, and abort the transaction. The next `Add` is paused or refused instead.
+pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
+    let costs = || {
+        let cost = Cost {
+            bytes: streams.bytes_len() as u64,
+            records: streams.iter().map(|of| of.shards.len() as u64).sum(),
+            cache_bytes: 0,
+        };
+        Costs::from([("", cost)])
+    };
+    // Only a rate could refuse this cost.
+    let _ = (client.used).write_together(&client.principal.subject, costs, |_| false);
 }
 
 /// The namespaces of an open transaction's participants. `None` if it is not open, so that a commit writes nothing.

@@ -107,9 +107,7 @@ pub(super) async fn commit_in_transaction(
         Ok(writer) => writer,
         Err(failure) => return caller.fail(failure),
     };
-    if let Err(failure) = charge_offsets(client, &ask.streams) {
-        return caller.fail(failure);
-    }
+    charge_offsets(client, &ask.streams);
     let plain = KafkaCommit {
         group: ask.group,
         generation: ask.generation,
