@@ -1,8 +1,9 @@
-"""Kills brokers and applications under Kafka Streams, Flink and Connect, and expects every result exactly once.
+"""Kills brokers and applications under Kafka Streams, Flink, Connect and Spring, and expects every result once.
 
     python tests/kafka/exactly_once.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 
-Needs tests/kafka/requirements.txt, and all parts of tests/kafka/install, `flink` included, in $FELIX_KAFKA_CLIENTS.
+Needs tests/kafka/requirements.txt, and in $FELIX_KAFKA_CLIENTS all parts of tests/kafka/install, with `flink` and
+`spring`.
 """
 
 from __future__ import annotations
@@ -204,6 +205,16 @@ def flink_counts_exactly_once_with_a_new_id_for_each_checkpoint(machine: Machine
 @check
 def flink_counts_exactly_once_with_a_pool_of_ids(machine: Machine) -> None:
     flink_counts(machine, "POOLING")
+
+
+@check
+def a_spring_listener_that_often_fails_copies_exactly_once(machine: Machine) -> None:
+    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+    command = jvm.command("ExactCount", bootstrap(machine), words, counts, home=jvm.HOME.with_name("spring"))
+    send = words_into(machine, words)
+    with scratch() as directory, contextlib.closing(Application(directory, lambda: command)) as application:
+        survives_kills(machine, application, lambda word, count: send(f"{word}={count}", count), counts)
+        assert "the listener fails" in application.output.read_text(errors="replace")
 
 
 @check
