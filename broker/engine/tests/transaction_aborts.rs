@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::transactions::{
-    AbortBlock, AbortList, AbortReplay, BLOCK_ABORTS, TransactionTable,
+    AbortBlock, AbortList, AbortReplay, BLOCK_ABORTS, TransactionTable, Writer,
 };
 use felix_engine::{
     AckWhen, Append, Batch, CommitWhen, Draft, Input, ProducerTable, Shard, ShardOptions, Ticket,
@@ -143,6 +143,23 @@ fn control(producer: u64, step: Step) -> BytesMut {
     control.batch(0).unwrap()
 }
 
+/// The append that writes a batch of producer 1.
+fn draft(batch: &Bytes) -> Draft {
+    if let Some(control) = Control::parse(batch) {
+        return Draft::from_control(&control, TimeMs::ZERO).unwrap();
+    }
+    let writer = Writer {
+        producer: ProducerEpoch {
+            id: ProducerId(1),
+            epoch: 0,
+        },
+        id: IdHash([0; 16]),
+        number: None,
+    };
+    let draft = Draft::from_log(BytesMut::from(&batch[..])).unwrap();
+    draft.in_transaction(writer)
+}
+
 #[test]
 fn a_snapshot_holds_less_than_one_block_of_aborts_and_finds_the_others_in_files() {
     let (mut history, mut snapshot) = (History::long(), Vec::new());
@@ -192,12 +209,12 @@ fn a_shard_archives_no_abort_whose_batches_it_has_in_memory() {
         let mut options = ShardOptions::durable(CommitWhen::Flushed);
         options.limits.window_bytes = window_bytes;
         let mut shard = Shard::new(options, ProducerTable::new(1));
-        // The window always holds the newest batch, so add one that belongs to no abort.
-        let last = control(2, Step::Marker(Outcome::Commit)).freeze();
-        for batch in history.log.iter().chain([&last]) {
+        // The window always holds the newest batch, so begin one more transaction.
+        let last = history.log.first().unwrap();
+        for batch in history.log.iter().chain([last]) {
             let append = Append {
                 ticket: Ticket(0),
-                batch: Draft::from_log(BytesMut::from(&batch[..])).unwrap(),
+                batch: draft(batch),
                 expected: None,
                 producer: None,
                 ack: AckWhen::Never,
