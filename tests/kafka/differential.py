@@ -12,7 +12,6 @@ import dataclasses
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
-from itertools import zip_longest
 
 import apache
 import differential_transactions as transactions
@@ -41,7 +40,6 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
 
 # Each of these seeds fetches from every offset, so it takes several times as long as one without transactions.
 TRANSACTION_SEEDS_MAX = 100
-ABORTED_BY_INIT = "A transaction that InitProducerId aborted stays listed until the next one opens."
 
 # One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
 INTENDED = [
@@ -78,6 +76,12 @@ INTENDED = [
         "Fetch lists only aborted transactions with records in the response, each at its first batch there.",
     ),
     Difference(
+        "committed fetch",
+        {"kafkajs"},
+        lambda kafka, felix: felix["kafkajs"] == kafka["Java"],
+        "kafkajs gets the same records as other clients. It misreads Kafka's list of aborted transactions.",
+    ),
+    Difference(
         "on another connection",
         {"first"},
         lambda kafka, felix: felix["first"] == 14,
@@ -91,48 +95,9 @@ INTENDED = [
     ),
     Difference(
         "after the init of a fenced producer",
-        {"state"},
-        lambda kafka, felix: (kafka["state"], felix["state"]) == ("CompleteAbort", "Ongoing"),
-        "A refused InitProducerId changes nothing. Kafka first aborts the transaction of the live producer.",
-    ),
-    Difference(
-        "before the first batch",
-        {"stable"},
-        lambda kafka, felix: felix["stable"] < kafka["stable"],
-        "A transaction holds readers back from when it adds a partition, rather than from its first batch there.",
-    ),
-    Difference(
-        "lookup among markers",
-        {"offset", "time", "epoch"},
-        lambda kafka, felix: kafka["time"] > 1000 and not 0 <= felix["offset"] <= kafka["offset"],
-        "A lookup by time finds a record or nothing. Kafka may return a marker.",
-    ),
-    Difference(
-        "transactional offsets",
-        {"error"},
-        lambda kafka, felix: kafka["error"] in (47, 48, 49) and felix["error"] in (22, 25),
-        "Of two faults, a wrong member is reported before a wrong producer.",
-    ),
-    Difference(
-        "transactional offsets",
-        {"error"},
-        lambda kafka, felix: (kafka["error"], felix["error"]) == (25, 22),
-        "Pending offsets create no group, so a stranger finds no group rather than no member.",
-    ),
-    Difference(
-        "describe",
-        {"state", "started"},
-        lambda kafka, felix: (kafka["state"], felix["state"]) == ("Empty", "CompleteAbort"),
-        ABORTED_BY_INIT,
-    ),
-    Difference(
-        "list",
-        {"states"},
-        lambda kafka, felix: all(
-            ours == theirs or (theirs, ours) == ((ours[0], "Empty"), (ours[0], "CompleteAbort"))
-            for theirs, ours in zip_longest(kafka["states"], felix["states"], fillvalue=("", ""))
-        ),
-        ABORTED_BY_INIT,
+        {"state", "commit"},
+        lambda kafka, felix: (kafka["commit"], felix["state"], felix["commit"]) == (90, "Ongoing", 0),
+        "A zombie's InitProducerId changes nothing. Kafka aborts its successor's transaction, and fences both.",
     ),
     Difference(
         "batch of an earlier transaction",

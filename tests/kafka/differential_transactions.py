@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
+import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -49,6 +50,10 @@ class Log:
 
     def end(self) -> int:
         return self.shown(self.partition.list_offsets(-1)["offset"])
+
+    def looked_up(self, found: Response) -> Response:
+        # A marker has the time at which it was written.
+        return found | {"offset": self.shown(found["offset"]), "time": min(found["time"], 1001)}
 
     def position(self, shown: int) -> int:
         """The offset of a consumer that has read the first `shown` records and markers."""
@@ -169,10 +174,15 @@ class Session:
             content = batch[53:].hex() if kind is None else kind
             return log.shown(offsets_of(batch).start), self.name_of(producer_of(batch)), batch[22], content
 
+        def records(batches: list[bytes]) -> list[int]:
+            return [log.shown(offset) for batch in batches for offset in offsets_of(batch)]
+
         response = {end: log.shown(found[end]) for end in ("high_watermark", "stable", "start")} | {
             "error": found["error"],
             "batches": [shown(one) for one in found["batches"]],
-            "delivered": [shown(one)[0] for one in delivered(found)],
+            "Java": records(delivered(found)),
+            "librdkafka": records(transactional.delivered_by_librdkafka(found)),
+            "kafkajs": [log.shown(one) for one in transactional.offsets_delivered_by_kafkajs(found)],
             "aborted": [(self.name_of(producer), log.shown(first)) for producer, first in found["aborted"]],
         }
         return "committed fetch" if isolation else "uncommitted fetch", (offset, max_bytes), response
@@ -268,11 +278,8 @@ class Session:
     def read(self, _: Producer, log: Log) -> Iterator[Step]:
         draw, isolation = self.random, self.random.choice([0, 1, 1])
         yield self.fetch(log, draw.randint(0, log.end()), draw.choice([1, 2**20]), isolation)
-        time = draw.choice([-1, -1, -2, draw.randint(0, 1100)])
-        found = log.partition.list_offsets(time, isolation=isolation)
-        # A marker has the time at which it was written.
-        shown = {"offset": log.shown(found["offset"]), "time": min(found["time"], 1001)}
-        yield "lookup among markers", (time, isolation), found | shown
+        at = draw.choice([-1, -1, -2, draw.randint(0, 1100), draw.randint(900, 1100)])
+        yield "lookup", (at, isolation), log.looked_up(log.partition.list_offsets(at, isolation=isolation))
 
     def listings(self, producer: Producer, log: Log) -> Iterator[Step]:
         found = producer.describe()
@@ -309,9 +316,11 @@ def fixed_cases(broker: object, wire: robot.Wire) -> Iterator[Step]:
 
     yield session.add(third, 1)
     yield from session.write_plainly(third, quiet)
-    stable = quiet.partition.list_offsets(-1, isolation=1)["offset"]
-    yield "before the first batch", None, {"stable": quiet.shown(stable)}
+    yield "lookup", "before the first batch", quiet.looked_up(quiet.partition.list_offsets(-1, isolation=1))
+    yield session.fetch(quiet, 0)
     yield session.end(third, ABORT, "without records")
+    yield from after_a_marker(session, third, quiet)
+    yield from offsets_of_new_groups(session, second, log)
 
     fenced = dataclasses.replace(first)
     yield session.init(first, Producer(wire, first.name))
@@ -322,8 +331,49 @@ def fixed_cases(broker: object, wire: robot.Wire) -> Iterator[Step]:
     yield "transactional batch", "after its transaction", session.produce(*session.sent[-2])
     yield session.add(first, 0)
     yield session.init(first, fenced, "of a fenced producer")
-    yield "after the init of a fenced producer", None, {"state": first.describe()["state"]}
+    yield "after the init of a fenced producer", None, {"state": first.describe()["state"], "commit": first.end(COMMIT)}
+    yield session.add(second, 0)
+    yield session.init(second, Producer(wire, second.name), "during a transaction")
+    yield from session.listings(second, quiet)
     yield from timed_out(broker, wire)
+
+
+def after_a_marker(session: Session, producer: Producer, log: Log) -> Iterator[Step]:
+    """Looks up the log's only marker, and then an undecided record whose sequence the next transaction reuses."""
+    yield session.add(producer, log.partition.index)
+    yield "lookup", "of a marker", log.looked_up(log.partition.list_offsets(1001))
+    yield "lookup", "of the largest time", log.looked_up(transactional.largest_time(log.partition, 1))
+    future = int(time.time() * 1000) + HOUR_MS // 2
+    yield "transactional batch", None, session.produce(producer, log, producer.batch(0, (future, b"old")))
+    for isolation in (0, 1):
+        yield "lookup", ("undecided", isolation), log.looked_up(transactional.largest_time(log.partition, isolation))
+    yield session.end(producer, ABORT)
+    yield session.add(producer, log.partition.index)
+    # Neither broker stores it, but Kafka says that it did.
+    yield "batch of an earlier transaction", None, session.produce(producer, log, producer.batch(0, (1, b"new")))
+    yield session.end(producer, COMMIT)
+    yield session.fetch(log, 0)
+
+
+def offsets_of_new_groups(session: Session, producer: Producer, log: Log) -> Iterator[Step]:
+    stranger = Member("new", 1, "stranger")
+
+    def commit(member: Member, what: str) -> Step:
+        return "transactional offsets", what, {"error": producer.commit_offset(member, log.partition, 1)}
+
+    yield commit(stranger, "of a stranger, without a transaction")
+    yield "add_offsets", None, {"error": producer.add_offsets("new")}
+    yield commit(stranger, "of a stranger, without a group")
+    yield commit(Member("new"), "that create the group")
+    yield commit(stranger, "of a stranger")
+    # Adding a group adds its whole partition or shard.
+    errors = (producer.commit_offset(Member(f"other-{number}"), log.partition, 1) for number in range(200))
+    yield "transactional offsets", "of a group that was not added", {"accepted": 0 in errors}
+    yield session.end(producer, ABORT)
+    yield "heartbeat", "of a stranger", stranger.heartbeat(session.wire)
+    yield "add_offsets", None, {"error": producer.add_offsets("new")}
+    yield commit(stranger, "of a stranger, after an abort")
+    yield session.end(producer, ABORT)
 
 
 def timed_out(broker: object, wire: robot.Wire) -> Iterator[Step]:
@@ -348,5 +398,6 @@ def timed_out(broker: object, wire: robot.Wire) -> Iterator[Step]:
         "commit": producer.end(COMMIT),
         "abort": producer.end(ABORT),
         "init": producer.init(),
+        "state": producer.describe()["state"],
         "new init": Producer(wire, producer.name).init(),
     }  # fmt: skip

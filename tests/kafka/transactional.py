@@ -133,6 +133,11 @@ def committed(log: Partition, group: str, *, stable: bool) -> Response:
     return reader.fields(offset="q", epoch="i", metadata="text", error="h")
 
 
+def largest_time(log: Partition, isolation: int) -> Response:
+    body = struct.pack(">ib", -1, isolation) + named(log, struct.pack(">iq", -1, -3) + NO_TAGS)
+    return ask(log.wire, robot.LIST_OFFSETS, 7, body).first_partition().fields(error="h", time="q", offset="q")
+
+
 def producer_of(batch: bytes) -> int:
     return int.from_bytes(batch[43:51], "big", signed=True)
 
@@ -146,7 +151,7 @@ def control_type(batch: bytes) -> int | None:
 
 
 def delivered(fetched: Response) -> list[bytes]:
-    """The batches of a fetch that a `read_committed` consumer passes on."""
+    """The batches of a fetch that Java's `read_committed` consumer passes on."""
     pending, dropping, kept = sorted(fetched["aborted"], key=lambda entry: entry[1]), set(), []
     for batch in fetched["batches"]:
         while pending and pending[0][1] < protocol.offsets_of(batch).stop:
@@ -156,4 +161,32 @@ def delivered(fetched: Response) -> list[bytes]:
             dropping.discard(producer)
         elif kind is None and not (batch[22] & TRANSACTIONAL and producer in dropping):
             kept.append(batch)
+    return kept
+
+
+def delivered_by_librdkafka(fetched: Response) -> list[bytes]:
+    """librdkafka looks at each producer's oldest entry, and removes it at that producer's next abort marker."""
+    pending, kept = sorted(fetched["aborted"]), []
+    for batch in fetched["batches"]:
+        kind, producer, offset = control_type(batch), producer_of(batch), protocol.offsets_of(batch).start
+        entry = next((one for one in pending if one[0] == producer and one[1] <= offset), None)
+        if kind == ABORT and entry:
+            pending.remove(entry)
+        elif kind is None and not (batch[22] & TRANSACTIONAL and entry):
+            kept.append(batch)
+    return kept
+
+
+def offsets_delivered_by_kafkajs(fetched: Response) -> list[int]:
+    """kafkajs does not sort the entries, and applies at most one for each record."""
+    pending, dropping, kept = list(fetched["aborted"]), set(), []
+    for batch in fetched["batches"]:
+        kind, producer = control_type(batch), producer_of(batch)
+        for offset in protocol.offsets_of(batch):
+            if pending and pending[0][1] <= offset:
+                dropping.add(pending.pop(0)[0])
+            if kind == ABORT:
+                dropping.discard(producer)
+            elif kind is None and not (batch[22] & TRANSACTIONAL and producer in dropping):
+                kept.append(offset)
     return kept
