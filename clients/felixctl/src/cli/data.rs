@@ -34,7 +34,7 @@ pub struct Pub {
     /// Publish the data this many times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub count: u64,
-    /// Wait for acknowledgements; with none, lost records go unnoticed
+    /// When the broker acknowledges records
     #[arg(long, value_enum, default_value_t = AckWord::Message, value_name = "WHEN")]
     pub ack: AckWord,
     /// Resend after a lost connection without creating duplicates
@@ -93,7 +93,7 @@ pub enum AckWord {
     Message,
     /// When each batch is stored; fastest with many records
     Batch,
-    /// Never; a lost record goes unnoticed
+    /// The same as batch, so that a refusal is noticed
     None,
 }
 

@@ -21,6 +21,27 @@ fn under_a_rate_quota_every_line_is_stored_once_and_in_order() {
 }
 
 #[test]
+fn with_ack_none_a_refused_record_is_sent_again_or_reported() {
+    let node = Node::ephemeral();
+    node.sh("quota set --publish-records-per-second 200").ok();
+    node.sh("stream create s --max-record-size 1KiB").ok();
+    node.feed("pub s --ack=none", numbers(1..=500)).ok();
+    assert_eq!(node.sh("read s").ok(), numbers(1..=500));
+    node.feed("pub s --ack=none", "x".repeat(5000))
+        .says(4, &["line 1:"]);
+}
+
+#[test]
+fn a_line_that_is_too_long_to_read_can_be_left_out() {
+    let node = Node::ephemeral();
+    let input = "x".repeat(17 << 20) + "\nnext\n";
+    node.feed("pub orders", &input)
+        .says(2, &["to leave it out, use --skip-lines 1-1"]);
+    node.feed("pub orders --skip-lines 1-1", &input).ok();
+    assert_eq!(node.sh("read orders").ok(), "next\n");
+}
+
+#[test]
 fn nothing_is_stored_after_a_refused_line_and_the_rest_can_be_resumed() {
     let node = Node::cluster();
     let input = numbers(1..=100) + &"x".repeat(5000) + "\n" + &numbers(101..=200);
@@ -29,7 +50,12 @@ fn nothing_is_stored_after_a_refused_line_and_the_rest_can_be_resumed() {
             .ok();
         node.feed(&format!("pub {stream} {flag}"), &input).says(
             4,
-            &["line 101:", "lines 1-100 are stored", "--skip-lines 1-100"],
+            &[
+                "line 101:",
+                "lines 1-100 are stored",
+                "--skip-lines 1-100",
+                "to leave it out, use --skip-lines 1-101",
+            ],
         );
         assert_eq!(node.ok(&["read", stream]), numbers(1..=100));
         node.feed(&format!("pub {stream} {flag} --skip-lines 1-101"), &input)

@@ -10,6 +10,7 @@ use felix_model::limits::RECORD_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::record::Record;
+use super::tally::REFUSED_LINE;
 use crate::cli::{Pub, ValueSource};
 use crate::commands::keys::value_of;
 use crate::exit::Failure;
@@ -18,7 +19,7 @@ use crate::parse::show_size;
 
 /// How far reading may run ahead of sending, counted by [`Record::bytes`].
 const READ_AHEAD_BYTES: usize = 2 << 20;
-/// JSON spells a control character with six bytes.
+/// The longest line of NDJSON. JSON can need six bytes for one byte of a record, as in `\u0001`.
 const JSON_LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX;
 /// Limits warnings, so that input with many different field names cannot flood the terminal.
 const WARNINGS_MAX: usize = 20;
@@ -171,9 +172,15 @@ impl Parser {
         };
         let mut line = Vec::new();
         let read = from.take(limit as u64 + 1).read_until(b'\n', &mut line);
-        match read.map_err(|error| self.refuse(&error.to_string()))? {
+        let unreadable =
+            |error: io::Error| Failure::usage(format!("line {}: {error}", self.number));
+        let is_skipped = (self.args.skip_lines.iter()).any(|skip| skip.contains(self.number));
+        match read.map_err(unreadable)? {
             0 => return Ok(None),
-            read if read > limit => {
+            read if read > limit && is_skipped && !line.ends_with(b"\n") => {
+                from.skip_until(b'\n').map_err(unreadable)?;
+            }
+            read if read > limit && !is_skipped => {
                 return Err(self.refuse(&format!("it is longer than {}", show_size(limit as u64))));
             }
             _ => {}
@@ -220,6 +227,7 @@ impl Parser {
 
     fn refuse(&self, why: &str) -> Failure {
         Failure::usage(format!("line {}: {why}", self.number))
+            .with_detail(REFUSED_LINE, self.number)
     }
 
     /// Prints each warning once, at the first line it applies to.

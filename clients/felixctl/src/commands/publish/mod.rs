@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::input::{Input, Line};
 use self::sender::{Batch, Router, Sender, Stored};
-use self::tally::Tally;
+use self::tally::{REFUSED_LINE, Tally};
 use super::connect::{connect_with, failure};
 use super::reading::named;
 use super::{App, schedule, stream_stats};
@@ -131,8 +131,8 @@ struct Rounds<'a> {
     router: Router,
     /// A record that may exceed this limit is sent in its own round, so that no other record is refused with it.
     record_bytes_max: usize,
-    /// The most records in the next round. It shrinks under a quota, so that one large batch does not use up the
-    /// rate that other publishers share.
+    /// The most records in the next round. It shrinks when the broker throttles, so that one large batch does not use
+    /// up a quota that other publishers share.
     window: usize,
     stop: Stop,
     tally: Tally<'a>,
@@ -179,8 +179,8 @@ impl Rounds<'_> {
         lines
     }
 
-    /// Sends batches until all are stored. Gives up if none is stored for `--timeout`, counted from the end of the
-    /// broker's first requested pause.
+    /// Sends batches until all are stored. Gives up if no batch is stored within `--timeout`. That time starts after
+    /// the first pause that the broker asks for.
     async fn round(&mut self, mut batches: Vec<Batch>) -> Result<(), Failure> {
         let mut deadline = None;
         loop {
@@ -266,9 +266,21 @@ impl Rounds<'_> {
         let mut failure = failure(error);
         if let Some(line) = batch.lines.first().filter(|_| self.args.reads_lines()) {
             failure.message = format!("line {}: {}", line.numbers.end(), failure.message);
+            if batch.lines.len() == 1 && is_oversize(error) {
+                failure = failure.with_detail(REFUSED_LINE, *line.numbers.end());
+            }
         }
         failure
     }
+}
+
+fn is_oversize(error: &Error) -> bool {
+    let (Error::Call(CallFailed::Refused(refused))
+    | Error::Publish(PublishFailed::Call(CallFailed::Refused(refused)))) = error
+    else {
+        return error.code() == "too_large";
+    };
+    refused.reason.as_deref() == Some("record_bytes")
 }
 
 /// Ctrl-C and SIGTERM.

@@ -14,7 +14,8 @@ use super::input::Line;
 use super::record::Record;
 use crate::cli::{AckWord, Pub};
 
-/// Extra time that lets the client time out first, because its error names the broker's last refusal.
+/// Extra time on top of `--timeout`, so that the client library times out first. Its error is better, because it names
+/// the broker's last refusal.
 const GRACE: Duration = Duration::from_secs(1);
 
 const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether the shard is served";
@@ -29,7 +30,7 @@ pub(super) struct Batch {
 
 /// The broker's answer to a batch that it accepted.
 pub(super) enum Stored {
-    /// With the offset of the first record, if the stream has offsets.
+    /// The batch was appended. Holds the offset of its first record, if the stream has offsets.
     Appended(Option<u64>),
     Scheduled(ScheduledRecord),
 }
@@ -50,8 +51,8 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Routes a record with a key by that key, so that later records of the key join the imported ones. A record
-    /// without a key goes to the shard that it was exported from.
+    /// Picks a record's shard. A record with a key is routed by that key, so that it lands on the same shard as later
+    /// records with the key. A record without a key goes to the shard that it was exported from.
     pub(super) fn shard(self, record: &Record) -> u32 {
         match (record.shard, self.width) {
             (Some(shard), _) if self.keep_shards => shard,
@@ -75,8 +76,8 @@ impl Sender {
     ) -> Result<Self, Error> {
         let ack = match args.ack {
             AckWord::Message => Ack::Message,
-            AckWord::Batch => Ack::Batch,
-            AckWord::None => Ack::None,
+            // A broker reports a refusal only if it is asked for an answer.
+            AckWord::Batch | AckWord::None => Ack::Batch,
         };
         Ok(match due {
             Some(due) => Self::Scheduled(client.schedule(&args.stream)?, due),
@@ -87,8 +88,8 @@ impl Sender {
         })
     }
 
-    /// Makes one batch per shard, so that resending a batch keeps the order. An idempotent producer keeps the order
-    /// itself, and takes only one key per batch.
+    /// Groups lines into one batch per shard, so that resending a batch keeps the order. An idempotent producer instead
+    /// gets a new batch whenever the key changes: it takes only one key per batch, and keeps the order itself.
     pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let mut newest: BTreeMap<u32, usize> = BTreeMap::new();

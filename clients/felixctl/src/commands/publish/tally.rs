@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::sender::Batch;
-use crate::cli::{AckWord, Pub};
+use crate::cli::Pub;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Output, Report, counted};
 use crate::parse::LineSet;
+
+/// The field of a failure that names an input line that is too long or invalid.
+pub(super) const REFUSED_LINE: &str = "refused_line";
 
 pub(super) struct Tally<'a> {
     args: &'a Pub,
@@ -68,7 +71,7 @@ impl<'a> Tally<'a> {
             let report = json!({
                 "stream": self.args.stream,
                 "published": self.records,
-                "acknowledged": if self.is_acknowledged() { self.records } else { 0 },
+                "acknowledged": self.records,
                 "first_offset": self.first_offset,
                 "last_offset": self.last_offset,
             });
@@ -82,13 +85,16 @@ impl<'a> Tally<'a> {
 
     /// Adds the stored lines and resume instructions to a failure.
     pub(super) fn explain(&self, mut failure: Failure) -> Failure {
+        let leave_out = self.leave_out(&failure);
         if self.records == 0 && self.unknown.is_empty() {
+            let notes = failure.hint.take().into_iter().chain(leave_out);
+            failure.hint = notes.reduce(|first, next| format!("{first}\n  {next}"));
             return failure;
         }
         if failure.exit != Exit::Interrupted && !self.unknown.is_empty() {
             failure.exit = Exit::OutcomeUnknown;
         } else if failure.exit == Exit::Usage {
-            // Status 2 promises that nothing was sent.
+            // Some records were sent, and exit status 2 would promise that none was.
             failure.exit = Exit::Failed;
         }
         let mut notes: Vec<_> = failure.hint.take().into_iter().collect();
@@ -104,7 +110,7 @@ impl<'a> Tally<'a> {
                 self.unknown
             ));
         }
-        if self.args.reads_lines() && self.is_acknowledged() {
+        if self.args.reads_lines() {
             if self.records > 0 {
                 notes.push(format!("lines {} are stored", self.stored));
                 notes.push(format!(
@@ -112,6 +118,7 @@ impl<'a> Tally<'a> {
                     self.done
                 ));
             }
+            notes.extend(leave_out);
             failure = failure
                 .with_detail("stored_lines", self.stored.to_string())
                 .with_detail("unknown_lines", self.unknown.to_string())
@@ -123,8 +130,14 @@ impl<'a> Tally<'a> {
             .with_detail("last_offset", self.last_offset)
     }
 
-    fn is_acknowledged(&self) -> bool {
-        self.args.ack != AckWord::None || self.args.idempotent || self.args.is_scheduled()
+    /// Advice for a line that no run will accept as it is.
+    fn leave_out(&self, failure: &Failure) -> Option<String> {
+        let line = failure.details.get(REFUSED_LINE)?.as_u64()?;
+        let mut skip = self.done.clone();
+        skip.insert(line..=line);
+        Some(format!(
+            "line {line} fails again unless you correct it; to leave it out, use --skip-lines {skip}"
+        ))
     }
 
     fn summary(&self) -> String {
@@ -135,7 +148,6 @@ impl<'a> Tally<'a> {
         );
         match (self.first_offset, self.last_offset) {
             _ if self.args.is_scheduled() => format!("scheduled {what}"),
-            _ if !self.is_acknowledged() => format!("sent {what}, without waiting for an answer"),
             _ if self.shards.len() > 1 => {
                 format!("published {what} on {} shards", self.shards.len())
             }
