@@ -10,6 +10,9 @@ use felix_controlplane_client::{Addresses, routes};
 use felix_meta::http::ClusterAddresses;
 use felix_meta::installation;
 use serde_json::{Map, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::App;
 use crate::api::Api;
@@ -25,7 +28,7 @@ use crate::trust::read_certificates;
 pub(super) async fn run(app: &App, command: CredentialsCommand) -> Result<(), Failure> {
     match command {
         CredentialsCommand::Renew { file } => renew(app, &file).await,
-        CredentialsCommand::Kafka { file, client } => kafka(app, file, client),
+        CredentialsCommand::Kafka { file, client } => kafka(app, file, client).await,
     }
 }
 
@@ -42,7 +45,8 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
         .collect();
     let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
     let mut members = told.controlplane;
-    // Members behind a proxy that terminates TLS report `http` addresses.
+    // If the context uses TLS, drop `http` addresses. Members report those when they are behind a proxy that terminates
+    // TLS.
     members.retain(|url| url.starts_with("https://") || !uses_tls);
     let mut file = CredentialsFile::default();
     file.tenant = settings.tenant()?.to_owned();
@@ -71,7 +75,8 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
     {
         certificates.extend(read_certificates(path)?);
     }
-    // Prefer the cluster's list of authorities. The context's list may come from this same file, before a rotation.
+    // Prefer the authorities that the cluster reports. The context's authorities may be outdated, because they can come
+    // from the file that is being renewed.
     if !told.authorities.is_empty() {
         certificates.retain(|pem| !is_authority_of_hosts(pem));
     }
@@ -88,7 +93,7 @@ fn is_authority_of_hosts(pem: &str) -> bool {
 }
 
 /// Joins the configured items and those that the cluster reported, without duplicates. If the cluster reported any,
-/// it drops configured loopback addresses, which are useless on another machine.
+/// drops the configured loopback addresses, which are useless on another machine.
 fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
     let useful = |address: &&String| told.is_empty() || !Addresses::is_loopback(address);
     let mut all: Vec<String> = given.iter().filter(useful).cloned().collect();
@@ -144,7 +149,7 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     fs::set_permissions(&path, before.permissions())
 }
 
-fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Failure> {
+async fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Failure> {
     let path = match path {
         Some(path) => path,
         None => (app.settings()?.credentials_file().map(Path::to_owned)).ok_or_else(|| {
@@ -156,10 +161,10 @@ fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Fa
     if file.kafka.is_empty() {
         let message = format!("{} names no Kafka listener", path.display());
         return Err(Failure::new(Exit::NotFound, message).with_hint(
-            "add `kafka = [\"HOST:9092\"]` to it; brokers of a cluster announce theirs with `kafka_advertise`",
+            "set `kafka = [\"HOST:9092\"]` in it; brokers of a cluster announce theirs with `kafka_advertise`",
         ));
     }
-    // Kafka clients read the certificates from this file themselves.
+    // The file must be a regular file, because Kafka clients read the certificates from it themselves.
     if !path.is_file() || path.starts_with("/dev") {
         let message = format!(
             "Kafka clients cannot read {}, because it is not a regular file",
@@ -179,7 +184,7 @@ fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Fa
             "Kafka clients have no namespace; call the topics {namespace}.NAME"
         ));
     }
-    let properties = kafka_properties(&file, &std::path::absolute(&path)?, client);
+    let properties = kafka_properties(app, &file, &std::path::absolute(&path)?, client).await;
     if app.output.is_json() {
         const FIELDS: &[Field] = &[Field::plain("properties")];
         let pairs = properties.into_iter();
@@ -193,14 +198,39 @@ fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Fa
     Ok(app.output.text(&lines)?)
 }
 
-fn kafka_properties(
+/// Whether the first listener that answers uses TLS. Warns if none answers.
+async fn listener_uses_tls(app: &App, listeners: &[String]) -> bool {
+    /// Kafka's ApiVersions request, version 0, which needs no login.
+    const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 0, 0, 0];
+    /// The first byte of the alert with which a TLS server refuses plain text.
+    const TLS_ALERT: u8 = 21;
+    for address in listeners {
+        let first_byte = async {
+            let mut stream = TcpStream::connect(address).await?;
+            stream.write_all(&API_VERSIONS).await?;
+            stream.read_u8().await
+        };
+        if let Ok(Ok(byte)) = timeout(app.timeout(), first_byte).await {
+            return byte == TLS_ALERT;
+        }
+    }
+    app.output.warn(&format!(
+        "no Kafka listener answers at {}, so plain text is assumed; if it uses TLS, start it and run this again",
+        listeners.join(", ")
+    ));
+    false
+}
+
+async fn kafka_properties(
+    app: &App,
     file: &CredentialsFile,
     path: &Path,
     client: KafkaClient,
 ) -> Vec<(&'static str, String)> {
     // Use plain text only for a development node: its listeners are on loopback, and its control plane has no TLS.
     let is_plain = file.kafka.iter().all(|it| Addresses::is_loopback(it))
-        && file.controlplane.iter().all(|it| it.starts_with("http://"));
+        && file.controlplane.iter().all(|it| it.starts_with("http://"))
+        && !listener_uses_tls(app, &file.kafka).await;
     let protocol = if is_plain {
         "SASL_PLAINTEXT"
     } else {

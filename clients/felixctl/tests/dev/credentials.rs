@@ -1,5 +1,6 @@
 //! Tests credentials files, the ready roles, and token renewal after a refusal.
 
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::node::Node;
@@ -73,6 +74,30 @@ fn kafka_settings_need_a_regular_file_and_warn_about_its_namespace() {
     std::fs::write(node.home.path().join("shop.felix"), other).unwrap();
     node.sh("credentials kafka shop.felix")
         .says(0, &["shop.NAME"]);
+}
+
+#[test]
+fn kafka_settings_on_loopback_use_tls_if_the_listener_does() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let settings = |address: &str| {
+        let text = credentials(&node).replace("kafka = []", &format!("kafka = [\"{address}\"]"));
+        std::fs::write(node.home.path().join("k.felix"), text).unwrap();
+        node.sh("credentials kafka k.felix")
+    };
+    let plain = settings(node.ready()["kafka_bootstrap"].as_str().unwrap());
+    assert_eq!(plain.stderr, "");
+    assert!(plain.ok().contains("=SASL_PLAINTEXT\n"));
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut tls = rustls::server::Acceptor::default();
+        tls.read_tls(&mut stream).unwrap();
+        let (_, mut alert) = tls.accept().err().unwrap();
+        alert.write_all(&mut stream).unwrap();
+    });
+    assert!(settings(&address).ok().contains("=SASL_SSL\n"));
 }
 
 #[test]
