@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::replication::warn_of_unused_copies;
 use super::stream::{pascal, put};
 use super::{App, Collection, keys};
 use crate::cli::CacheCommand;
@@ -77,6 +78,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 .complete(&caches, &create.cache, &mut body)
                 .await?;
             let (created, cache) = api.make(caches.routes.create_cache(&body)).await?;
+            warn_of_unused_copies(app.output, &cache);
             app.output
                 .say(&format!("cache {} {}", create.cache, created.outcome()))?;
             if app.output.is_brief() {
@@ -94,6 +96,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             let consistency = consistency.as_deref().map(pascal);
             let body = json!({ "replication_factor": replication, "consistency": consistency });
             let cache = api.call(caches.routes.update_cache(&cache, &body)).await?;
+            warn_of_unused_copies(app.output, &cache);
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)

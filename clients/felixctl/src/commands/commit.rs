@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::App;
 use super::connect::{connect, failure};
 use super::keys::{print_value, value_of};
-use super::reading::named;
+use super::reading::existing;
 use crate::cli::{Commit, StateCommand, ValueSource};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, json_text};
@@ -54,7 +54,7 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
         let committed = send_commit(&client, args, &typed, event.clone()).await;
         committed.map_err(Failure::from)
     };
-    let committed = named(app, &settings, &args.stream, None, attempt).await;
+    let committed = existing(app, &settings, &args.stream, attempt).await;
     client.close().await;
     let committed = committed?;
     if app.output.is_json() {
@@ -132,7 +132,7 @@ pub(super) async fn state(app: &App, command: &StateCommand) -> Result<(), Failu
             .await
             .map_err(|error| failure(&error))
     };
-    let entries = named(app, &settings, stream, None, attempt).await;
+    let entries = existing(app, &settings, stream, attempt).await;
     client.close().await;
     let entries = entries?;
     match command {

@@ -49,7 +49,8 @@ pub(super) async fn connect_with(
     }
 }
 
-/// Fails if all brokers are on this machine and none listens. QUIC alone would wait for its timeout.
+/// Returns a failure if all brokers are on this machine and none of them is listening. Without this check, the user
+/// would wait for QUIC's timeout.
 async fn diagnose(app: &App, brokers: &[String]) -> Option<Failure> {
     sleep(SLOW_CONNECT).await;
     let list = brokers.join(", ");
@@ -61,14 +62,14 @@ async fn diagnose(app: &App, brokers: &[String]) -> Option<Failure> {
             }
             let socket = UdpSocket::bind((address.ip(), 0)).await.ok()?;
             socket.connect(address).await.ok()?;
-            // A broker ignores this byte. A closed port answers it with an error.
+            // Send one byte. A broker ignores it, and a closed port answers with an error.
             socket.send(&[0]).await.ok()?;
             sleep(Duration::from_millis(10)).await;
             socket
                 .take_error()
                 .ok()?
                 .filter(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)?;
-            // A tunnel listens only on TCP.
+            // Try TCP too, because a tunnel listens only on TCP.
             TcpStream::connect(address).await.err()?;
         }
     }
@@ -89,7 +90,7 @@ pub(crate) async fn builder(
     settings: &Settings,
 ) -> Result<felix_client::Builder, Failure> {
     let (mut builder, output) = (Client::builder(), app.output);
-    // The client takes the brokers from a credentials file itself, so that it notices new ones.
+    // Leave brokers from a credentials file to the client. It reads the file itself, and so notices new brokers.
     if settings.origin("brokers") != Origin::Credentials {
         builder = builder.brokers(settings.brokers()?.iter().cloned());
     }
@@ -169,6 +170,11 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ),
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
+        // The broker words these for a write, but this request was a read.
+        ("quorum_timeout" | "leadership_lost", Exit::Unavailable) => Failure {
+            message: "a majority of the shard's replicas did not answer".into(),
+            ..failure.with_hint("nothing was changed; `felixctl broker ls` shows which are down")
+        },
         (_, Exit::OutcomeUnknown) => {
             failure.with_hint("the write may have been made; check before trying again")
         }
@@ -176,7 +182,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
     }
 }
 
-/// The actual value that made a condition fail, with its JSON field name.
+/// For a failed condition, the version or offset that the broker found instead, with its JSON field name.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "only these errors report a failed condition"
@@ -237,7 +243,7 @@ from_client_errors!(
     CallFailed
 );
 
-/// Whether a stream or cache is missing, as opposed to an offset.
+/// Whether the failure means that the stream or cache does not exist. A missing offset does not count.
 pub(super) fn is_unknown_name(failure: &Failure) -> bool {
     failure.exit == Exit::NotFound && failure.code.as_deref() == Some("not_found")
 }

@@ -8,7 +8,7 @@ use felix_auth::Audience;
 use super::App;
 use super::token::Claims;
 use crate::api::Api;
-use crate::cli::{CacheCommand, Command, GroupCommand};
+use crate::cli::{CacheCommand, Command, GroupCommand, TransactionCommand};
 use crate::credentials::{Exchange, Holder, ServiceKey, Source, Store, now_seconds};
 use crate::exit::Failure;
 use crate::secret::Secret;
@@ -27,6 +27,7 @@ pub(crate) fn is_repeatable(command: &Command) -> bool {
         | Command::Read(_)
         | Command::State(_)
         | Command::Counter(_)
+        | Command::Transaction(TransactionCommand::Ls { .. })
         | Command::Group(GroupCommand::Consume(_) | GroupCommand::Poll(_))
         | Command::Cache(
             CacheCommand::Get { .. } | CacheCommand::LsKeys(_) | CacheCommand::Watch(_),
@@ -110,8 +111,8 @@ impl App {
         }
     }
 
-    /// If a server refused an expired token, says when it expired. The token is always sent first, because this
-    /// machine's clock may be wrong.
+    /// If a server refused a token that has expired, rewrites the failure to say when it expired. Expiry is checked
+    /// only after a refusal, because this machine's clock may be wrong.
     pub(crate) fn explain_expiry(&self, failure: Failure) -> Failure {
         let expired = || {
             let audience = match failure.code.as_deref()? {

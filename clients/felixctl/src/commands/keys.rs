@@ -276,7 +276,9 @@ where
 
 pub(super) async fn watch(app: &App, args: &CacheWatch) -> Result<(), Failure> {
     let open = open(app, &args.cache).await?;
+    let outages = super::outages::report(app.output, &open.client);
     let followed = follow(app, &open.cache, args).await;
+    drop(outages);
     open.done(app, followed).await
 }
 

@@ -16,12 +16,14 @@ mod credential;
 mod credentials_file;
 mod doctor;
 mod group;
+mod held;
 mod identity;
 mod keys;
 mod launch;
 mod login;
 mod members;
 mod namespace;
+mod outages;
 mod publish;
 mod purge;
 mod reading;
@@ -90,7 +92,7 @@ impl App {
                     | Command::Pub(_)
                     | Command::Console(_)
             );
-        // Behind `dyn`, it is compiled only once.
+        // Box the future as `dyn`, so that it is compiled only once.
         let done: Pin<Box<dyn Future<Output = _>>> = Box::pin(self.dispatch(command));
         tokio::select! {
             done = done => done,

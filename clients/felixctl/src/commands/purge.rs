@@ -5,7 +5,7 @@ use felix_client::raw::RawDeleteRecords;
 
 use super::App;
 use super::connect::connect;
-use super::reading::named;
+use super::reading::existing;
 use crate::confirm::{self, Asking};
 use crate::exit::Failure;
 
@@ -18,7 +18,7 @@ pub(super) async fn run(app: &App, stream: &str, asking: Asking) -> Result<(), F
             .await
             .map_err(ReadFailed::from)?)
     };
-    let width = named(app, &settings, stream, None, width).await?;
+    let width = existing(app, &settings, stream, width).await?;
     confirm::destroy(&format!("every record of stream {stream}"), stream, asking)?;
     let raw = client
         .raw()

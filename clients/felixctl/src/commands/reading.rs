@@ -29,7 +29,7 @@ pub(super) struct Printer {
     format: Option<Format>,
     left: Option<u64>,
     line: Vec<u8>,
-    /// The log of the next batch, if its records are to show their positions.
+    /// The id of the log that the next batch comes from. If it is set, JSON output includes each record's `position`.
     pub(super) log: Option<LogId>,
 }
 
@@ -55,7 +55,8 @@ impl Printer {
         }
     }
 
-    /// Prints the events of a batch whose offsets are below `until`. A closed pipe (`| head`) counts as enough.
+    /// Prints the events of a batch whose offsets are below `until`. Returns [`Printed::Enough`] once the count is
+    /// reached or the pipe is closed, as by `| head`.
     pub(super) fn print(&mut self, batch: &Batch, until: Option<u64>) -> Result<Printed, Failure> {
         self.line.clear();
         let mut skipped = batch.skipped_before();
@@ -229,6 +230,22 @@ pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
     }
 }
 
+/// Like [`named`], for a command that has no `--wait` to suggest.
+pub(super) async fn existing<T, F: Future<Output = Result<T, Failure>>>(
+    app: &App,
+    settings: &Settings,
+    stream: &str,
+    attempt: impl FnMut() -> F,
+) -> Result<T, Failure> {
+    let mut answer = named(app, settings, stream, None, attempt).await;
+    if let Err(failure) = &mut answer
+        && is_unknown_name(failure)
+    {
+        failure.hint = None;
+    }
+    answer
+}
+
 fn is_unsupported(failed: &ReadFailed) -> bool {
     matches!(failed, ReadFailed::Call(CallFailed::Unsupported { .. }))
 }
@@ -278,8 +295,8 @@ pub(super) fn report_signal(shard: u32, signal: &Signal) {
     }
 }
 
-/// Returns the current end offset of each shard. It reads past the end on purpose, because the refusal includes the
-/// next offset.
+/// Returns the current end offset of each shard. It asks for an offset past the end, and takes the real end from the
+/// broker's refusal.
 pub(super) async fn ends(
     client: &Client,
     stream: &str,

@@ -7,6 +7,7 @@ use super::Collection;
 use super::stream::{pascal, put};
 use crate::cli::Replication;
 use crate::exit::Failure;
+use crate::output::Output;
 
 /// The default number of copies for durable data.
 pub(super) async fn default_copies(all: &Collection) -> Result<u32, Failure> {
@@ -14,6 +15,21 @@ pub(super) async fn default_copies(all: &Collection) -> Result<u32, Failure> {
     let copies = info.get("default_replication_factor");
     let copies = copies.and_then(|copies| u32::try_from(copies.as_u64()?).ok());
     Ok(copies.unwrap_or(1))
+}
+
+/// Whether the control plane's record of a stream or cache says that it is not durable.
+pub(super) fn is_in_memory(record: &Value) -> bool {
+    record.get("durable") == Some(&Value::Bool(false))
+}
+
+/// Warns if a stream or cache asks for copies that brokers do not make.
+pub(super) fn warn_of_unused_copies(output: Output, record: &Value) {
+    let copies = record.get("replication_factor").and_then(Value::as_u64);
+    if let Some(copies @ 2..) = copies.filter(|_| is_in_memory(record)) {
+        output.warn(&format!(
+            "--replication {copies} has no effect: in-memory data has one copy, which is lost when its broker stops"
+        ));
+    }
 }
 
 impl Replication {
@@ -25,7 +41,8 @@ impl Replication {
         body: &mut Value,
     ) -> Result<(), Failure> {
         let number = |from: &Value, field: &str| from.get(field).and_then(Value::as_u64);
-        // Repeating a create must succeed after the cluster has grown, so an existing stream supplies the defaults.
+        // If the stream or cache exists, use its settings as the defaults. Repeating a create then succeeds even after
+        // the cluster has grown.
         let existing = all.get(name).await.unwrap_or_default();
         let copies = match self
             .replication_factor

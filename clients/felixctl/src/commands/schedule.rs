@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::App;
 use super::connect::connect;
-use super::reading::named;
+use super::reading::existing;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Listing, Report, json_text};
@@ -105,7 +105,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
             ScheduleCommand::Cancel { id, .. } => Ok(Done::Cancelled(schedule.cancel(id).await?)),
         }
     };
-    let done = named(app, &settings, stream, None, attempt).await;
+    let done = existing(app, &settings, stream, attempt).await;
     client.close().await;
     match (done?, command) {
         (Done::Added(added), _) => Ok(app.output.report(&Report::one(

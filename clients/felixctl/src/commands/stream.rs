@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::replication::{is_in_memory, warn_of_unused_copies};
 use super::stream_stats::add_contents;
 use super::{App, Collection};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
@@ -51,6 +52,7 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("region"),
     Field::plain("incarnation"),
     Field::plain("acknowledged_means"),
+    Field::plain("records_means"),
 ];
 
 pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure> {
@@ -111,6 +113,7 @@ impl Streams<'_> {
                 "the largest record is {limit} bytes, which leaves room in a frame to deliver it"
             ));
         }
+        warn_of_unused_copies(self.app.output, &stream);
         flatten(&mut stream);
         if is_brief {
             let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(1);
@@ -119,7 +122,7 @@ impl Streams<'_> {
                 super::shard::text(&stream, "acknowledged_means"),
             );
             let copies = match number("replication_factor") {
-                1 => "1 copy".to_owned(),
+                copies if copies == 1 || is_in_memory(&stream) => "1 copy".to_owned(),
                 copies => format!("{copies} copies"),
             };
             return Ok(self.app.output.say(&format!(
@@ -179,7 +182,8 @@ fn create_body(create: &StreamCreate) -> Value {
     body
 }
 
-/// The server replaces retention as a whole, so an unchanged limit must be sent again.
+/// Builds the body for `stream set`. The server replaces both retention limits together, so an unchanged limit is sent
+/// again.
 fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     let mut body = Map::new();
     if set.retention_age.is_some() || set.retention_size.is_some() {
@@ -293,7 +297,7 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
         .get("replication_factor")
         .and_then(Value::as_u64)
         .unwrap_or(1);
-    // Brokers wait for a majority under `leader` too.
+    // The consistency level does not matter here, because brokers wait for a majority at both levels.
     match copies {
         0 | 1 => disk,
         2 => format!("on both copies, {disk}; writes stop while either broker is down"),

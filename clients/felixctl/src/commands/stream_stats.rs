@@ -7,12 +7,15 @@ use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
 
 use super::connect::connect;
+use super::held::{Held, note_markers};
 use super::{App, tail};
 use crate::output::Shape;
 use crate::parse::show_time;
 
 /// The fewest offsets that a shard skips after an accepted loss.
 const OFFSETS_SKIPPED: u64 = 1_000_000_000;
+
+const RECORDS_MEANS: &str = "offsets from the oldest record to the newest, including transaction markers and aborted or compacted records";
 
 /// The most shards to measure. Measuring opens each shard, so a longer list is shown without numbers.
 const SHARDS_MAX: u64 = 1024;
@@ -31,8 +34,8 @@ pub(super) async fn record_bytes_max(
     Some(described.streams.iter().next()?.max_record_bytes as usize)
 }
 
-/// Adds `records`, `size_bytes`, `newest` and `retention_exempt` to streams of the control plane.
-/// Their settings are useful without these, so a broker that does not answer is no error.
+/// Adds `records`, `size_bytes`, `newest` and `retention_exempt` to each stream that the control plane listed. If the
+/// brokers do not answer, prints a note and leaves these fields out.
 pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
     let shards: u64 = streams
         .iter()
@@ -50,7 +53,12 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
         for stream in streams.iter_mut().filter_map(Value::as_object_mut) {
-            measure(&client, settings.namespace(), stream).await;
+            if measure(&client, settings.namespace(), stream)
+                .await
+                .is_some()
+            {
+                explain(app, &client, settings.namespace(), stream).await;
+            }
         }
         client.close().await;
         Ok::<_, crate::exit::Failure>(())
@@ -66,7 +74,7 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
     }
 }
 
-/// Adds as many numbers as it can. Stops when a request is refused or a shard cannot answer.
+/// Adds one stream's figures. Stops early, and keeps those it has, if a request is refused or a shard cannot answer.
 async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let ask = describe(namespace, &name)?;
@@ -101,8 +109,21 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         newest = newest.max(i64::try_from(micros / 1_000).ok());
     }
     stream.insert("records".into(), Value::from(records));
+    stream.insert("records_means".into(), RECORDS_MEANS.into());
     stream.insert("newest".into(), newest.map(show_time).into());
     Some(())
+}
+
+/// Says how transactions make a stream's `records` too low or too high.
+async fn explain(app: &App, client: &Client, namespace: &str, stream: &Map<String, Value>) {
+    let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(0);
+    let name = stream.get("stream").and_then(Value::as_str);
+    let name = name.unwrap_or_default();
+    let held = Held::ask(client, namespace, name, 0..number("shards") as u32).await;
+    held.warn(app.output, None);
+    if held.may_have_markers && number("records") > 0 {
+        note_markers(app.output, "records", name);
+    }
 }
 
 /// Counts by subtracting offsets. It leaves out the start records before the first record, and the offsets that were
@@ -119,7 +140,8 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
             from = Some(page.next_offset).filter(|next| *next > from)?;
             continue;
         };
-        // If a skip begins before this offset, it also covers it.
+        // Move on by the smallest size of a jump in offsets. If a jump begins before the new `from`, `from` lies inside
+        // it.
         from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
         let mut end = from;
         if from < offsets.end {

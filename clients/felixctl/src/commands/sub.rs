@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use felix_client::{Client, Signal, Subscription};
+use felix_client::{Client, ReconnectPolicy, Signal, Subscription};
 
-use super::App;
-use super::connect::connect;
+use super::connect::{connect, connect_with};
+use super::held::Held;
 use super::reading::{Printed, Printer, Reader, ends, named, report_signal};
 use super::subscriptions::Subscriptions;
+use super::{App, outages};
 use crate::cli::{Read, Sub};
 use crate::exit::{Exit, Failure};
 use crate::parse::{ReadFrom, Start};
@@ -28,6 +29,7 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
         app.output
             .note("Waiting for records. Press Ctrl-C to stop.");
     }
+    let outages = outages::report(app.output, &client);
     while let Some((stream, reader, shard, signal)) = subscriptions.next().await? {
         stream.clone_into(&mut printer.stream);
         report_signal(shard, &signal);
@@ -41,6 +43,7 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
             break;
         }
     }
+    drop(outages);
     client.close().await;
     Ok(())
 }
@@ -48,8 +51,9 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
 /// Prints the records that a stream holds now, and exits.
 pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
     let settings = app.settings()?;
-    let client = connect(app, &settings).await?;
-    let ends = bounds(app, &settings, &client, args).await?;
+    let policy = ReconnectPolicy::default().give_up_after(app.timeout());
+    let client = connect_with(app, &settings, policy).await?;
+    let (ends, held) = bounds(app, &settings, &client, args).await?;
     // Read the shards one at a time, so that the output order is always the same.
     let mut printer = Printer::new(app, &args.stream, &args.show);
     if progress::output_is_file() {
@@ -66,9 +70,11 @@ pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
         let range = (shard, from, end);
         if read_shard(app, &settings, &client, args, range, &mut printer).await? == Printed::Enough
         {
-            break;
+            client.close().await;
+            return Ok(());
         }
     }
+    held.warn(app.output, args.until);
     client.close().await;
     Ok(())
 }
@@ -79,15 +85,21 @@ async fn bounds(
     settings: &Settings,
     client: &Client,
     args: &Read,
-) -> Result<BTreeMap<u32, u64>, Failure> {
+) -> Result<(BTreeMap<u32, u64>, Held), Failure> {
     let ask = || ends(client, &args.stream, args.show.shard);
     let mut ends = named(app, settings, &args.stream, args.show.wait, ask).await?;
+    let shards = ends.keys().copied();
+    let held = Held::ask(client, settings.namespace(), &args.stream, shards).await;
+    // A transaction may have ended between the two answers. It causes no warning, so read its records too.
+    for (shard, end) in &mut ends {
+        *end = held.stable(*shard).unwrap_or(0).max(*end);
+    }
     if let Some(until) = args.until {
         for end in ends.values_mut() {
             *end = until.min(*end);
         }
     }
-    Ok(ends)
+    Ok((ends, held))
 }
 
 async fn read_shard(
@@ -107,8 +119,9 @@ async fn read_shard(
     if nothing {
         return Ok(Printed::More);
     }
-    // After a failover the log ends in a control record, which no subscriber is sent. If the last
-    // record cannot be read, the subscription reports that after the records before it.
+    // Stop after the last real record. After a failover the log ends in a control record, which subscribers never get.
+    // If the last record cannot be read, keep `end`: the subscription then delivers the earlier records and reports the
+    // error.
     let end = match super::tail::last_records(client, &args.stream, (shard, end), 1).await {
         Ok(last) => last.back().map_or(0, |(offset, _)| offset + 1),
         Err(_) => end,

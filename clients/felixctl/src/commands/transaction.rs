@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use felix_auth::{Action, Audience};
 use felix_client::Client;
 use felix_client::raw::transactions::{
     ShardAbort, TransactionAbort, TransactionError, TransactionListing,
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::App;
 use super::connect::connect;
-use super::reading::named;
+use super::reading::existing;
+use super::token::Claims;
 use crate::cli::TransactionCommand;
 use crate::confirm::{self, Asking};
 use crate::exit::{Exit, Failure};
@@ -27,13 +29,20 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
             stream: None,
             all,
             limit,
-        } => list(app, &client, *all, *limit).await,
+        } => list(app, (&settings, &client), *all, *limit).await,
         TransactionCommand::Ls {
             stream: Some(stream),
             limit,
             ..
         } => {
             let open = open(app, &settings, &client, stream).await;
+            if let Ok((_, open)) = &open
+                && open.iter().any(|it| it.id.is_none())
+                && let Some((missing, _)) = missing_permission(app, &settings).await
+            {
+                app.output
+                    .warn(&format!("showing every id needs {missing}"));
+            }
             open.and_then(|(_, open)| list_open(app, &open, *limit))
         }
         TransactionCommand::Abort {
@@ -55,7 +64,12 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
     done
 }
 
-async fn list(app: &App, client: &Client, all: bool, limit: usize) -> Result<(), Failure> {
+async fn list(
+    app: &App,
+    (settings, client): (&Settings, &Client),
+    all: bool,
+    limit: usize,
+) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("id"),
         Field::plain("state"),
@@ -66,6 +80,17 @@ async fn list(app: &App, client: &Client, all: bool, limit: usize) -> Result<(),
         Field::plain("epoch"),
     ];
     let found = client.raw().transactions(!all, limit).await?;
+    if let Some((missing, has_some)) = missing_permission(app, settings).await {
+        if found.is_empty() && !has_some {
+            let message = "the token may list no transactional id";
+            return Err(Failure::new(Exit::Refused, message)
+                .with_code("forbidden")
+                .with_hint(format!("listing all of them needs {missing}")));
+        }
+        app.output.warn(&format!(
+            "only the ids that this token may use are listed; listing all of them needs {missing}"
+        ));
+    }
     let rows = found.iter().take(limit).map(row);
     app.output
         .report(&Report::list("felixctl.transaction.ls/1", FIELDS, rows))?;
@@ -73,6 +98,20 @@ async fn list(app: &App, client: &Client, all: bool, limit: usize) -> Result<(),
         app.output.warn_of_more(limit as u64);
     }
     Ok(())
+}
+
+/// The permission for every id, if the token lacks it, and whether the token has it for some ids. Coordinators leave
+/// the other ids out without an error.
+async fn missing_permission(app: &App, settings: &Settings) -> Option<(String, bool)> {
+    let token = app.tokens(settings, Audience::Broker).ok()?.token().await;
+    let claims = Claims::decode(token.ok()?.reveal()).ok()?;
+    let action = Action::TransactionUse.name();
+    let all = format!("transaction:{}/*", claims.tenant());
+    let objects: Vec<&str> = (claims.permissions())
+        .filter_map(|it| it.strip_prefix(action)?.strip_prefix(':'))
+        .collect();
+    let missing = (format!("{action} on {all}"), !objects.is_empty());
+    (!objects.contains(&all.as_str())).then_some(missing)
 }
 
 fn row(listing: &TransactionListing) -> Value {
@@ -108,7 +147,7 @@ async fn open(
         let open = raw.open_transactions(width.shards).await?;
         Ok((raw, open))
     };
-    named(app, settings, stream, None, attempt).await
+    existing(app, settings, stream, attempt).await
 }
 
 fn list_open(app: &App, open: &[OpenTransaction], limit: usize) -> Result<(), Failure> {

@@ -11,10 +11,11 @@ use tokio::time::timeout;
 
 use super::exec::{self, Outcome, Signals};
 use super::print::{self, note};
+use super::removals::Removals;
 use super::{Open, capped_delay, capped_visibility, now_ms};
 use crate::cli::{AckMode, GroupConsume};
-use crate::commands::App;
-use crate::commands::reading::named;
+use crate::commands::reading::existing;
+use crate::commands::{App, outages};
 use crate::exit::Failure;
 use crate::parse::show_duration;
 
@@ -38,7 +39,7 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
         None => format!("felixctl-{}-{}", std::process::id(), now_ms()),
     };
     let mut signals = Signals::listen()?;
-    // Records that are never acknowledged would block their keys.
+    // With `--ack none`, turn key order off. Otherwise each unacknowledged record would block its key.
     let order = match args.ack {
         AckMode::Auto => KeyOrder::WithinBatch,
         AckMode::None => KeyOrder::Ignore,
@@ -51,14 +52,17 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
             .await
             .map_err(Failure::from)
     };
-    let mut worker = named(app, &open.settings, &args.stream, None, join).await?;
+    let mut worker = existing(app, &open.settings, &args.stream, join).await?;
     if !worker.is_shared() {
         explain_standby(args, &group).await;
     }
+    let removals = Removals::new(app.output, &open.client, &args.stream);
+    let outages = outages::report(app.output, &open.client);
     let worked = match &args.exec {
-        Some(command) => run_jobs(app, args, command, &mut worker, &mut signals).await,
-        None => print_jobs(app, args, &mut worker, &mut signals).await,
+        Some(command) => run_jobs(app, args, command, &mut worker, &mut signals, removals).await,
+        None => print_jobs(app, args, &mut worker, &mut signals, removals).await,
     };
+    drop(outages);
     tokio::select! {
         () = worker.close() => open.client.close().await,
         _ = signals.next() => {}
@@ -93,12 +97,14 @@ async fn run_jobs(
     command: &str,
     worker: &mut Worker,
     signals: &mut Signals,
+    mut removals: Removals<'_>,
 ) -> Result<(), Failure> {
     let delay = args.delay.map(|time| capped_delay(app, time));
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         let Some(job) = claim(worker, signals, 1).await?.pop() else {
             break;
         };
+        removals.report([&*job]).await;
         let outcome = exec::run(args, command, &job, signals).await;
         let label = format!("shard {} offset {}", job.shard, job.offset);
         let settled = match &outcome {
@@ -135,15 +141,18 @@ async fn print_jobs(
     args: &GroupConsume,
     worker: &mut Worker,
     signals: &mut Signals,
+    mut removals: Removals<'_>,
 ) -> Result<(), Failure> {
     let (count, mut printed) = (args.count.unwrap_or(u64::MAX), 0);
     while printed < count {
-        // Batches grow slowly, so that a reader such as `head` leaves few records unread in its pipe.
+        // Grow the batches slowly. If a reader such as `head` exits early, few acknowledged records are then left
+        // unread in the pipe.
         let max = (printed / 8).clamp(1, BATCH_MAX).min(count - printed);
         let mut jobs = claim(worker, signals, max).await?;
         if jobs.is_empty() {
             break;
         }
+        removals.report(jobs.iter().map(|job| &**job)).await;
         let (written, outcome) = write(app, args, &jobs, signals).await;
         printed += written as u64;
         let mut settling: JoinSet<_> = jobs.drain(written..).map(Job::release).collect();

@@ -5,8 +5,10 @@ mod dead_letters;
 mod exec;
 mod policy;
 mod print;
+mod removals;
 mod workers;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use felix_client::{
@@ -15,8 +17,10 @@ use felix_client::{
 use felix_model::close_matches;
 use serde_json::{Value, json};
 
+use self::removals::Removals;
 use super::connect::connect;
-use super::reading::{client_start, named};
+use super::held::{Held, note_markers};
+use super::reading::{client_start, existing};
 use super::shard::text;
 use super::{App, Collection};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
@@ -113,12 +117,12 @@ impl Open {
                 .await
                 .map_err(Failure::from)
         };
-        let width = named(app, &self.settings, stream, None, ask).await?;
+        let width = existing(app, &self.settings, stream, ask).await?;
         Ok((0..width.shards).collect())
     }
 
-    /// Returns an error if no shard has the group. Returns `None` if the caller may not list groups, since it cannot
-    /// tell.
+    /// Returns a "no such group" failure if no shard has the group. Returns `None` if the group exists, or if the
+    /// caller may not list groups.
     async fn unknown_group(
         &self,
         app: &App,
@@ -142,6 +146,18 @@ impl Open {
         .with_matches(close_matches(group, names.iter().map(String::as_str)))
         .with_hint("a group is created by its first worker, or by `felixctl group create`");
         Ok(Some(failure))
+    }
+
+    /// Says how transactions make the lag in these rows of one stream too low or too high.
+    async fn explain_lag(&self, app: &App, stream: &str, rows: &[Value]) {
+        let numbers =
+            |name: &'static str| rows.iter().filter_map(move |row| row.get(name)?.as_u64());
+        let shards: BTreeSet<u32> = numbers("shard").map(|shard| shard as u32).collect();
+        let held = Held::ask(&self.client, self.settings.namespace(), stream, shards).await;
+        held.warn(app.output, None);
+        if held.may_have_markers && numbers("lag").any(|lag| lag > 0) {
+            note_markers(app.output, "lag", stream);
+        }
     }
 
     async fn warn_if_unknown(&self, app: &App, args: &GroupOf) -> Result<(), Failure> {
@@ -199,6 +215,7 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
     let mut rows = Vec::new();
     let fields = if let Some(stream) = stream {
         rows = standings(&open, stream, open.shards(app, stream, shard).await?).await?;
+        open.explain_lag(app, stream, &rows).await;
         STANDING_FIELDS
     } else {
         let streams = Collection::open(app, &open.settings, "stream")
@@ -211,7 +228,10 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
         {
             let shards = stream.get("shards").and_then(Value::as_u64).unwrap_or(1);
             match standings(&open, text(stream, "stream"), (0..shards as u32).collect()).await {
-                Ok(found) => rows.extend(found),
+                Ok(found) => {
+                    open.explain_lag(app, text(stream, "stream"), &found).await;
+                    rows.extend(found);
+                }
                 // A caller may see a stream without its groups.
                 Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => {}
                 Err(failure) => return Err(failure),
@@ -249,6 +269,7 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
         let found = group.describe(shard).await?;
         rows.push(standing(&args.stream, &args.group, shard, &found));
     }
+    open.explain_lag(app, &args.stream, &rows).await;
     open.client.close().await;
     let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, rows);
     Ok(app.output.report(&report)?)
@@ -262,6 +283,10 @@ async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Fai
     ];
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
+    let unknown = match how {
+        "create" => None,
+        _ => open.unknown_group(app, &args.stream, &args.group).await?,
+    };
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let to = client_start(to);
@@ -274,6 +299,14 @@ async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Fai
             "offset": position.offset,
             "moved": position.moved,
         }));
+    }
+    if let Some(unknown) = unknown {
+        let guess = unknown.did_you_mean.first();
+        let guess = guess.map_or_else(String::new, |name| format!("; did you mean {name}?"));
+        app.output.warn(&format!(
+            "group {} did not exist, and is now created{guess}",
+            args.group
+        ));
     }
     open.client.close().await;
     let report = Report::list("felixctl.group.position/1", FIELDS, rows);
@@ -324,7 +357,9 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
             .await
             .map_err(Failure::from)
     };
-    let records = named(app, &open.settings, &args.stream, None, ask).await?;
+    let records = existing(app, &open.settings, &args.stream, ask).await?;
+    let mut removals = Removals::new(app.output, &open.client, &args.stream);
+    removals.report(&records).await;
     let mut text = Vec::new();
     for record in &records {
         print::format(app, &args.stream, record, &mut text);
@@ -410,7 +445,7 @@ fn claim(text: &str) -> Result<Claim, Failure> {
     }
 }
 
-/// Reports an ended claim as a conflict, because another worker may have the record.
+/// Fails with a conflict if a claim could not be settled, because another worker may now hold its record.
 fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     let Some(first) = unsettled.first() else {
         return Ok(());
@@ -423,7 +458,7 @@ fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     Err(Failure::new(Exit::Conflict, message)
         .with_code(first.code.clone())
         .with_hint(
-            "the claim has expired, was settled, or ended with a move or restart; until the record \
+            "the claim expired, was already settled, or was lost in a shard move or restart; until the record \
              is redelivered, you can ack it as OFFSET:ATTEMPT",
         ))
 }

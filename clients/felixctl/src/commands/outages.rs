@@ -1,0 +1,35 @@
+//! Reports lost connections for the commands that wait for records, because the client reconnects silently.
+
+use std::time::Duration;
+
+use felix_client::Client;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::output::Output;
+
+/// The pause between checks, and how long a new connection may take before it counts as an outage.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports each outage and its end, until the result is dropped. Drop it before closing the client.
+pub(super) fn report(output: Output, client: &Client) -> JoinSet<()> {
+    let (client, mut task) = (client.clone(), JoinSet::new());
+    task.spawn(async move {
+        let mut was_down = false;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if client.broker().is_none() {
+                // The client replaces its default broker only when a request needs one.
+                let _ = timeout(CHECK_INTERVAL, client.topology()).await;
+            }
+            let broker = client.broker();
+            match (&broker, was_down) {
+                (None, false) => output.warn("no broker answers; trying to reconnect"),
+                (Some(broker), true) => output.note(&format!("reconnected to {broker}")),
+                _ => {}
+            }
+            was_down = broker.is_none();
+        }
+    });
+    task
+}

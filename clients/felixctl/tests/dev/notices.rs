@@ -1,0 +1,81 @@
+//! Tests that commands mention what they skip, create or wait for.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use super::node::Node;
+use super::shell::numbers;
+
+#[test]
+fn a_worker_is_told_of_records_that_were_removed_before_it_got_them() {
+    let node = Node::ephemeral();
+    let commands = [
+        ("a", "group consume orders a --count 1"),
+        ("b", "group consume orders b --count 1 --exec true"),
+        ("c", "group poll orders c --wait 20s"),
+    ];
+    for (group, _) in commands {
+        node.ok(&["group", "create", "orders", group, "--at", "earliest"]);
+    }
+    node.feed("pub orders", numbers(1..=5)).ok();
+    node.sh("stream purge orders --yes").ok();
+    node.sh("pub orders kept").ok();
+    for (_, command) in commands {
+        node.sh(command).says(0, &["removed up to 5 records"]);
+    }
+}
+
+#[test]
+fn commands_that_wait_for_records_say_when_no_broker_answers() {
+    let node = Node::ephemeral();
+    node.sh("pub orders x").ok();
+    node.sh("cache put config k v").ok();
+    let commands = [
+        "sub orders --from earliest",
+        "cache watch config --key k --retained",
+        "group consume orders g",
+    ];
+    let mut children = commands.map(|command| node.spawn(command, Stdio::null()));
+    for child in &mut children {
+        let mut output = BufReader::new(child.stdout.as_mut().unwrap());
+        output.read_line(&mut String::new()).unwrap();
+    }
+    let _home = node.stop();
+    let warned = children.map(|mut child| {
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        let warned = lines.any(|line| line.unwrap().contains("trying to reconnect"));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        warned
+    });
+    assert_eq!(warned, [true; 3]);
+}
+
+#[test]
+fn seeking_a_misspelt_group_says_that_it_is_created() {
+    let node = Node::ephemeral();
+    assert_eq!(node.sh("group create orders billing").stderr, "");
+    assert_eq!(node.sh("group seek orders billing --to 0").stderr, "");
+    node.sh("group seek orders biling --to 0")
+        .says(0, &["is now created", "did you mean billing?"]);
+}
+
+#[test]
+fn copies_of_in_memory_data_get_a_warning() {
+    let node = Node::steady_cluster();
+    for kind in ["stream", "cache"] {
+        node.sh(&format!("{kind} create m --durable false --replication 3"))
+            .says(0, &["--replication 3 has no effect"]);
+    }
+}
+
+#[test]
+fn only_commands_that_have_the_wait_flag_suggest_it() {
+    let node = Node::ephemeral();
+    node.sh("read ordrs").says(3, &["--wait"]);
+    for command in ["transaction ls --stream ordrs", "group describe ordrs g"] {
+        let failed = node.sh(command);
+        failed.says(3, &["did you mean orders"]);
+        assert!(!failed.stderr.contains("--wait"), "{}", failed.stderr);
+    }
+}
