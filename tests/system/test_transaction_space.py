@@ -7,7 +7,15 @@ import pytest
 from brokers import until
 from protocol import Member, Partition
 from robot import Wire
-from test_space import DISK_MIB, MIB, eventually, fill_to_the_last_byte, records, stored_bytes, wait_until_full
+from test_space import (
+    DISK_MIB,
+    MIB,
+    eventually,
+    fill_to_the_last_byte,
+    records,
+    stored_bytes,
+    wait_until_full,
+)
 from transactional import ABORT, COMMIT, END, HOUR_MS, Producer, committed, delivered
 
 RETRY = 14
