@@ -58,13 +58,13 @@ def test_a_job_is_finished_only_for_the_group_and_stream_that_delivered_it(dev):
     with felix.connect() as client:
         group = client.group(stream, "g")
         client.publish(stream, "old")
-        (old,) = group.poll(wait=PATIENCE)
+        (old,) = group.poll(0, wait=PATIENCE)
         with raises(felix.FelixError, "is not from group"), client.transaction() as txn:
             txn.ack(client.group(stream, "other"), old)
         dev.felixctl("stream", "rm", stream, "--yes")
         dev.felixctl("stream", "create", stream)
         client.publish(stream, "new")
-        (new,) = group.poll(wait=PATIENCE)
+        (new,) = group.poll(0, wait=PATIENCE)
         with raises(felix.FelixError, "recreated"), client.transaction() as txn:
             txn.ack(group, old)
         with raises(felix.FelixError, "stale_claim"):
