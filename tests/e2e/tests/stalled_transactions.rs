@@ -151,17 +151,20 @@ async fn a_cache_and_a_group_abort_a_transaction_that_its_coordinator_has_lost()
     stall(&client, 5_000).await?.abort();
     cluster.brokers[COORDINATOR].kill().await?;
     cluster.brokers[LEADER].kill().await?;
-    // A broker that still counts as live would keep its copy through the promotion.
+    // This broker's copy of the coordinator's log ends before the transaction.
+    cluster.brokers[STALLED].restart()?;
+    // A dead broker that still counts as live would keep its copy through the promotion.
     until(async || {
-        let brokers = cluster.run("broker ls --json").await?;
-        match brokers.matches("\"down\"").count() {
-            3 => Ok(()),
-            _ => Err(brokers.into()),
+        let listed = cluster.run("broker ls --json").await?;
+        let brokers: serde_json::Value = serde_json::from_str(&listed)?;
+        let states =
+            [COORDINATOR, LEADER, STALLED].map(|it| brokers["items"][it]["state"].as_str());
+        match states == [Some("down"), Some("down"), Some("live")] {
+            true => Ok(()),
+            false => Err(listed.into()),
         }
     })
     .await?;
-    // This broker's copy of the coordinator's log ends before the transaction.
-    cluster.brokers[STALLED].restart()?;
     let promote = format!("shard promote {} --accept-loss", coordinator());
     until(async || cluster.run(&promote).await).await?;
     cluster.brokers[COORDINATOR].restart()?;
