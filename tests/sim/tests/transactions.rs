@@ -14,19 +14,30 @@ fn transactions_keep_every_rule_in_a_sample_of_seeds() {
         tally += outcome.tally;
     }
     for name in [
+        "abandoned backups",
+        "aborts by an operator",
+        "accepted losses",
+        "backups",
         "batches out of order",
         "commits",
+        "compactions without some markers",
         "counters read",
         "deletions",
         "deliveries",
+        "failed writes",
         "failovers",
         "fenced",
         "fetches with several aborts",
+        "finished jobs",
         "late begins",
         "late requests",
+        "lost claims",
+        "moves",
         "offsets from two connections",
         "power cuts",
         "rejected commits",
+        "requests into a cut",
+        "requests to a frozen leader",
         "rollbacks",
         "stale stamps",
         "unconfirmed answers",
@@ -69,8 +80,10 @@ fn every_broken_participant_is_caught_by_its_rule() {
         (Twin::EndsAnyNumber, Check::Atomic),
         (Twin::IgnoresFence, Check::Live),
         (Twin::DropsEarlyMarker, Check::Live),
-        (Twin::AppendsRepeatedMarker, Check::Offsets),
+        (Twin::AppendsRepeatedMarker, Check::Read),
         (Twin::SkipsFlush, Check::Atomic),
+        (Twin::IgnoresLostClaim, Check::Jobs),
+        (Twin::ForgetsReservations, Check::Jobs),
     ]);
 }
 
@@ -82,6 +95,18 @@ fn every_missing_defence_against_late_requests_is_caught_by_its_rule() {
         (Twin::TrustsMissingStamp, Check::Atomic),
         (Twin::IgnoresTags, Check::Offsets),
         (Twin::ComparesStoredTags, Check::Offsets),
+    ]);
+}
+
+#[test]
+fn every_broken_compaction_and_backup_is_caught_by_its_rule() {
+    assert_caught(&[
+        (Twin::CompactsPastStable, Check::Compaction),
+        (Twin::AbortedReplaces, Check::Compaction),
+        (Twin::CompactsFence, Check::Compaction),
+        (Twin::BackupSkipsPause, Check::Backup),
+        (Twin::BackupSkipsMarkers, Check::Backup),
+        (Twin::BackupNeverRestarts, Check::Backup),
     ]);
 }
 

@@ -16,7 +16,7 @@ use felix_model::{Offset, Records};
 
 use super::check::Check;
 use super::log::Role;
-use super::world::{CACHE, Caller, Intent, LeaderId, Reply, Request, Step, World};
+use super::world::{CACHE, Caller, Intent, LeaderId, Reply, Request, Step, World, Writes};
 
 const SHARED_KEY: Bytes = Bytes::from_static(b"shared");
 
@@ -45,7 +45,7 @@ impl Cache {
         let ticket = CacheTicket(world.unique());
         self.callers.insert(ticket, caller);
         let op = match *ask {
-            Request::Control(control, intent) => {
+            Request::Control(control, Writes { intent, .. }) => {
                 let call = CacheControl {
                     ticket,
                     control,
@@ -58,6 +58,7 @@ impl Cache {
             },
             Request::Plain
             | Request::Call { .. }
+            | Request::Claim { .. }
             | Request::Write { .. }
             | Request::Offsets { .. }
             | Request::FetchOffset { .. } => CacheOp::Put {

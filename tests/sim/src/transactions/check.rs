@@ -9,11 +9,11 @@ use felix_engine::transactions::{Record, TransactionalId};
 use felix_model::transaction::{Outcome, ProducerEpoch, Stamp, Step};
 use felix_model::{Offset, Records, TimeMs};
 
-use super::cache;
 use super::coordinator::decode;
 use super::log::{Entry, Role};
 use super::participant::changes;
-use super::world::{CACHE, GROUPS, IDS, Intent, STREAMS, World};
+use super::world::{CACHE, GROUPS, IDS, STREAMS, World, Writes};
+use super::{cache, jobs};
 
 /// A rule of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,12 @@ pub enum Check {
     Marks,
     /// Offsets move with their output, a later plain commit wins, and a pending offset is unstable.
     Offsets,
+    /// A job is finished exactly if a transaction that acknowledges it commits, and only one such does.
+    Jobs,
+    /// A compacted log keeps each key's newest committed record, its open transactions, fences and sequences.
+    Compaction,
+    /// A backup holds a committed transaction whole, and its restore ends every other.
+    Backup,
     /// An answer's outcome is the real one, and a passing fault never looks like fencing.
     Answers,
     /// A table that is replayed, or read from a snapshot, equals the live one.
@@ -57,7 +63,7 @@ pub(super) struct Attempt {
     pub(super) records: Vec<(usize, u64)>,
     /// The input that it consumes. It commits the end as its group's offset.
     pub(super) input: Option<Range<u64>>,
-    pub(super) intent: Option<Intent>,
+    pub(super) writes: Writes,
     pub(super) has_asked_to_commit: bool,
     pub(super) told: Option<Outcome>,
 }
@@ -128,19 +134,20 @@ impl Checker {
 impl World {
     pub(super) fn check_history(&mut self) {
         let (mut found, applied) = (self.wrong_markers(), cache::applied(self));
-        let mut inputs = vec![Vec::new(); IDS];
+        found.extend(self.stray_markers());
+        let (mut inputs, mut acknowledged) = (vec![Vec::new(); IDS], Vec::new());
         for (attempt, got) in self
             .checker
             .attempts
             .iter()
             .zip(self.committed_records(&applied))
         {
-            let mut all = attempt.records.clone();
-            all.retain(|(log, _)| !self.logs[*log].is_deleted);
-            all.extend(attempt.intent.map(|_| (CACHE, 0)));
+            let (mut all, Writes { intent, claim }) = (attempt.records.clone(), attempt.writes);
+            all.retain(|(log, _)| self.logs[*log].is_intact());
+            all.extend(intent.map(|_| (CACHE, 0)));
             all.sort_unstable();
             let may_commit =
-                attempt.has_asked_to_commit && attempt.intent.is_none_or(|it| it.meets_condition);
+                attempt.has_asked_to_commit && intent.is_none_or(|it| it.meets_condition);
             let is_committed = !got.is_empty();
             if is_committed && !(may_commit && got == all) {
                 found.push((Check::Atomic, format!("{attempt:?} wrote {got:?}")));
@@ -149,7 +156,16 @@ impl World {
                 found.push((Check::Answers, format!("{attempt:?} wrote {got:?}")));
             }
             inputs[attempt.id].extend(attempt.input.clone().filter(|_| is_committed));
+            acknowledged.extend(claim.filter(|_| is_committed).map(|it| it.offset));
         }
+        let finished = jobs::finished(self);
+        acknowledged.sort_unstable();
+        if !acknowledged.iter().eq(&finished) {
+            let detail =
+                format!("commits acknowledged {acknowledged:?}, but finished {finished:?}");
+            found.push((Check::Jobs, detail));
+        }
+        finished.iter().for_each(|_| self.count("finished jobs"));
         for (id, inputs) in inputs.iter().enumerate() {
             let offsets = self.committed_offsets(id);
             let starts = std::iter::once(0).chain(offsets.iter().copied());
@@ -177,13 +193,32 @@ impl World {
         wrong.map(describe).collect()
     }
 
+    /// Kafka clients see no numbers, so they would take an earlier transaction's marker for the end of the open one.
+    fn stray_markers(&self) -> Vec<(Check, String)> {
+        let mut found = Vec::new();
+        for log in &self.logs[STREAMS] {
+            for span in &log.spans {
+                let end = span.marker.map_or(Offset::MAX, |it| it.0);
+                for entry in log.between(span.offset, end) {
+                    if let Role::Marker(marker) = entry.role
+                        && marker.producer.id == span.begin.producer.id
+                        && marker.number < span.begin.number
+                    {
+                        found.push((Check::Read, format!("{marker:?} is in a later transaction")));
+                    }
+                }
+            }
+        }
+        found
+    }
+
     /// For each attempt, the log and the number of its records that took effect, in order.
     fn committed_records(&self, applied: &BTreeMap<usize, i64>) -> Vec<Vec<(usize, u64)>> {
         let mut all = vec![Vec::new(); self.checker.attempts.len()];
         for (attempt, times) in applied {
             all[*attempt].extend((0..*times).map(|_| (CACHE, 0)));
         }
-        for index in STREAMS.filter(|it| !self.logs[*it].is_deleted) {
+        for index in STREAMS.filter(|it| self.logs[*it].is_intact()) {
             let log = &self.logs[index];
             let counts = |it: &&Entry| it.role != Role::Plain && log.counts(it, Offset::MAX);
             let batches = log.entries.iter().filter(counts);
@@ -192,8 +227,8 @@ impl World {
                 .flatten()
                 .flatten()
             {
-                let [attempt, number] = [record.key, record.value]
-                    .map(|it| it.unwrap_or_default().try_get_u64().unwrap_or_default());
+                let mut value = record.value.unwrap_or_default();
+                let [attempt, number] = [(); 2].map(|()| value.try_get_u64().unwrap_or_default());
                 all[attempt as usize].push((index, number));
             }
         }

@@ -11,7 +11,7 @@ use felix_model::{ProducerId, TimeMs};
 use super::check::{Attempt, Check};
 use super::coordinator::participant;
 use super::world::{
-    CACHE, COORDINATORS, Caller, GROUPS, Intent, LOGS, Reply, Request, STREAMS, World,
+    CACHE, COORDINATORS, Caller, GROUPS, Intent, JOBS, LOGS, Reply, Request, STREAMS, World, Writes,
 };
 
 /// How long a client waits for a reply. It is longer than a coordinator makes a call wait.
@@ -23,7 +23,7 @@ enum Dialect {
     Java,
     /// The old Kafka protocol. It aborts when a batch fails, and uses that sequence again in the same epoch.
     KafkaJs,
-    /// Every request names its transaction, and a commit may carry a cache write.
+    /// Every request names its transaction, and a commit may carry a cache write and acknowledge a job.
     Native,
 }
 
@@ -31,6 +31,7 @@ enum Dialect {
 enum Op {
     Init,
     FetchOffset,
+    Claim,
     Add(usize),
     Write(usize, Range<u64>),
     Offsets(u64),
@@ -109,6 +110,10 @@ impl Client {
                 self.position = offset;
                 self.advance();
             }
+            Reply::Claimed(claim) => {
+                world.checker.attempts[self.attempt].writes.claim = claim;
+                self.advance();
+            }
             Reply::Sum(sum) => {
                 world.count("counters read");
                 if sum != Some(1) {
@@ -141,7 +146,8 @@ impl Client {
     fn answered(&mut self, world: &mut World, answer: Answer) {
         self.stamp = answer.stamp.or(self.stamp);
         let is_commit = self.script.front() == Some(&Op::End(Outcome::Commit));
-        let is_prepared = is_commit && world.checker.attempts[self.attempt].intent.is_some();
+        let attempt = world.checker.attempts.get(self.attempt);
+        let is_prepared = is_commit && attempt.is_some_and(|it| it.writes.logs().count() > 0);
         match answer.result {
             Ok(_) if is_commit => self.told(world, Outcome::Commit),
             Ok(producer) => {
@@ -181,7 +187,7 @@ impl Client {
         attempt.told = Some(outcome);
         if outcome == Outcome::Commit {
             self.position = attempt.input.as_ref().map_or(self.position, |it| it.end);
-            self.script.extend(attempt.intent.map(|_| Op::Sum));
+            self.script.extend(attempt.writes.intent.map(|_| Op::Sum));
             self.is_stopped = !world.is_faulty;
             world.count("commits");
         }
@@ -191,7 +197,9 @@ impl Client {
     fn fenced(&mut self, world: &mut World) {
         world.count(if self.is_zombie { "zombies" } else { "fenced" });
         let record = world.checker.records.get(&world.ids[self.id]);
-        if record.is_some_and(|it| Some(it.producer) == self.producer) {
+        let may_lack_begin =
+            matches!(self.script.front(), Some(Op::Write(log, _)) if world.logs[*log].has_lost);
+        if !may_lack_begin && record.is_some_and(|it| Some(it.producer) == self.producer) {
             let detail = format!("{:?} holds its id, but was refused", self.producer);
             world.fail(Check::Answers, detail);
         }
@@ -256,7 +264,7 @@ impl Client {
                 number: is_native.then_some(stamp),
             })
         };
-        let mut intent = None;
+        let mut writes = Writes::default();
         let call = match self.script.front()?.clone() {
             Op::Init => Call::Init {
                 timeout_ms: world.random.between(200, 1_200) as u32,
@@ -271,13 +279,13 @@ impl Client {
             Op::End(outcome) => {
                 if outcome == Outcome::Commit {
                     let attempt = &mut world.checker.attempts[self.attempt];
-                    (attempt.has_asked_to_commit, intent) = (true, attempt.intent);
+                    (attempt.has_asked_to_commit, writes) = (true, attempt.writes);
                 }
                 Call::End {
                     producer: self.producer?,
                     stamp,
                     outcome,
-                    prepared: intent.iter().map(|_| participant(CACHE)).collect(),
+                    prepared: writes.logs().map(participant).collect(),
                 }
             }
             Op::Write(log, records) => {
@@ -300,13 +308,17 @@ impl Client {
                 return Some((GROUPS, offsets));
             }
             Op::FetchOffset => return Some((GROUPS, Request::FetchOffset { id })),
+            Op::Claim => {
+                let visibility_ms = if world.fails(30) { 20 } else { 1_000 };
+                return Some((JOBS, Request::Claim { visibility_ms }));
+            }
             Op::Sum => {
                 let attempt = self.attempt;
                 return Some((CACHE, Request::Sum { attempt }));
             }
             Op::Stall(_) => return None,
         };
-        Some((id % COORDINATORS.len(), Request::Call { id, call, intent }))
+        Some((id % COORDINATORS.len(), Request::Call { id, call, writes }))
     }
 
     /// Draws the next transaction. It always writes to the first stream, which is never deleted.
@@ -316,6 +328,9 @@ impl Client {
             id: self.id,
             ..Attempt::default()
         };
+        if self.dialect == Dialect::Native && world.random.percent(70) {
+            self.script.push_back(Op::Claim);
+        }
         let mut logs = vec![STREAMS.start];
         for _ in 0..world.random.below(3) {
             let log = STREAMS.start + world.random.index(STREAMS.len());
@@ -345,7 +360,7 @@ impl Client {
             }
         }
         if self.dialect == Dialect::Native && world.random.percent(70) {
-            attempt.intent = Some(Intent {
+            attempt.writes.intent = Some(Intent {
                 attempt: self.attempt,
                 meets_condition: !world.fails(15),
             });

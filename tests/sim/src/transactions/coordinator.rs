@@ -7,7 +7,7 @@ use felix_engine::transactions::{
     Call, Coordinator, Delivery, Effect, Input, Message, Participant, ParticipantKind, Record,
     Rejection, TransactionalId,
 };
-use felix_engine::{AppendRefused, Appended, Draft, Ticket};
+use felix_engine::{AppendRefused, Appended, Draft, Ticket, groups};
 use felix_model::transaction::Stamp;
 use felix_model::{Incarnation, ProducerId, Records, ShardIndex};
 
@@ -15,11 +15,11 @@ use super::check::Check;
 use super::leader::{Leader, Then};
 use super::log::{Entry, Role, batch};
 use super::twin::{self, Twin};
-use super::world::{CACHE, Caller, GROUPS, Intent, Reply, Request, Step, World};
+use super::world::{CACHE, Caller, GROUPS, JOBS, Reply, Request, Step, World, Writes};
 
 pub(super) struct Coordinating {
     pub(super) core: Coordinator,
-    calls: BTreeMap<Ticket, (Caller, Option<Intent>)>,
+    calls: BTreeMap<Ticket, (Caller, Writes)>,
 }
 
 impl Leader {
@@ -51,7 +51,7 @@ impl Leader {
     pub(super) fn call(
         &mut self,
         world: &mut World,
-        (id, mut call, intent): (usize, Call, Option<Intent>),
+        (id, mut call, writes): (usize, Call, Writes),
         caller: Caller,
     ) {
         let Some(Coordinating { core, calls }) = &mut self.coordinating else {
@@ -62,7 +62,7 @@ impl Leader {
             *fresh = ProducerId(ticket.0);
         }
         twin::change_call(world, &mut call, core.record(&id));
-        calls.insert(ticket, (caller, intent));
+        calls.insert(ticket, (caller, writes));
         self.coordinate(world, Input::Call { ticket, id, call });
     }
 
@@ -92,6 +92,7 @@ impl Leader {
             Reply::Answer(_)
             | Reply::Offset(_)
             | Reply::Sum(_)
+            | Reply::Claimed(_)
             | Reply::Refused(_)
             | Reply::OtherTag
             | Reply::Unknown => Delivery::Failed,
@@ -100,6 +101,12 @@ impl Leader {
     }
 
     pub(super) fn tick(&mut self, world: &mut World) {
+        if world.now < self.frozen_until {
+            return;
+        }
+        if self.jobs.as_ref().is_some_and(|it| it.is_due(world.now)) {
+            self.drive_jobs(world, groups::Input::Timeout);
+        }
         if let Some(Coordinating { core, .. }) = &self.coordinating
             && core.next_timeout().is_some_and(|due| due <= world.now)
         {
@@ -108,7 +115,7 @@ impl Leader {
         }
     }
 
-    fn coordinate(&mut self, world: &mut World, input: Input) {
+    pub(super) fn coordinate(&mut self, world: &mut World, input: Input) {
         let mut effects = Vec::new();
         if let Some(Coordinating { core, .. }) = &mut self.coordinating {
             core.handle(world.now, input, &mut effects);
@@ -123,9 +130,9 @@ impl Leader {
         match effect {
             Effect::Write { id, record } => self.write_record(world, id, record.as_ref()),
             Effect::Send(message) => {
-                let intent = message.writes_of.and_then(|call| calls.get(&call)?.1);
-                if message.writes_of.is_none() || intent.is_some() {
-                    self.send(world, message, intent);
+                let writes = message.writes_of.and_then(|it| Some(calls.get(&it)?.1));
+                if message.writes_of.is_none() || writes.is_some() {
+                    self.send(world, message, writes.unwrap_or_default());
                 }
             }
             Effect::Answer {
@@ -155,12 +162,12 @@ impl Leader {
         self.coordinate(world, Input::Written { id, position });
     }
 
-    fn send(&mut self, world: &mut World, message: Message, intent: Option<Intent>) {
+    fn send(&mut self, world: &mut World, message: Message, writes: Writes) {
         let is_withheld = twin::withholds(world, &message);
         if !is_withheld {
             let log = message.participant.shard.0 as usize;
             let caller = Caller::Coordinator(self.id, Box::new(message.clone()));
-            world.request(log, Request::Control(message.control, intent), caller);
+            world.request(log, Request::Control(message.control, writes), caller);
         }
         if is_withheld || twin::trusts_message(world, &message) {
             self.sent(world, message, &Reply::Done);
@@ -174,6 +181,7 @@ pub(super) fn participant(log: usize) -> Participant {
         kind: match log {
             GROUPS => ParticipantKind::Offsets,
             CACHE => ParticipantKind::Cache,
+            JOBS => ParticipantKind::Groups,
             _ => ParticipantKind::Stream,
         },
         namespace: "n".into(),

@@ -10,18 +10,20 @@ use felix_engine::{
     KafkaObserved, KafkaProduced, ProducerSnapshot, ProducerTable, Shard, ShardOptions, Ticket,
     WriteFailure,
 };
+use felix_journal::compact::Emptied;
 use felix_model::batch::control_batch;
 use felix_model::transaction::is_transactional;
-use felix_model::{Offset, patch};
+use felix_model::{Offset, TimeMs, patch};
 
 use super::cache::Cache;
 use super::check::Check;
 use super::coordinator::Coordinating;
+use super::jobs::Jobs;
 use super::log::Log;
 use super::participant::{Groups, Update};
 use super::twin::Twin;
 use super::world::{
-    CACHE, COORDINATORS, Caller, GROUPS, LeaderId, Reply, Request, STREAMS, Step, World,
+    CACHE, COORDINATORS, Caller, GROUPS, JOBS, LeaderId, Reply, Request, STREAMS, Step, World,
 };
 
 /// The type of a start record. Any that readers skip would do.
@@ -36,9 +38,14 @@ pub(super) struct Leader {
     pub(super) inputs: VecDeque<Input>,
     pub(super) coordinating: Option<Coordinating>,
     pub(super) groups: Option<Groups>,
+    /// These write their log themselves, and leave `core` idle.
+    pub(super) jobs: Option<Jobs>,
+    pub(super) emptied: Emptied,
+    /// Its process is paused until then.
+    pub(super) frozen_until: TimeMs,
     /// The offset after the last delivery to its subscriber.
     pub(super) position: Offset,
-    /// Retention had removed nothing when it opened the log.
+    /// Its shard has seen every batch of the log.
     pub(super) has_seen_all: bool,
     waiting: BTreeMap<Ticket, Then>,
 }
@@ -94,6 +101,7 @@ impl Leader {
                 Shard::new(options, producers).with_visible_end(visible),
             ))
         };
+        let jobs = (id.log == JOBS).then(|| Jobs::replay(world, id.generation));
         let log = &world.logs[id.log];
         let mut leader = Self {
             id,
@@ -102,8 +110,11 @@ impl Leader {
             inputs: VecDeque::new(),
             coordinating: None,
             groups: (id.log == GROUPS).then(|| Groups::replay(log, world.now)),
+            jobs,
+            emptied: Emptied::default(),
+            frozen_until: TimeMs::ZERO,
             position: Offset::ZERO,
-            has_seen_all: log.files_start == Offset::ZERO,
+            has_seen_all: log.files_start == Offset::ZERO && id.log != JOBS,
             waiting: BTreeMap::new(),
         };
         if COORDINATORS.contains(&id.log) {
@@ -116,8 +127,10 @@ impl Leader {
     }
 
     pub(super) fn serve(&mut self, world: &mut World, request: Request, caller: Caller) {
-        if let Request::Call { id, call, intent } = request {
-            self.call(world, (id, call, intent), caller);
+        if let Request::Call { id, call, writes } = request {
+            self.call(world, (id, call, writes), caller);
+        } else if self.jobs.is_some() {
+            self.serve_jobs(world, &request, caller);
         } else if let Core::Cache(cache) = &mut self.core {
             let effects = cache.serve(world, &request, caller);
             effects.into_iter().for_each(|it| self.perform(world, it));
@@ -149,6 +162,10 @@ impl Leader {
             shard.set_full(is_full && STREAMS.contains(&self.id.log));
         }
         while let Some(input) = self.inputs.pop_front() {
+            if self.jobs.is_some() {
+                self.jobs_written(world, &input);
+                continue;
+            }
             for effect in self.core.handle(world, input) {
                 self.perform(world, effect);
             }
@@ -158,12 +175,16 @@ impl Leader {
         }
     }
 
+    pub(super) fn write(&mut self, world: &mut World, batch: Bytes) {
+        if self.unreplicated.is_empty() {
+            world.soon(Step::Replicate(self.id));
+        }
+        self.unreplicated.push_back(batch);
+    }
+
     fn perform(&mut self, world: &mut World, effect: Effect) {
         if let Effect::Write { batch, .. } = &effect {
-            if self.unreplicated.is_empty() {
-                world.soon(Step::Replicate(self.id));
-            }
-            self.unreplicated.extend(batch.log().cloned());
+            self.write(world, batch.log().cloned().unwrap_or_default());
         } else if let Effect::Reply { ticket, outcome } = effect {
             self.settle(world, ticket, outcome);
         } else {
@@ -232,6 +253,13 @@ impl Leader {
         if let Core::Cache(cache) = self.core {
             (cache.callers.into_values()).for_each(|it| world.reply(it, Reply::Unknown));
         }
+        for caller in self
+            .jobs
+            .into_iter()
+            .flat_map(|it| it.callers.into_values())
+        {
+            world.reply(caller, Reply::Unknown);
+        }
         for then in self.waiting.into_values() {
             if let Then::Reply(caller, _) = then {
                 world.reply(caller, Reply::Unknown);
@@ -259,7 +287,7 @@ pub(super) fn store(world: &mut World, index: usize, batch: Bytes) {
 /// Rebuilds a log's producers up to `end`, from one replica's snapshot and the batches that retention has left.
 pub(super) fn recover(world: &mut World, index: usize, end: Offset) -> ProducerTable {
     let mut producers = ProducerTable::new(64);
-    if COORDINATORS.contains(&index) {
+    if COORDINATORS.contains(&index) || index == JOBS {
         return producers;
     }
     let log = &mut world.logs[index];

@@ -11,6 +11,8 @@ use felix_model::{
     BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, ProducerStamp, Records, TimeMs,
 };
 
+use super::jobs;
+
 /// A replicated log.
 #[derive(Default)]
 pub(super) struct Log {
@@ -28,7 +30,13 @@ pub(super) struct Log {
     pub(super) snapshots: Vec<(Offset, Vec<u8>)>,
     /// Some leader has opened it without a snapshot of the removed batches.
     pub(super) has_forgotten: bool,
+    /// An operator has accepted the loss of committed batches.
+    pub(super) has_lost: bool,
+    /// A replica's compacted copy.
+    pub(super) compacted: Option<felix_journal::Log>,
     pub(super) full_until: TimeMs,
+    /// Requests to it or their replies are lost until then.
+    pub(super) cut_until: TimeMs,
     pub(super) is_deleted: bool,
 }
 
@@ -73,6 +81,11 @@ impl Log {
         self.entries.last().map_or(Offset::ZERO, |it| it.batch.end)
     }
 
+    /// Whether it still holds every committed transaction.
+    pub(super) fn is_intact(&self) -> bool {
+        !self.is_deleted && !self.has_lost
+    }
+
     /// Adds a batch that has its offsets. `None` if it is malformed.
     pub(super) fn push(&mut self, bytes: Bytes) -> Option<&Entry> {
         let header = BatchHeader::parse(&bytes).ok()?;
@@ -82,10 +95,12 @@ impl Log {
         let role = match (header.is_transactional(), header.is_control()) {
             (false, true) => Role::Start,
             (false, false) => Role::Plain,
-            // A cache keeps a `Begin` or a marker in the first record of an ordinary batch.
+            // A cache and a group log keep a `Begin` or a marker in an ordinary batch.
             (true, false) if header.is_internal() => {
                 let first = Records::new(&bytes).ok()?.next()?.ok()?;
-                self.control(TransactionRecord::read(&first).ok()?.control, batch.base)
+                let of_cache = TransactionRecord::read(&first).ok().map(|it| it.control);
+                let control = of_cache.or_else(|| jobs::control_in(&bytes));
+                control.map_or(Role::Plain, |it| self.control(it, batch.base))
             }
             (true, false) => Role::Write(self.spans.iter().rposition(is_open)),
             (true, true) => self.control(Control::parse(&bytes)?, batch.base),
@@ -181,14 +196,14 @@ impl Log {
         }
     }
 
-    /// Whether a `Begin` got past a fence that retention had removed. The design lets only such a transaction hang.
+    /// The design lets a transaction hang only after a loss, or if its `Begin` got past a fence that retention removed.
     pub(super) fn may_hang(&self, Span { begin, offset, .. }: &Span) -> bool {
         let is_fence = |it: &Entry| {
             matches!(it.role, Role::Marker(marker)
                 if marker.coordinator == begin.coordinator && marker.position > begin.position)
         };
         let removed = self.between(Offset::ZERO, self.files_start.min(*offset));
-        self.has_forgotten && removed.iter().any(is_fence)
+        self.has_lost || (self.has_forgotten && removed.iter().any(is_fence))
     }
 }
 

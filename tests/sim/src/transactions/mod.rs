@@ -1,11 +1,12 @@
-//! Runs transactions across two coordinators, three streams, a shard of `_groups` and a cache, under faults.
+//! Runs transactions across two coordinators, three streams, a shard of `_groups`, a cache and a consumer group, under
+//! faults.
 //!
-//! The coordinators, the shards, their snapshots, the groups' offsets and the cache are the engine's own.
-//! `coordinator.rs`, `participant.rs` and `cache.rs` do what the broker's shells do. These parts are models:
+//! The coordinators, the shards, their snapshots, the groups, the cache and compaction are the broker's own.
+//! `coordinator.rs`, `participant.rs`, `cache.rs` and `jobs.rs` do what its shells do. These parts are models:
 //!
 //! * A log is what [`crate::cluster`] shows a replicated log to be: one sequence that only its newest leader extends.
 //!   A failover keeps any prefix of the writes in flight, and the deposed leader goes on answering. A power cut loses
-//!   what was not flushed. Compaction and accepted losses are left out.
+//!   what was not flushed. Only the last stream suffers accepted losses.
 //! * Clients send one request at a time. No batch arrives after retention has made its shard forget its producer.
 
 #![expect(
@@ -13,11 +14,14 @@
     reason = "logs, ids, clients and attempts are never removed, so their indexes stay valid"
 )]
 
+mod backup;
 mod cache;
 mod check;
 mod client;
+mod compaction;
 mod coordinator;
 mod faults;
+mod jobs;
 mod leader;
 mod log;
 mod participant;

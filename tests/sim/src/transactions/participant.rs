@@ -135,7 +135,9 @@ impl Leader {
             } => self.hold_offsets(world, (id, offset), (writer, tag), caller),
             Request::FetchOffset { id } => self.fetch_offset(world, id, caller),
             Request::Plain => self.write_plain(world),
-            Request::Call { .. } | Request::Sum { .. } => world.reply(caller, Reply::Unknown),
+            Request::Call { .. } | Request::Sum { .. } | Request::Claim { .. } => {
+                world.reply(caller, Reply::Unknown);
+            }
         }
     }
 
@@ -249,14 +251,15 @@ fn commit(partitions: &[Partition], offset: u64) -> OffsetCommit {
     }
 }
 
-/// A transaction's batch. Each record has the attempt as its key, and its number there as its value.
+/// A transaction's batch. Each record has one of a few keys. Its value is the attempt and its number there.
 fn records_of(
     writer: Writer,
     sequence: i32,
     attempt: usize,
     records: Range<u64>,
 ) -> Option<BytesMut> {
-    let records = records.map(|it| ((attempt as u64).to_be_bytes(), Some(it.to_be_bytes())));
+    let value = |number: u64| [attempt as u64, number].map(u64::to_be_bytes).concat();
+    let records = records.map(|it| ([((attempt as u64 + it) % 3) as u8], Some(value(it))));
     batch(Some(stamp(writer, sequence)), records, &[])
 }
 

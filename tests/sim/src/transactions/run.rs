@@ -5,11 +5,14 @@ use felix_model::transaction::{self, Control, ProducerEpoch, Stamp};
 use felix_model::{Generation, Offset, ProducerId, TimeMs, patch};
 
 use super::Plan;
+use super::backup::Backup;
 use super::check::{Check, Violation};
 use super::client::Client;
 use super::coordinator::encode;
 use super::leader::{Leader, store};
-use super::world::{Caller, IDS, LOGS, LeaderId, Reply, Request, STREAMS, Step, Tally, World};
+use super::world::{
+    Caller, IDS, LOGS, LeaderId, Reply, Request, STREAMS, Step, Tally, World, Writes,
+};
 
 /// The number of steps under faults, not counting ticks.
 const FAULTY_STEPS: u64 = 2_000;
@@ -33,6 +36,7 @@ pub(super) struct Simulation {
     /// The current leaders and the deposed ones.
     pub(super) leaders: Vec<Leader>,
     pub(super) clients: Vec<Client>,
+    pub(super) backup: Option<Backup>,
 }
 
 /// Runs one seed.
@@ -70,6 +74,7 @@ impl Simulation {
         let mut simulation = Self {
             clients: (0..IDS).map(|id| Client::new(&mut world, id, id)).collect(),
             leaders: Vec::new(),
+            backup: None,
             world,
         };
         (0..LOGS).for_each(|log| simulation.elect(log));
@@ -83,6 +88,16 @@ impl Simulation {
             return false;
         };
         world.now = now;
+        if let Step::Reply(Caller::Coordinator(id, _), _)
+        | Step::Replicate(id)
+        | Step::Input(id, _)
+        | Step::Confirm(id, ..) = *step
+            && let Some(leader) = self.leaders.iter().find(|it| it.id == id)
+            && now < leader.frozen_until
+        {
+            world.schedule(leader.frozen_until.since(now), *step);
+            return true;
+        }
         if world.plan.is_printed && !matches!(*step, Step::Tick) {
             println!("{now:>6} {step:?}");
         }
@@ -107,7 +122,9 @@ impl Simulation {
                 self.leaders.push(leader);
             }
             Step::Close(id) => self.close(|it| it == id),
-            Step::Open(_) | Step::Reply(Caller::None, _) => {}
+            Step::Reopen(id) if world.is_current(id) => self.fail_over(id.log, 0),
+            Step::Backup => self.continue_backup(),
+            Step::Open(_) | Step::Reopen(_) | Step::Reply(Caller::None, _) => {}
             Step::Tick => {
                 self.leaders.iter_mut().for_each(|it| it.tick(world));
                 self.clients.iter_mut().for_each(|it| it.tick(world));
@@ -120,10 +137,18 @@ impl Simulation {
     }
 
     /// Passes a request to any broker that believes that it leads the log.
-    fn route(&mut self, log: usize, request: Request, caller: Caller) {
+    fn route(&mut self, log: usize, request: Request, mut caller: Caller) {
         let world = &mut self.world;
         if world.logs[log].is_deleted {
             return world.reply(caller, Reply::Gone);
+        }
+        if world.now < world.logs[log].cut_until {
+            world.count("requests into a cut");
+            world.time_out(std::mem::replace(&mut caller, Caller::None));
+            // A cut may lose only the reply.
+            if world.random.percent(50) {
+                return;
+            }
         }
         let leaders = self.leaders.iter_mut().filter(|it| it.id.log == log);
         let mut leaders: Vec<_> = leaders.collect();
@@ -131,6 +156,14 @@ impl Simulation {
         let Some(leader) = leaders.get_mut(chosen) else {
             return world.reply(caller, Reply::Unknown);
         };
+        if world.now < leader.frozen_until {
+            world.count("requests to a frozen leader");
+            if request.may_be_late() {
+                let delay = leader.frozen_until.since(world.now);
+                world.schedule(delay, Step::Request(log, request, caller));
+            }
+            return;
+        }
         leader.serve(world, request, caller);
         leader.run(world);
     }
@@ -166,7 +199,7 @@ impl Simulation {
     fn abort_hanging(&mut self) {
         for index in STREAMS {
             let log = &self.world.logs[index];
-            if !log.has_forgotten || log.is_deleted {
+            if !(log.has_forgotten || log.has_lost) || log.is_deleted {
                 continue;
             }
             let is_finished = |begin: &Control| {
@@ -186,7 +219,8 @@ impl Simulation {
                     ..span.begin
                 };
                 self.world.count("aborts by an operator");
-                (self.world).request(index, Request::Control(marker, None), Caller::None);
+                let abort = Request::Control(marker, Writes::default());
+                self.world.request(index, abort, Caller::None);
             }
         }
     }
@@ -234,6 +268,7 @@ fn use_up_epochs(world: &mut World) {
             epoch: i16::MAX - 3,
         },
         previous: None,
+        revision: None,
         timeout_ms: 1,
         updated: TimeMs::ZERO,
         stamp: Stamp::default(),

@@ -56,6 +56,22 @@ pub enum Twin {
     IgnoresTags,
     /// A repeat of the pending offsets may overtake newer ones that are being written.
     ComparesStoredTags,
+    /// A transaction commits although its claim on a job is lost.
+    IgnoresLostClaim,
+    /// A new leader forgets which jobs are reserved.
+    ForgetsReservations,
+    /// Compaction goes past the stable mark.
+    CompactsPastStable,
+    /// Compaction lets an aborted record replace a committed one.
+    AbortedReplaces,
+    /// Compaction removes a coordinator's newest marker.
+    CompactsFence,
+    /// A backup notes the ends while coordinators decide.
+    BackupSkipsPause,
+    /// A backup does not wait for the markers of earlier decisions.
+    BackupSkipsMarkers,
+    /// A backup goes on although a pause has run out or a leader has changed.
+    BackupNeverRestarts,
 }
 
 /// The way in which a participant takes a batch.
@@ -80,6 +96,14 @@ pub(super) fn trusts_message(world: &World, message: &Message) -> bool {
         Step::Begin { .. } => world.is(Twin::AnswersBeforeBegin) && message.writes_of.is_none(),
         Step::Marker(_) => world.is(Twin::SkipsMarkers),
     }
+}
+
+/// Whether the defect shows only in a backup. Such a run takes more of them.
+pub(super) fn needs_backups(world: &World) -> bool {
+    use Twin::{BackupNeverRestarts, BackupSkipsMarkers, BackupSkipsPause};
+    [BackupSkipsPause, BackupSkipsMarkers, BackupNeverRestarts]
+        .into_iter()
+        .any(|it| world.is(it))
 }
 
 /// Whether a message is not sent at all.

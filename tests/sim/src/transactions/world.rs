@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{AddAssign, Range};
 
 use felix_engine::coordinator::GroupId;
+use felix_engine::groups::Item;
 use felix_engine::transactions::{
     Answer, Call, Message, Options, ParticipantKind, RejectionKind, TransactionalId, Writer,
 };
@@ -21,8 +22,9 @@ use crate::random::Random;
 pub(super) const COORDINATORS: Range<usize> = 0..2;
 pub(super) const GROUPS: usize = 2;
 pub(super) const CACHE: usize = 3;
-pub(super) const STREAMS: Range<usize> = 4..LOGS;
-pub(super) const LOGS: usize = 7;
+pub(super) const JOBS: usize = 4;
+pub(super) const STREAMS: Range<usize> = 5..LOGS;
+pub(super) const LOGS: usize = 8;
 
 /// The number of transactional ids. Each commits the offsets of a group of its own.
 pub(super) const IDS: usize = 3;
@@ -40,9 +42,9 @@ pub(super) enum Request {
     Call {
         id: usize,
         call: Call,
-        intent: Option<Intent>,
+        writes: Writes,
     },
-    Control(Control, Option<Intent>),
+    Control(Control, Writes),
     Write {
         writer: Writer,
         sequence: i32,
@@ -64,16 +66,20 @@ pub(super) enum Request {
     Sum {
         attempt: usize,
     },
+    /// Takes a job.
+    Claim {
+        visibility_ms: u64,
+    },
     /// A write outside any transaction.
     Plain,
 }
 
 impl Request {
-    fn may_be_late(&self) -> bool {
+    pub(super) fn may_be_late(&self) -> bool {
         match self {
             Self::Write { may_be_late, .. } => *may_be_late,
             Self::Call { .. } | Self::Control(..) | Self::Offsets { .. } => true,
-            Self::FetchOffset { .. } | Self::Sum { .. } | Self::Plain => false,
+            Self::FetchOffset { .. } | Self::Sum { .. } | Self::Claim { .. } | Self::Plain => false,
         }
     }
 
@@ -98,12 +104,32 @@ impl Request {
             } => Some(producer.id),
             Self::Control(control, _) => Some(control.producer.id),
             Self::Write { writer, .. } | Self::Offsets { writer, .. } => Some(writer.producer.id),
-            Self::Call { .. } | Self::FetchOffset { .. } | Self::Sum { .. } | Self::Plain => None,
+            Self::Call { .. }
+            | Self::FetchOffset { .. }
+            | Self::Sum { .. }
+            | Self::Claim { .. }
+            | Self::Plain => None,
         }
     }
 }
 
-/// The cache write that travels with a commit.
+/// The writes that travel with a commit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Writes {
+    pub(super) intent: Option<Intent>,
+    /// The job that it acknowledges.
+    pub(super) claim: Option<Item>,
+}
+
+impl Writes {
+    /// The logs that they change.
+    pub(super) fn logs(self) -> impl Iterator<Item = usize> {
+        let logs = [self.intent.map(|_| CACHE), self.claim.map(|_| JOBS)];
+        logs.into_iter().flatten()
+    }
+}
+
+/// A transaction's write to the cache.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Intent {
     pub(super) attempt: usize,
@@ -116,6 +142,7 @@ pub(super) enum Reply {
     Answer(Answer),
     Offset(u64),
     Sum(Option<i64>),
+    Claimed(Option<Item>),
     Refused(AppendRefused),
     Rejected(RejectionKind),
     /// The transaction has taken offsets from another connection.
@@ -144,6 +171,10 @@ pub(super) enum Step {
     Confirm(LeaderId, Caller, Reply),
     Open(LeaderId),
     Close(LeaderId),
+    /// A leader recovers from its log after a failed write.
+    Reopen(LeaderId),
+    /// The backup takes its next stage.
+    Backup,
     /// Fires the timers that are due.
     Tick,
 }
@@ -327,7 +358,7 @@ impl World {
     }
 
     /// Tells a coordinator that its message got no reply. Clients have timers of their own.
-    fn time_out(&mut self, caller: Caller) {
+    pub(super) fn time_out(&mut self, caller: Caller) {
         if let Caller::Coordinator(..) = caller {
             let delay = self.random.pick([10, 10, 100, 400]);
             self.schedule(delay, Step::Reply(caller, Reply::Unknown));
