@@ -36,14 +36,15 @@ expect 'skips are counted' 0 '0 passed, 0 failed, 2 skipped' \
 
 # Prints the files that a second checkout would compile again.
 rebuilt_files() (
-  source runner.sh
-  cd "${results:?}" && mkdir -p build first second || exit
+  runner=$PWD/runner.sh scratch=$(mktemp -d)
+  trap 'rm -rf "$scratch"' EXIT
+  cd "$scratch" && mkdir build first second || exit
   echo same | tee first/same second/same first/changed >/dev/null
   echo other | tee second/changed second/added >/dev/null
   echo CARGO_MANIFEST_DIR | tee first/with-path second/with-path >/dev/null
   touch -d 2001-01-01 first/* second/*
   echo "$PWD/first" >build/checkout
-  cd second && take_over_build ../build && find . -type f -newer ../first/same | sort | xargs
+  cd second && bash -uc "source '$runner'; take_over_build ../build" && find . -type f -newer ../first/same | sort | xargs
 )
 if [ "$(rebuilt_files)" = './added ./changed ./with-path' ]; then
   passed=$((passed + 1))
