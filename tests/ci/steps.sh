@@ -1,7 +1,7 @@
 # Lists the steps of tests/run.
 #
-# Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side: 'clients' and 'web'
-# mostly wait for servers, and 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
+# Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side. 'clients', 'cluster'
+# and 'web' mostly wait for servers, so keep them equally long; 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
 # shellcheck shell=bash
 
 bin=${FELIX_PROGRAMS:?}
@@ -65,16 +65,21 @@ step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests
 step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
 step pipeline-txn       full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
-step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
-step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
-step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
-step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
-step bank               full  web      20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
-step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
-step system             full  web      30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
-step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
-step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
-step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
+
+step kills              full  cluster  15 programs "$bin/felix-e2e" kills --count 30
+step kills-readings     full  cluster  15 programs "$bin/felix-e2e" kills --readings --count 15
+step cluster-faults     full  cluster  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
+step cluster-handover   full  cluster  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
+step cluster-power      full  cluster  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
+step bank               full  cluster  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
+step cluster-recovery   full  cluster  20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
+step system             full  cluster  30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
+step cluster-growth     full  cluster  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
+step backup             full  cluster  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
+step first-day          full  cluster  25 'programs hosts' python3 tests/operations/first_day.py "$bin"
+step connecting         full  cluster  45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
+step installation       full  cluster  25 'programs hosts' python3 tests/operations/installation.py "$bin"
+step console-on-hosts   full  cluster  15 'programs hosts' python3 tests/operations/console.py "$bin"
 
 step python-client      quick web      15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
@@ -84,10 +89,6 @@ step typescript         quick web      10 typescript npm --prefix clients/typesc
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
 step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
-step first-day          full  web      25 'programs hosts' python3 tests/operations/first_day.py "$bin"
-step connecting         full  web      45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
-step installation       full  web      25 'programs hosts' python3 tests/operations/installation.py "$bin"
-step console-on-hosts   full  web      15 'programs hosts' python3 tests/operations/console.py "$bin"
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 # Optimised for speed, but with debug assertions and overflow checks.
