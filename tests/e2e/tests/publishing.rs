@@ -7,6 +7,8 @@
     reason = "a test may panic"
 )]
 
+use std::time::{Duration, SystemTime};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use felix_client::Record;
@@ -529,6 +531,24 @@ async fn a_payload_over_the_limit_is_refused_and_nothing_of_its_batch_is_written
     assert_eq!(failed.code(), "limit_exceeded");
     assert_eq!(shard(&node, "small", 0).await.len(), 10);
     assert!(home.payloads("orders").await.unwrap().is_empty());
+    node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_headers_of_a_scheduled_record_count_against_the_limit() {
+    let home = home();
+    let node = home.start().await.unwrap();
+    home.ok(&["stream", "create", "small", "--max-record-size", "1KiB"])
+        .await
+        .unwrap();
+    let client = node.client().await.unwrap();
+    let schedule = client.schedule("small").unwrap();
+    let later = SystemTime::now() + Duration::from_secs(3_600);
+    let with_header = |bytes| Record::new("v").header("h", vec![0_u8; bytes]);
+    let failed = schedule.add(later, with_header(1_024)).await.unwrap_err();
+    assert_eq!(failed.code(), "limit_exceeded");
+    schedule.add(later, with_header(1_000)).await.unwrap();
+    assert_eq!(schedule.list(10).await.unwrap().len(), 1);
     node.stop().await.unwrap();
 }
 

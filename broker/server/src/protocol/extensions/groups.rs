@@ -25,6 +25,7 @@ use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
 use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
+use crate::operations::records::{Content, measure};
 use crate::protocol::stream::StreamState;
 
 /// The largest record that fits a frame beside its fields.
@@ -547,7 +548,6 @@ fn scheduled_batch(
 ) -> Result<Bytes, Failure> {
     let invalid =
         |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
-    let limit = spec.max_record_bytes as usize;
     let headers: Vec<Header> = headers.iter().collect();
     let pairs: Vec<(&[u8], Option<&[u8]>)> = headers
         .iter()
@@ -559,13 +559,7 @@ fn scheduled_batch(
         .push(time, key, Some(value), &pairs)
         .map_err(|error| invalid(&error))?;
     let batch = builder.finish().map_err(|error| invalid(&error))?.freeze();
-    if batch.len() > limit.max(felix_model::HEADER_BYTES) && value.len() > limit {
-        let message = format!(
-            "a record of {} bytes is over the stream's limit of {limit}",
-            value.len()
-        );
-        return Err(Failure::new(Code::LimitExceeded, message).with_reason("record_bytes"));
-    }
+    measure(&Content::Records(batch.clone()), spec)?;
     Ok(batch)
 }
 
