@@ -55,8 +55,8 @@ pub enum CopyRefused {
     Io(#[from] DiskError),
 }
 
-/// The maximum number of attempts at a copy. It starts over when retention or compaction removes a segment that it
-/// needs.
+/// The maximum number of attempts at a copy. A copy starts over when retention or compaction removes a segment that has
+/// not been copied yet.
 const ATTEMPTS: usize = 3;
 
 /// How many of the oldest segments a copy opens up front. An open file stays readable if retention or compaction
@@ -80,9 +80,10 @@ pub fn copy(
     copy_current(reader, disk, dir, || Ok(until))
 }
 
-/// Like [`copy`], but calls `flush` before each attempt and copies up to the offset that `flush` returns. A fixed end
-/// offset is unsafe: compaction could drop a record whose replacement lies beyond it, and the copy would have neither.
-/// Blocking.
+/// Like [`copy`], but calls `flush` before each attempt and copies up to the offset that `flush` returns. Blocking.
+///
+/// A fixed end offset is unsafe for a compacted log. Compaction could drop a record because a newer one with the same
+/// key lies beyond that offset, and the copy would then hold neither record.
 pub fn copy_current(
     reader: &LogReader,
     disk: &dyn Disk,

@@ -24,8 +24,8 @@ pub fn is_due(log: &LogReader) -> bool {
     dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
 }
 
-/// Like [`is_due`], for a log with transactions. The bytes from its stable mark on cannot be compacted, and the
-/// segment that holds that mark is partly compacted.
+/// Like [`is_due`], for a log with transactions. Only the bytes below the stable mark count, because transactions from
+/// that offset on may be undecided and cannot be compacted. The segment that holds the mark counts in part.
 #[must_use]
 pub fn is_due_below(log: &LogReader, stable: Offset) -> bool {
     let dirty = dirty_bytes_below(log, stable);
@@ -42,8 +42,8 @@ pub fn dirty_bytes_below(log: &LogReader, offset: Offset) -> u64 {
 /// Bytes read at a time while the keys are gathered.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// Keeps the newest record of each key, records without a key, and records that carry the broker's own operations. A
-/// tombstone stays for a grace period, so that readers see the deletion.
+/// The compaction rule for streams. It keeps the newest record of each key, records without a key, and records that
+/// carry the broker's own operations. A tombstone stays for a grace period, so that readers see the deletion.
 #[derive(Debug)]
 pub struct NewestByKey {
     /// Two keyed hashes form a 128-bit hash, so that a publisher cannot craft colliding keys.
@@ -51,8 +51,9 @@ pub struct NewestByKey {
     newest: HashMap<[u64; 2], u64, BuildHasherDefault<Folded>>,
     covered: Offset,
     remembered: Remembered,
-    /// The keys whose values the pass has kept so far. A tombstone must not go before such a value. One that stayed in a
-    /// remembered batch can outlive its tombstone's grace period. Each pass has other false matches.
+    /// The keys for which this pass has kept a value so far. Their tombstones must stay even after the grace period, or
+    /// the deleted value would reappear. For example, an old value survives in a batch that `remembered` keeps whole. A
+    /// false positive only delays a tombstone's removal, because each pass hashes differently.
     kept_values: KeyFilter,
     recent_since: i64,
     deletions_until: Option<u64>,
@@ -188,7 +189,8 @@ impl NewestByKey {
         Ok(ControlFlow::Continue(header.next_offset()))
     }
 
-    /// Keeps the batches that are needed to recognise idempotent producers after a restart.
+    /// Makes compaction keep the `remembered` batches whole, so that idempotent producers are recognised after a
+    /// restart.
     #[must_use]
     pub fn with_remembered(mut self, remembered: Remembered, now: TimeMs) -> Self {
         let since = now.0.saturating_sub(limits::PRODUCER_GRACE_MS);

@@ -214,7 +214,8 @@ pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, D
     bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
 }
 
-/// Rewrites the identity file if it was removed while the directory is in use. The broker could not restart without it.
+/// Rewrites the identity file if it was removed while the directory is in use. Without the file, the broker could not
+/// restart.
 pub fn keep_identity(
     disk: &dyn Disk,
     root: &Path,

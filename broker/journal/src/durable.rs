@@ -36,7 +36,7 @@ pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 }
 
 /// Creates a directory and its missing ancestors, and syncs each parent. It also syncs the parents of existing
-/// directories, because the process that created them may have crashed before it did so.
+/// directories, because the process that created them may have crashed before syncing.
 pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     // Trying to create the directory is a cheap test for its existence, however many entries it has.
@@ -108,7 +108,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> 
 }
 
 /// Removes a log's directory and its contents. It first renames the directory to `<dir>.dropped`, so that a crash
-/// cannot leave a log with a hole. A second call removes such a leftover.
+/// cannot leave a log with a hole. A later call removes any `<dir>.dropped` that a crash left behind.
 ///
 /// # Errors
 /// Any I/O error. A second call finishes the removal.
@@ -169,8 +169,8 @@ fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     disk.sync_dir(parent).doing("sync", parent)
 }
 
-/// Marks a directory change that is not durable until [`sync_later`] syncs that directory. Rolling a segment uses it,
-/// so that the writer does not wait for the disk.
+/// Marks a directory change that is not durable until [`sync_later`] syncs that directory. The writer makes such
+/// changes when it starts a new segment, so that it does not wait for the disk.
 #[derive(Debug)]
 #[must_use = "the new name is not durable until the directory is synced"]
 pub(crate) struct Unsynced;
@@ -183,7 +183,7 @@ pub(crate) fn create_unsynced(
     Ok((disk.create(path).doing("create", path)?, Unsynced))
 }
 
-/// Renames without waiting for it to be durable.
+/// Renames a file without waiting for the new name to be durable.
 pub(crate) fn rename_unsynced(
     disk: &dyn Disk,
     from: &Path,

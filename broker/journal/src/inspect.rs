@@ -92,7 +92,7 @@ pub struct Inspection {
     pub place: Option<DamageLocation>,
     /// Oldest offset.
     pub start: Offset,
-    /// The offset after the last good batch that precedes any bad one.
+    /// The end (exclusive) of the good batches. Batches after the first bad one do not count.
     pub end: Offset,
     /// The log is known to be synced below this offset. `None` if its `durable.mark` file is missing or unreadable.
     pub durable_end: Option<Offset>,
@@ -138,7 +138,7 @@ pub struct SegmentReport {
     pub compacted: bool,
     /// First offset.
     pub base: Offset,
-    /// One past the offset of its last good batch (exclusive).
+    /// The offset after the segment's last good batch.
     pub next: Offset,
     /// Length in bytes.
     pub bytes: u64,
@@ -164,7 +164,7 @@ pub struct SegmentReport {
 #[deprecated]
 pub type BadPlace = BadBatch;
 
-/// The first bytes of a segment that are not a good batch.
+/// The first place in a segment that does not hold a valid batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BadBatch {
     /// Its byte position in the segment.

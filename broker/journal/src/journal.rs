@@ -84,8 +84,8 @@ pub trait Completions: Send + Sync + 'static {
     /// Reports that everything below `end` is synced, and so survives power loss.
     fn flushed(&self, end: Offset);
 
-    /// Nothing at or above `from` was written. If the log is poisoned, nothing at or above `from` will become durable.
-    /// Batches that the caller queued before this call are dropped without another call. The next batch must begin at
+    /// Reports that nothing at or above `from` was written or, if the log is poisoned, will become durable. Batches
+    /// that the caller queued before this call are dropped without a further report. The next batch must begin at
     /// `from`.
     fn failed(&self, from: Offset, why: WriteFailure);
 }
@@ -105,8 +105,8 @@ pub struct JournalOptions {
 }
 
 impl JournalOptions {
-    /// Returns options for a process that may open at most `files` files. They leave over a third of that limit for
-    /// sockets and short-lived files.
+    /// Returns options for a process that may open at most `files` files. More than a third of that limit stays free
+    /// for sockets and short-lived files.
     #[must_use]
     pub fn for_file_limit(files: usize) -> Self {
         Self {
@@ -192,8 +192,8 @@ impl Journal {
         self.pool.room()
     }
 
-    /// The disk to use for files of the data directory other than logs. Its writes count against the free space, and
-    /// may use the preallocated emergency space.
+    /// The disk to use for the data directory's files other than logs. Writes through it count against the free space,
+    /// and may use the preallocated emergency space.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::clone(self.pool.files().disk())
@@ -282,8 +282,8 @@ impl LogHandle {
         keep: &mut dyn Keep,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
-        // Wait for any other log's compaction before locking this log open. Otherwise closing this log would have to
-        // wait for that compaction too.
+        // Wait for any other log's compaction before taking the lock that keeps this log open. Otherwise closing this
+        // log would have to wait for that compaction too.
         let _turn = self.owner.pool.compaction_turn();
         self.owner.queued_log.compact(options, keep, pause)
     }

@@ -7,14 +7,15 @@ pub const INDEX_SPACING_BYTES: u32 = 16 * 1024;
 /// The size at which a segment is rolled. Kafka's format allows up to 2 GiB.
 pub const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
 
-/// A log with a retention limit is split into about this many segments. It exceeds its limit by about one segment.
+/// A log with a retention limit is split into about this many segments. The log can exceed its limit by about one
+/// segment.
 pub const RETAINED_SEGMENTS: u64 = 8;
 
 /// The smallest segment size that is derived from a retention limit. Smaller segments would make too many files.
 pub const RETAINED_SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 
-/// How far a restore raises a log's generation. The original log may have used later generations after the backup, and
-/// a reader's position from one of those must not be valid in the restored log.
+/// How many generations a restore skips. The original log may have used later generations after the backup was taken.
+/// Skipping them keeps a reader's position in such a generation from being valid in the restored log.
 pub const RESTORE_SKIPS_GENERATIONS: u32 = 10_000;
 
 /// The largest segment a Kafka index can address.
@@ -24,13 +25,14 @@ pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 /// completely, and a thousand large ones still open in seconds.
 pub const VERIFY_BYTES: u64 = 8 * 1024 * 1024;
 
-/// The most files of finished segments and idle logs that one data directory keeps open. Each busy log holds two more.
+/// The maximum number of open files that one data directory keeps for finished segments and idle logs. Each busy log
+/// holds two more files.
 pub const OPEN_FILES: usize = 256;
 
-/// Writer threads. At most this many logs can be waiting on a slow disk at once.
+/// The number of writer threads. At most this many logs can be waiting on a slow disk at once.
 pub const WRITER_THREADS: usize = 4;
 
-/// Background threads that sync logs, finish old segments and prepare new ones.
+/// The number of background threads, which sync logs, finish old segments and prepare new ones.
 pub const CHORE_THREADS: usize = 2;
 
 /// The most bytes in one write. Larger writes are no faster and would delay other logs.
@@ -61,17 +63,19 @@ pub const COMPACT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 /// A log is compacted only if at least this many of its bytes are uncompacted.
 pub const COMPACT_FROM_BYTES: u64 = 1024 * 1024;
 
-/// The most keys in one compaction pass over a stream. At 35 bytes each they take 64 MiB, as in Kafka's cleaner.
+/// The maximum number of keys in one compaction pass over a stream. At 35 bytes each they take 64 MiB, as in Kafka's
+/// log cleaner.
 pub const COMPACT_KEYS_MAX: usize = 1_800_000;
 
 /// How long compaction keeps a tombstone. A reader that reads the whole log within a day sees every deletion.
 pub const DELETION_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How long compaction keeps a transaction's `Begin` and marker once its records are gone. A client that has read the
-/// records needs the marker to judge them.
+/// How long compaction keeps a transaction's `Begin` and marker after its records are gone. A client that has already
+/// read the records needs the marker to learn whether they were committed or aborted.
 pub const MARKER_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The most runs of emptied transactions that one compaction notes. They take about 5 MiB.
+/// The maximum number of offset ranges in which a compaction pass remembers the transactions that have no records left.
+/// That many ranges take about 5 MiB.
 pub const EMPTIED_RUNS_MAX: usize = 128 * 1024;
 
 /// How long compaction keeps an idempotent producer's earlier batches whole, so that a retry after a restart is
@@ -81,15 +85,15 @@ pub const PRODUCER_GRACE_MS: u64 = 10 * 60 * 1000;
 /// The share of a disk that is kept in reserve. New records are refused while only the reserve is left.
 pub const LOW_DISK_REFUSE_PERCENT: u64 = 2;
 
-/// The most free space that is kept in reserve. Two percent of a large disk is too much to leave unused.
+/// The maximum size of the free space reserve. Two percent of a large disk is too much to leave unused.
 pub const LOW_DISK_REFUSE_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The least free space that is kept in reserve, or a quarter of the disk if that is less. It leaves room for the
-/// records in flight and for a compaction.
+/// The minimum size of the free space reserve, unless a quarter of the disk is less. It leaves room for the records in
+/// flight and for a compaction.
 pub const LOW_DISK_REFUSE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// The most emergency space to preallocate. It is several times what 10,000 shards need to store their replication
-/// state and new start offsets.
+/// The maximum size of the preallocated emergency space. It is several times what 10,000 shards need to store their
+/// replication state and new start offsets.
 pub const BALLAST_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// The broker logs a warning when less than this share of the disk is available.

@@ -75,7 +75,7 @@ use segment::Reach;
 pub struct Log {
     shared: Arc<Shared>,
     options: LogOptions,
-    /// The segment size that the log was opened with. Retention may lower the one in `options`.
+    /// The segment size that the log was opened with. Retention may lower the size in `options` below this.
     segment_bytes_max: u64,
     /// Records below this offset are known to have an append time.
     dated_to: u64,
@@ -224,8 +224,8 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs the truncation. The caller is told
-    /// that a full disk wrote nothing, so a power cut must not bring those bytes back.
+    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs the truncation. That is needed on a
+    /// full disk: the caller is told that nothing was written, so a power cut must not bring the bytes back.
     fn undo(
         &self,
         file: &dyn DiskFile,

@@ -36,9 +36,9 @@ pub struct Page {
 /// The batches that a lookup by time may find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeScope {
-    /// No control batch.
+    /// Only batches of records, not control batches.
     Records,
-    /// Also the markers of transactions, as in Kafka.
+    /// Batches of records, and also the commit and abort markers of transactions, as in Kafka.
     RecordsAndMarkers,
 }
 
@@ -99,7 +99,7 @@ pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// The maximum number of attempts at a read. It starts over when a segment was removed or its index was wrong.
+/// The maximum number of attempts at a read. A read starts over if its segment was removed or had a wrong index.
 const ATTEMPTS: usize = 8;
 
 /// The smallest read. A smaller one would be no faster.
@@ -121,7 +121,7 @@ impl LogReader {
     /// at most `max_bytes`, but at least one batch if there is one. In a compacted part, batches may be missing.
     ///
     /// A page stops at the end of its segment, so it may be short although more follows. Continue at [`Page::next`]. In
-    /// a replica, a read that meets damage waits until the damage is mended.
+    /// a replica, a read that finds damage waits until it is repaired from another replica.
     pub fn read(&self, from: Offset, max_bytes: usize, until: Offset) -> Result<Page, ReadRefused> {
         self.mending(|| self.read_page(from, max_bytes, until))
     }
@@ -187,7 +187,7 @@ impl LogReader {
         })
     }
 
-    /// The record at an offset; none when compaction has removed it.
+    /// Returns the record at an offset, or `None` if compaction has removed it.
     ///
     /// # Errors
     /// See [`ReadRefused`]. Reading at the end offset is `PastEnd`, and records that do not decode are `Damaged`.
@@ -287,8 +287,8 @@ impl LogReader {
     }
 
     /// Finds the first record below `until` (exclusive) whose time is at or after `time_ms`. Times need not be in
-    /// order. Control batches never match, but the time index includes them, so the search may have to continue past
-    /// one.
+    /// order. Control batches never match. The time index includes them, so the search may land on a control batch and
+    /// then continues past it.
     pub fn offset_for_time(
         &self,
         time_ms: i64,
@@ -397,7 +397,7 @@ impl LogReader {
         Offset(self.shared.readable_end())
     }
 
-    /// Like [`LogReader::end`], but it does not fall back to the durable end after a failure.
+    /// Like [`LogReader::end`], but still includes the unsynced records after a disk failure has poisoned the log.
     #[must_use]
     pub fn written_end(&self) -> Offset {
         Offset(self.shared.end())

@@ -104,8 +104,8 @@ pub fn damaged_copy(dir: &Path) -> PathBuf {
     dir.with_added_extension("damaged")
 }
 
-/// Moves the closed log in `dir` to [`damaged_copy`]. If an earlier damaged log is already there, keeps that one
-/// instead, because the log in `dir` never caught up with it.
+/// Moves the closed log in `dir` to [`damaged_copy`]. Does nothing if an earlier damaged log is already there. In that
+/// case the log in `dir` is a replacement that never caught up, so the earlier log is the one worth keeping.
 pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let kept = damaged_copy(dir);
     if disk.list(&kept).is_ok() || disk.list(dir).is_err() {

@@ -1,8 +1,8 @@
 //! Keeps a second copy of a small file that cannot be derived from anything else.
 //!
-//! The spare, `<name>.spare`, holds the file's bytes and their CRC-32C. The file itself takes priority. The spare is
-//! used only when the file exists and is damaged, because an older release without spares may have replaced or removed
-//! the file.
+//! The spare, `<name>.spare`, holds the file's bytes and their CRC-32C. The spare is used only when the file exists and
+//! is damaged. Otherwise the file takes priority, because an older release may have replaced or removed it without
+//! updating the spare.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -67,8 +67,9 @@ pub fn is_near(file: &[u8], spare: &[u8]) -> bool {
     file.len() == spare.len() && differing.count() <= DAMAGED_BYTES_MAX
 }
 
-/// Writes `bytes` to whichever of the file and its spare copy differs. `bytes` must come from [`read`], checked by the
-/// caller. The other copy is then intact, so it is safe to write in place and to only log a failure.
+/// Makes both the file and its spare copy hold `bytes`, and rewrites only a copy that differs. `bytes` must come from
+/// [`read`], and the caller must have checked them. One copy is then known to be intact, so it is safe to overwrite the
+/// other in place and to only log a failure.
 pub fn refresh(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
     let spare = [bytes, &crc32c::crc32c(bytes).to_be_bytes()].concat();
     let written =

@@ -32,7 +32,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// The first log or file of `expected` that is missing here, or differs.
+    /// Returns the path of the first log or file in `expected` that is missing from `self` or differs.
     #[must_use]
     pub fn first_difference<'a>(&self, expected: &'a Self) -> Option<&'a Path> {
         differing(&self.logs, &expected.logs)

@@ -1,7 +1,7 @@
 //! A Bloom filter of keys' hashes.
 
-/// The bounds of a filter's size, in words: 128 KiB and 16 MiB. With 100 million keys, the largest is still right about
-/// two in five of the other keys.
+/// The minimum and maximum size of a filter, in 64-bit words: 128 KiB and 16 MiB. With 100 million keys, the largest
+/// filter has a false positive rate of about 60%.
 const WORDS_MIN: usize = 16 * 1024;
 const WORDS_MAX: usize = 2 * 1024 * 1024;
 

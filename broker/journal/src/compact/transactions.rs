@@ -1,7 +1,8 @@
-//! Compacts the batches of transactions: drops the aborted ones, and later the control records of emptied transactions.
+//! Compacts transactions. Drops aborted batches, and later the control records of transactions with no records left.
 //!
-//! A pass notes the transactions that have no records left. The first pass after a grace period drops their `Begin` and
-//! marker. Segments are replaced oldest first, so no crash leaves a `Begin` without its marker.
+//! Each pass notes the transactions that have no records left. The first pass after a grace period drops their `Begin`
+//! and their marker (the commit or abort record). Segments are replaced oldest first, so a crash cannot leave a `Begin`
+//! without its marker.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -13,26 +14,31 @@ use felix_model::{BatchHeader, Offset, ProducerId, Record, TimeMs};
 use crate::limits::EMPTIED_RUNS_MAX;
 use crate::log::{BatchFate, Compacted, Keep};
 
-/// A shard's knowledge of the transactions that began below its stable mark. Their markers may lie above it.
+/// Tells compaction the outcome of the transactions that began below a shard's stable mark, the offset below which
+/// every transaction is decided. Their commit or abort markers may lie above that offset.
 pub trait Decisions {
     /// Whether a batch holds records of an aborted transaction. `None` if that cannot be found out, which stops the pass.
     fn is_aborted(&self, batch: &BatchHeader) -> Option<bool>;
 
-    /// Whether a marker is its coordinator's newest. A replay needs that one to refuse a late `Begin`.
+    /// Whether this is the newest marker from its coordinator. That marker must stay, so that the shard still refuses a
+    /// late `Begin` after it has replayed the log.
     fn is_fence(&self, marker: &Control) -> bool;
 }
 
-/// The transactions that an earlier pass left without records. It is valid only for the copy of the log that the pass
-/// compacted. Losing it only delays their removal.
+/// The transactions that an earlier pass left without records. This set is valid only for the copy of the log that the
+/// pass compacted. Losing the set only delays the removal of their control records.
 #[derive(Debug, Default)]
 pub struct Emptied {
     since: TimeMs,
-    /// The start and end of ranges in which every `Begin`, and every marker without one, is of such a transaction.
+    /// Offset ranges, from start to end. Every `Begin` in a range belongs to an emptied transaction, and so does every
+    /// marker in it that has no `Begin`.
     runs: BTreeMap<Offset, Offset>,
 }
 
 impl Emptied {
-    /// Appends it to a file: `since u64 | each run: start u64, end u64`.
+    /// Appends the encoded set to `to`: `since u64
+    ///
+    /// each run: start u64, end u64`.
     pub fn put(&self, to: &mut Vec<u8>) {
         to.put_u64(self.since.0);
         for (start, end) in &self.runs {
@@ -41,7 +47,8 @@ impl Emptied {
         }
     }
 
-    /// Reads it from the rest of a file. A grace period that begins after `now` begins now instead.
+    /// Decodes a set that [`Self::put`] wrote. If the stored grace period begins after `now`, it begins at `now`
+    /// instead.
     #[must_use]
     pub fn read(mut from: &[u8], now: TimeMs) -> Option<Self> {
         let mut next = || from.try_get_u64().ok();
@@ -64,7 +71,7 @@ impl Emptied {
         }
         self.runs.insert(start, end);
         if self.runs.len() > EMPTIED_RUNS_MAX {
-            // Keep the longer half. A later pass finds the others again.
+            // Keep only the longest half of the ranges. A later pass finds the others again.
             let mut runs = Vec::from_iter(std::mem::take(&mut self.runs));
             runs.sort_by_key(|(start, end)| end.since(*start));
             self.runs = runs.into_iter().skip(EMPTIED_RUNS_MAX / 2).collect();
@@ -72,7 +79,7 @@ impl Emptied {
     }
 }
 
-/// Adds the rules of transactions to another rule, for one pass below the stable mark.
+/// Wraps another compaction rule and adds the handling of transactions. Used for one pass below the stable mark.
 pub struct WithTransactions<'a> {
     records: &'a mut dyn Keep,
     decisions: &'a dyn Decisions,
@@ -82,21 +89,22 @@ pub struct WithTransactions<'a> {
     is_grace_over: bool,
     found: Emptied,
     open: HashMap<ProducerId, Seen>,
-    /// The end of the last range that was given to a transaction.
+    /// The end of the range that `next_range` returned last.
     ranged_to: Offset,
 }
 
 /// A transaction whose marker the pass has not reached.
 #[derive(Default)]
 struct Seen {
-    /// Its `Begin` and its range. Retention or an interrupted pass may have removed the `Begin`.
+    /// The transaction's `Begin` and its range from `next_range`. `None` if retention or an interrupted pass removed
+    /// the `Begin`.
     begin: Option<(Control, Range<Offset>)>,
     had_records: bool,
     kept_batches: u64,
 }
 
 impl<'a> WithTransactions<'a> {
-    /// `earlier` is the result of the previous pass's [`Self::finish`].
+    /// Wraps the rule `records` for one pass. `earlier` is the result of the previous pass's [`Self::finish`].
     pub fn new(
         records: &'a mut dyn Keep,
         decisions: &'a dyn Decisions,
@@ -116,7 +124,7 @@ impl<'a> WithTransactions<'a> {
         }
     }
 
-    /// Returns the emptied transactions for the next pass. `done` is `None` if this one failed.
+    /// Returns the emptied transactions for the next pass. `done` is `None` if this pass failed.
     #[must_use]
     pub fn finish(self, done: Option<&Compacted>, now: TimeMs) -> Emptied {
         if self.is_grace_over && done.is_some_and(|done| done.is_complete) {
@@ -126,8 +134,8 @@ impl<'a> WithTransactions<'a> {
         self.earlier
     }
 
-    /// The range of the transaction that is first seen at `offset`. It reaches back to the previous transaction's, so
-    /// that the ranges of emptied neighbours merge.
+    /// Assigns an offset range to the transaction that is first seen at `offset`. The range starts where the previous
+    /// transaction's range ended, so that the ranges of consecutive emptied transactions can be merged.
     fn next_range(&mut self, offset: Offset) -> Range<Offset> {
         std::mem::replace(&mut self.ranged_to, offset.plus(1))..offset.plus(1)
     }

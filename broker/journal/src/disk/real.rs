@@ -128,7 +128,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Some shared mounts cannot sync directories. Like PostgreSQL, we ignore that error and report all others.
+/// Syncs a directory. Some shared mounts do not support that. Like PostgreSQL, we ignore their error and report all
+/// others.
 fn sync_if_supported(dir: &File) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
     match dir.sync_all() {
@@ -195,7 +196,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Most buffers the kernel takes in one call (`IOV_MAX` on Linux).
+/// The maximum number of buffers in one system call (`IOV_MAX` on Linux).
 const IO_VECTORS_MAX: usize = 1024;
 
 /// Writes as many buffers as one system call takes. After a short write, it writes the rest one buffer at a time.

@@ -73,7 +73,8 @@ pub struct Call {
     pub kind: CallKind,
     /// The file or directory. For a rename, the new name.
     pub path: PathBuf,
-    /// The call's number, counting only calls that change the disk, from 0. A read has the number of the next change.
+    /// The call's number, from 0. Only calls that change the disk are counted, so a read shares its number with the
+    /// next such call.
     pub number: u64,
 }
 
@@ -85,7 +86,7 @@ pub enum Fault {
     Io,
     /// No space left.
     Full,
-    /// The error of an overlay file system when a directory of a lower layer is renamed.
+    /// The error that an overlay file system returns for renaming a directory of a lower layer.
     CrossesDevices,
     /// The machine stops in the middle of this call; every later one fails until [`SimDisk::power_cut`] or
     /// [`SimDisk::kill`].

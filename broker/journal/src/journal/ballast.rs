@@ -8,8 +8,8 @@ use crate::durable;
 /// The subdirectory of the data directory that holds the ballast files.
 const DIRECTORY: &str = "reserve";
 
-/// The number of ballast files. They are released one at a time, because another program that is filling the disk would
-/// take all the freed space.
+/// The number of ballast files. They are released one at a time, so that another program that is filling the disk
+/// cannot take all of the emergency space at once.
 const PIECES: u64 = 16;
 
 /// Empty files with space preallocated past their end. They cost nothing to copy, and may be deleted at any time.

@@ -8,8 +8,9 @@ use crate::log::{CompactFailed, CompactOptions, Compacted};
 use crate::replica::Survivors;
 
 impl LogHandle {
-    /// Like [`LogHandle::compact`], but also calls `pause` once before it changes anything, after waiting for any other
-    /// log's compaction.
+    /// Compacts a follower's log to match the leader's, keeping the records in `survivors`. Like
+    /// [`LogHandle::compact`], it first waits for any other log's compaction. It then calls `pause` once before it
+    /// changes anything.
     pub fn compact_to(
         &self,
         mut survivors: Survivors,

@@ -26,8 +26,8 @@ struct MeteredFile {
     is_temporary: bool,
 }
 
-/// Wraps the disk of a data directory that has no journal. It preallocates a little emergency space there, which writes
-/// may use when the disk is full. Blocking.
+/// Wraps the disk of a data directory that has no journal. Preallocates a little emergency space in the directory,
+/// which writes may use when the disk is full. Blocking.
 ///
 /// # Errors
 /// If the free space cannot be read.
@@ -151,8 +151,8 @@ impl DiskFile for MeteredFile {
 
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.write_if_room(buffers, position).inspect_err(|error| {
-            // The temporary file will never be finished. Empty it, or it would hold the last free space until the next
-            // attempt.
+            // The temporary file will never be finished. Empty it now, or it would occupy the disk's last free space
+            // until the next attempt to write it.
             if self.is_temporary && is_full(error.kind()) && self.inner.set_len(0).is_ok() {
                 self.room.measure();
             }

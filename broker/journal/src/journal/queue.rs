@@ -79,7 +79,8 @@ impl<T> Queue<T> {
         let mut state = self.state.lock();
         while state.items.is_empty() && !state.stopped {
             state.sleeping.push(Arc::clone(&worker.wake));
-            // `parking_lot` has no spurious wake-ups, so the thread that woke this one has removed it from the list.
+            // No need to remove this thread from `sleeping` afterwards. The thread that wakes it does that, and
+            // `parking_lot` has no spurious wake-ups.
             worker.wake.wait(&mut state);
         }
         worker.should_spin = idle_since.elapsed() < 2 * SPIN;

@@ -46,8 +46,8 @@ struct Inbox {
 pub(super) struct Writer {
     log: Log,
     completions: Arc<dyn Completions>,
-    /// Set after a failure is reported. Batches are then dropped until one begins at the log's end, because the others
-    /// were queued before the caller knew of the failure.
+    /// Set after a failure is reported. While it is set, batches are dropped, because the caller queued them before it
+    /// knew of the failure. The first batch that begins at the log's end clears it.
     rewinding: bool,
     poison_told: bool,
     last_write: Instant,
@@ -170,7 +170,8 @@ impl QueuedLog {
             && end > before
             && group.iter().any(|it| is_transactional(it))
         {
-            // A transaction's acknowledged records and markers are never sent again, so sync before reporting them.
+            // A producer never resends a transaction's records or markers once they are acknowledged. Sync before
+            // reporting them as written, so that a power cut cannot lose them.
             let result = writer.log.sync_records();
             writer.report_flush(&result);
         }
@@ -225,7 +226,7 @@ impl QueuedLog {
 
     /// Syncs the batches written so far, without blocking writes. The caller must keep the log open.
     fn flush_open(&self) -> Result<(), SyncFailed> {
-        // Release the lock at once, because finishing the sync takes it again.
+        // Release the writer lock at once, because finishing the sync locks it again.
         let job = self.writer().log.begin_sync()?;
         let Some(job) = job else { return Ok(()) };
         let result = job.run();
@@ -273,7 +274,7 @@ impl QueuedLog {
         self.roll_open()
     }
 
-    /// As [`Self::roll`], for a caller that keeps the log open.
+    /// Like [`Self::roll`], for a caller that already keeps the log open with [`Self::stay_open`].
     pub(super) fn roll_open(&self) -> Result<(), RollFailed> {
         let (sync, seals) = {
             let mut writer = self.writer();

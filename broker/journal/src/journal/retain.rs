@@ -30,8 +30,8 @@ impl LogHandle {
         self.sweep(plan, |sweep| sweep.first_kept(self.reader.shared()))
     }
 
-    /// Removes the records below an offset, even in the middle of a segment. They may stay on disk while they are less
-    /// than an eighth of the log.
+    /// Removes the records below an offset, even in the middle of a segment. The removed records may stay on disk while
+    /// they make up less than an eighth of the log.
     pub fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
         self.sweep(|log| log.plan_removal(offset), |sweep| self.remove(sweep))
             .map(drop)

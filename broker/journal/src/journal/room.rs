@@ -116,8 +116,8 @@ impl Room {
         self.full.load(Relaxed)
     }
 
-    /// Whether `bytes` more of records can be written with plenty of space left before record writes fail. This stays
-    /// true for a short while after the disk starts to count as full.
+    /// Whether `bytes` more of records can be written while staying well clear of the point at which record writes
+    /// fail. This stays true for a short while after the disk starts to count as full.
     #[must_use]
     pub fn has_margin(&self, bytes: u64) -> bool {
         self.fits_records(bytes, 4)
@@ -137,8 +137,7 @@ impl Room {
         measured.saturating_sub(self.unmeasured.load(Relaxed))
     }
 
-    /// Caps a segment size, or a limit on bytes in flight, so that it fits into the space that a small disk keeps in
-    /// reserve.
+    /// Caps a segment size, or a limit on bytes in flight, so that it fits well within the reserve of a small disk.
     #[must_use]
     pub fn limit(&self, bytes: u64) -> u64 {
         match self.reserve() {
@@ -188,7 +187,8 @@ impl Room {
     /// Returns whether a batch may be written although space is short.
     fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
         let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
-        // `Begin` counts as a record. A full follower would otherwise take empty transactions without end.
+        // Treat `Begin` like a record, although other control batches are always allowed. Otherwise empty transactions
+        // could grow the log of a follower with a full disk without limit.
         let is_begin =
             || Control::parse(batch).is_some_and(|it| matches!(it.step, Step::Begin { .. }));
         if header.as_ref().is_ok_and(BatchHeader::is_control) && !is_begin() {
@@ -198,14 +198,14 @@ impl Room {
         if header.as_ref().is_ok_and(is_in_cache)
             && let Some(outcome) = TransactionRecord::outcome_of(batch)
         {
-            // A commit holds only writes for which its intent has reserved room. Aborts need no intent, so nothing else
-            // bounds them.
+            // Always allow a commit, because the transaction's intent record has already reserved room for its writes.
+            // An abort needs no intent, so only this check limits the space that aborts use.
             return outcome == Outcome::Commit
                 || self.left_after(bytes) >= self.ballast_bytes() / 16;
         }
         let is_group_log = dir == data_dir::group_log_beside(dir);
-        // Always allow retention's own records, because it cannot free space until they are written. In a group log,
-        // they are the only records without a key.
+        // Always allow the records that retention writes to a group log, because retention cannot free space until they
+        // are written. They are the only records in a group log without a key.
         let has_no_key = |record: Result<Record, _>| record.is_ok_and(|it| it.key.is_none());
         if is_group_log && Records::new(batch).is_ok_and(|mut records| records.all(has_no_key)) {
             return true;
@@ -223,8 +223,8 @@ impl Room {
         fits
     }
 
-    /// Whether `bytes` more of records would use at most `1 / share` of the reserved space, or, failing that, of the
-    /// preallocated emergency space.
+    /// Whether writing `bytes` more of records would use at most `1 / share` of the reserve. If not, they still fit
+    /// while they use at most `1 / share` of the preallocated emergency space.
     fn fits_records(&self, bytes: u64, share: u64) -> bool {
         let (left, reserve, ballast) =
             (self.left_after(bytes), self.reserve(), self.ballast_bytes());
@@ -306,8 +306,8 @@ impl Room {
         }
         // Hysteresis keeps a disk at the threshold from flipping between full and not full.
         let margin = u64::from(self.is_full()) * reserve(total) / 16;
-        // The free space does not show an exhausted disk quota. So the disk also counts as full while the emergency
-        // space cannot be fully preallocated.
+        // An exhausted disk quota does not show up in the free space. To detect that case, the disk also counts as full
+        // while the emergency space cannot be fully preallocated.
         let full = free < reserve(total) + margin || !ballast.is_whole();
         if self.full.swap(full, Relaxed) != full {
             self.overdraft.store(0, Relaxed);

@@ -1,10 +1,10 @@
-//! Records when a log reached its offsets, so that retention need not trust the timestamps of producers.
+//! Stores the times at which a log grew to certain offsets, so that retention need not trust producers' timestamps.
 //!
 //! ```text
 //! per entry: next offset u64 | time u64 | crc32c u32          (big-endian, both rising)
 //! ```
 //!
-//! Entries are appended without a sync. One that is missing or damaged only makes records look younger.
+//! Entries are appended without a sync. A missing or damaged entry only makes records look younger.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -38,8 +38,8 @@ impl LogReader {
         times.before(time).map(Offset)
     }
 
-    /// Samples the times at which the log reached offsets above `above`, oldest first. Each time is accurate to an
-    /// eighth of its age, so about a hundred samples cover a year.
+    /// Returns a sample of the log's append times as `(offset, time)` pairs, for offsets greater than `above`, oldest
+    /// first. The gap between two samples is about an eighth of their age, so about a hundred samples cover a year.
     pub fn append_times(
         &self,
         above: Offset,
@@ -131,7 +131,7 @@ impl<'a> AppendTimes<'a> {
         durable::replace(self.disk, &self.path, bytes.get(from..).unwrap_or_default())
     }
 
-    /// The last entry of the prefix for which `holds` is true, and the length of that prefix.
+    /// Binary-searches the leading entries for which `holds` is true. Returns their count and the last of them.
     fn search(&self, holds: impl Fn(AppendTime) -> bool) -> Result<(u64, AppendTime), DiskError> {
         let (mut low, mut high, mut last) = (0, self.entries, AppendTime::default());
         while low < high {

@@ -1,6 +1,7 @@
 //! Background work on a log: preparing the next segment, sealing rolled ones, and closing an idle log's files.
 //!
-//! Like a sync, each job has three steps: it begins with the log locked, runs without the lock, and finishes with it.
+//! Like a sync, each job has three steps. It begins under the log's lock, runs without the lock, and takes the lock
+//! again to finish.
 
 use std::io;
 use std::sync::Arc;
@@ -184,8 +185,8 @@ impl Log {
         })
     }
 
-    /// Keeps the file that was prepared for the next segment. If preparing failed, starting that segment is only
-    /// slower.
+    /// Keeps the file that was prepared for the next segment. If preparing it failed, the next segment still starts,
+    /// only more slowly.
     pub fn finish_prepare(&mut self, result: Result<Arc<dyn DiskFile>, DiskError>) {
         self.preparing = false;
         match result {

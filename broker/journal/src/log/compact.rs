@@ -47,23 +47,23 @@ pub trait Keep {
         BatchFate::ByRecord
     }
 
-    /// Returns an offset above every tombstone that was dropped while it was its key's newest record. Below this
-    /// offset, the log may no longer show that a key was deleted.
+    /// Returns an offset above every tombstone that this rule dropped while the tombstone was its key's newest record.
+    /// Below this offset, the log may no longer show that a key was deleted.
     fn deletions_below(&self) -> Offset {
         Offset::ZERO
     }
 }
 
-/// The answer of [`Keep::judge`].
+/// What happens to a batch, as decided by [`Keep::judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchFate {
-    /// [`Keep::keep`] decides. A control batch stays.
+    /// [`Keep::keep`] decides for each record. A control batch is kept.
     ByRecord,
-    /// It is dropped.
+    /// The whole batch is dropped.
     Dropped,
-    /// It is replaced by its [stub](felix_model::transaction::stub).
+    /// The batch is replaced by its [stub](felix_model::transaction::stub).
     Stub,
-    /// The rule cannot tell. The compaction stops, and leaves the batch's segment as it is.
+    /// The rule cannot decide. The compaction stops, and leaves the batch's segment unchanged.
     Unknown,
 }
 
@@ -91,7 +91,7 @@ pub struct Compacted {
     pub records_dropped: u64,
     /// The log is now compacted below this offset (exclusive).
     pub cleaned_to: Offset,
-    /// It was not stopped, so everything that its rule dropped is gone.
+    /// Whether the compaction ran to its end, so that every record that its rule rejected is gone.
     pub is_complete: bool,
 }
 
@@ -352,8 +352,8 @@ impl Run<'_> {
     /// Creates the output file and copies the segments in `taken` into it unchanged.
     fn begin_output(&mut self, base: u64, taken: &[Arc<Segment>]) -> Result<Output, Ended> {
         let shared = &self.job.shared;
-        // Require space only for the bytes that are known to stay. A log that shrinks to almost nothing must be able to
-        // do so on a full disk.
+        // Require space only for the bytes that are known to stay. Otherwise a log that would shrink to almost nothing
+        // could not be compacted on a full disk.
         let needed = taken.iter().map(|segment| segment.bytes()).sum::<u64>() + ROOM_LEFT_BYTES;
         let space = shared
             .files
@@ -454,8 +454,8 @@ impl Run<'_> {
     }
 }
 
-/// Compaction merges at most this many times the target segment size into one new segment. This limits the work that is
-/// lost if it is interrupted.
+/// The input of one merged segment is at most this many times the target segment size. This limits the work that is
+/// lost if compaction is interrupted.
 const GROUP_SEGMENTS_MAX: u64 = 8;
 
 /// The space that compaction leaves free on the disk.

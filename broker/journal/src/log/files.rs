@@ -20,7 +20,7 @@ pub struct OpenFiles {
     capacity: usize,
     next_id: AtomicU64,
     cache: Mutex<Cache>,
-    /// Rate limit: until this time, a read of a single batch may not trigger a check of its whole segment.
+    /// A rate limit. Until this time, reading a single batch does not trigger a check of its whole segment.
     next_check: Mutex<Instant>,
 }
 

@@ -69,8 +69,8 @@ impl Listing {
             }
         }
         let leftovers = entries.iter().filter(|entry| found.is_leftover(entry));
-        // Remove the `.start` marker files last. Without them, the old segments that retention replaced with a trimmed
-        // copy would be part of the log again.
+        // Remove the `.start` marker files last. They hide the old segments that retention replaced with a trimmed
+        // copy, so those segments would rejoin the log if the markers went first.
         let leftovers = leftovers.chain(markers);
         Ok(Self {
             leftovers: leftovers.map(|entry| entry.name.clone()).collect(),

@@ -23,13 +23,13 @@ const HEAD_BYTES: usize = 36;
 const ENTRY_BYTES: usize = 32;
 const SUM_BYTES: usize = 4;
 
-/// The compacted first part of a segment, in which offsets may be missing. The first batch after this part starts at
-/// offset `next`, even if the previous batch ended earlier. The rest of the segment has no gaps.
+/// Describes the compacted prefix of a segment, in which offsets may be missing. The first batch after the prefix
+/// starts at offset `next`, even if the previous batch ended earlier. The rest of the segment has no gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sparse {
-    /// Its length in bytes.
+    /// The length of the prefix in bytes.
     pub(crate) bytes: u64,
-    /// First offset after it.
+    /// The first offset after the prefix.
     pub(crate) next: u64,
 }
 
@@ -60,7 +60,8 @@ impl Manifest {
     /// Reads the manifest of a log. A log that was never compacted has none.
     ///
     /// # Errors
-    /// The outer error is an I/O error. A manifest that does not decode is damage, because it is replaced atomically.
+    /// The outer error is an I/O error. The inner error means that the manifest does not decode. That counts as damage,
+    /// because the file is replaced atomically and a crash cannot tear it.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Result<Self, Damage>, DiskError> {
         let path = dir.join(names::MANIFEST);
         let Some(bytes) = spare::read(disk, &path, |file, _| Self::decode(file).is_none())? else {

@@ -41,7 +41,7 @@ pub struct Recovered {
     pub bytes: u64,
     /// Bytes cut off the end as a torn tail.
     pub truncated_bytes: u64,
-    /// Bytes that had been synced but were missing or had to be cut off. Above zero, the disk has lost data.
+    /// Bytes that had been synced but were missing or had to be cut off. Any value above zero means the disk lost data.
     pub lost_durable_bytes: u64,
     /// Whether the log was closed cleanly during this boot, with everything durable. If not, offsets at or above `end`
     /// may have been given out before the crash, so the caller must append under `last_generation + 1`.
@@ -134,7 +134,7 @@ pub enum AppendFailed {
     Malformed(String),
 }
 
-/// Why the log could not be made durable. It takes no more writes.
+/// Why the log could not be made durable. After either error, the log refuses further writes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyncFailed {
     /// The disk failed this sync.

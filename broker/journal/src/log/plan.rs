@@ -1,7 +1,7 @@
 //! Plans a log's recovery without changing any file.
 //!
-//! The compaction manifest applies first. The segments that it replaced are leftovers, and a segment that it committed
-//! may still have its temporary name.
+//! The compaction manifest is applied first. The segments that compaction replaced count as leftover files, and a
+//! segment that it committed may still have its temporary name.
 //!
 //! At the first bad batch, the first matching rule applies:
 //!
@@ -42,8 +42,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// How many synced bytes are lost, because recovery cuts them off or the file is shorter than the durable mark
-    /// says. The journal never causes this itself, because it lowers the durable mark before it truncates.
+    /// How many synced bytes are lost, either because recovery cuts them off or because the file is shorter than the
+    /// durable mark says. The journal's own truncations never count as a loss, because it lowers the mark first.
     pub(crate) fn lost_durable_bytes(&self) -> u64 {
         match (&self.cut, self.mark, self.segments.last()) {
             (Some(cut), _, _) => cut.durable_bytes,
@@ -161,7 +161,7 @@ struct Planner<'a> {
     dir: &'a Path,
     logs: &'a [ListedSegment],
     mark: Option<Mark>,
-    /// This many of the newest segments are read whole.
+    /// The number of segments, counted from the newest, that are read in full.
     verify: usize,
 }
 
@@ -216,8 +216,8 @@ impl Planner<'_> {
         Ok((segments, None))
     }
 
-    /// Reads the part of a segment that is not known to be good from its seal or the durable mark. Reads all of it if
-    /// it is among the segments to verify.
+    /// Reads a segment, but skips the part that its seal or the durable mark shows to be good. If the segment is among
+    /// those to verify, reads all of it.
     fn segment(&self, at: usize, before: Option<&Planned>) -> Result<Walked, OpenRefused> {
         let Some(held) = self.logs.get(at).copied() else {
             return Err(self.io("read", self.dir, std::io::ErrorKind::NotFound));
@@ -232,8 +232,8 @@ impl Planner<'_> {
         }
         let next_base = self.logs.get(at + 1).map(|held| held.base);
         let seal = read_seal(self.disk, self.dir, base, length)?;
-        // Ignore the seal (summary file) while the compacted file still has its temporary name, because it describes
-        // the old file.
+        // Ignore the seal (summary file) while the compacted file still has its temporary name, because the seal
+        // describes the old file.
         let seal = seal
             .filter(|seal| held.swap.is_none() && next_base.is_none_or(|next| next == seal.next));
         let path = held.path(self.dir);

@@ -1,7 +1,8 @@
 //! Detects segment files that something other than the broker has removed, replaced or truncated.
 //!
-//! A log without its oldest segment looks as if retention had run. So a replica keeps an empty file, `first.<base>`, which
-//! retention renames before it removes the segment of that base.
+//! A log that has lost its oldest segment looks as if retention had removed it. To tell the two cases apart, a replica
+//! keeps an empty file, `first.<base>`, named after its oldest segment. Retention renames that file before it removes
+//! the segment.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,8 +16,9 @@ use crate::durable;
 const PREFIX: &str = "first.";
 
 impl Log {
-    /// Stops all writes to the log if another program removed, replaced or truncated `file`. The slower check by path
-    /// runs only after a flush, or to confirm the result of the quick check.
+    /// Stops all writes to the log if another program removed, replaced or truncated `file`. There are two checks: a
+    /// quick one on the open file, and a slower one by path. The slower one runs only after a flush, or to confirm a
+    /// change that the quick one found.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
         let (shared, bytes) = (&self.shared, self.active.bytes());
         let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
@@ -63,7 +65,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Renames the `first.<base>` file, if there is one, to name the next segment before `segment` is removed.
+    /// Renames the `first.<base>` file, if it exists, after the segment that follows `segment`. Call this before
+    /// `segment` is removed.
     pub(super) fn unmark(&self, segment: &Segment) -> Result<(), DiskError> {
         let from = marker(&self.dir, segment.base);
         let to = marker(&self.dir, segment.next().min(self.start()));

@@ -106,7 +106,7 @@ pub(crate) fn open_existing(
     Ok(Some(assemble(files, dir, options, &plan)?.reader()))
 }
 
-/// The durable mark (synced position) of an empty log.
+/// The durable mark of an empty log.
 fn blank(disk: &dyn Disk) -> Mark {
     Mark {
         boot: disk.boot(),
@@ -244,8 +244,9 @@ fn assemble(
     })
 }
 
-/// Reads part of a file and writes it back, so that the next sync covers it. After a failed sync, the kernel may treat
-/// pages as clean that never reached the disk. Losing them would also lose everything after them.
+/// Reads part of a file and writes it back, so that the next sync covers it. This is needed after a failed sync, when
+/// the kernel may treat pages as clean although they never reached the disk. If those pages were lost, recovery would
+/// also have to drop everything after them.
 fn rewrite(file: &dyn DiskFile, from: u64, end: u64) -> std::io::Result<()> {
     let mut position = from;
     while position < end {
@@ -358,8 +359,9 @@ impl Log {
         durable::sync_later(disk, &self.shared.dir)
     }
 
-    /// Writes the durable mark file. If it raises the generation, also syncs it, because readers may see records of the
-    /// new generation before those records are durable.
+    /// Writes the durable mark file. If the mark raises the generation, the file is also synced. Readers may see
+    /// records of the new generation before they are durable, so a power cut must not let that generation be used
+    /// again.
     fn write_mark(&self, mark: &Mark, is_raised: bool) -> Result<(), DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::MARK);

@@ -1,8 +1,8 @@
 //! Removes the oldest records of a log to keep it within its bounds of size and age.
 //!
-//! Segments are rolled at an eighth of each bound, so removing whole segments usually suffices. When it does not, as
-//! after a bound was lowered, `trim` cuts the front off the oldest one. Segments are removed oldest first, with a
-//! directory sync after each, so that a power cut never leaves a hole.
+//! A new segment starts at an eighth of each bound, so removing whole segments usually suffices. When it does not, for
+//! example after a bound was lowered, `trim` cuts the front off the oldest segment. Segments are removed oldest first,
+//! with a directory sync after each, so that a power cut never leaves a hole.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(crate) struct Sweep {
 }
 
 impl Sweep {
-    /// Removes everything below an offset.
+    /// Returns a plan that removes everything below an offset.
     pub(crate) fn before(offset: Offset) -> Self {
         Self {
             expired: offset.0,
@@ -49,8 +49,8 @@ impl Sweep {
         self.max_bytes.map_or(0, |max| bytes.saturating_sub(max))
     }
 
-    /// Whether trimming the oldest segment of a log of `bytes` frees enough to justify copying the rest of that
-    /// segment.
+    /// Whether trimming the oldest segment frees enough space to justify copying the rest of that segment. `bytes` is
+    /// the size of the whole log.
     pub(super) fn is_worth_trimming(&self, shared: &Shared, oldest: &Segment, bytes: u64) -> bool {
         let bytes_below = |offset: u64| oldest.bytes_below(shared, offset);
         is_worth_freeing(self.excess(bytes).max(bytes_below(self.expired)), bytes)
@@ -117,7 +117,7 @@ impl Sweep {
     }
 }
 
-/// Whether freeing `freed` bytes of a log of `bytes` justifies copying the rest.
+/// Whether freeing `freed` bytes justifies copying the data that stays. `bytes` is the size of the whole log.
 #[must_use]
 pub fn is_worth_freeing(freed: u64, bytes: u64) -> bool {
     freed > bytes.saturating_sub(freed) / RETAINED_SEGMENTS
@@ -237,7 +237,7 @@ impl Log {
         }
     }
 
-    /// Plans to remove everything below an offset, also from the active segment.
+    /// Plans to remove everything below an offset, including records in the active segment.
     pub(crate) fn plan_removal(&self, before: Offset) -> Sweep {
         let sweep = Sweep::before(before.min(self.end()));
         let active = &self.active;

@@ -141,7 +141,8 @@ impl Segment {
         }
     }
 
-    /// Makes written batches visible to readers. The length is stored last, because readers rely on it.
+    /// Makes written batches visible to readers. The length is stored last, so a reader that sees the new length also
+    /// sees the new end offset and timestamp.
     pub(crate) fn publish(&self, reach: Reach) {
         self.max_timestamp
             .store(reach.max_timestamp, Ordering::Release);
@@ -283,7 +284,8 @@ impl Segment {
         Some(index)
     }
 
-    /// Builds the indexes from the segment. They end at any damage, so earlier batches can still be found.
+    /// Builds the indexes from the segment. Indexing stops at the first damaged batch, so the batches before it can
+    /// still be found.
     pub(crate) fn build_index(&self, shared: &Shared) -> Result<Index, SearchFailed> {
         let file = self.file(shared)?;
         let mut index = Index::default();
@@ -334,7 +336,7 @@ impl Segment {
     }
 
     /// After a full scan of a compacted segment, checks its batch headers against the checksum in its seal. Compaction
-    /// leaves gaps between offsets, and no other check detects a corrupt offset that falls into one.
+    /// leaves gaps between offsets, and no other check detects a corrupt offset that falls into such a gap.
     pub(crate) fn check_headers(&self, shared: &Shared, scan: &Scan<'_>) -> Result<(), Damage> {
         let disk = shared.files.disk().as_ref();
         if self.sparse.is_some()

@@ -25,7 +25,7 @@ pub(crate) struct Shared {
     pub(crate) files: Arc<OpenFiles>,
     /// The segments, oldest first. There is always at least one.
     segments: RwLock<Vec<Arc<Segment>>>,
-    /// First offset not written.
+    /// One past the newest offset written.
     end: AtomicU64,
     /// First offset not known to be durable. Invariant: durable <= end.
     durable: AtomicU64,
@@ -207,7 +207,7 @@ impl Shared {
         sync().inspect_err(|_| self.poison())
     }
 
-    /// First offset a reader must not see.
+    /// The offset at which readers must stop (exclusive).
     pub(crate) fn readable_end(&self) -> u64 {
         if self.is_poisoned() {
             self.durable()

@@ -15,7 +15,7 @@ use crate::disk::{DiskError, DiskFile, Doing};
 #[derive(Debug)]
 pub struct SyncJob {
     shared: Arc<Shared>,
-    /// The files to sync, oldest first, so that a durable segment never follows one that is not.
+    /// The files to sync, oldest first, so that no segment becomes durable before an older one.
     files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
     /// The count of directory changes that this sync covers. `None` if the directory needs no sync.
     entries: Option<u64>,
@@ -119,8 +119,8 @@ impl Log {
         self.shared
             .set_durable(self.shared.durable().max(job.mark.next));
         self.entries_synced = self.entries_synced.max(job.entries.unwrap_or(0));
-        // Compare offsets, because a segment may have been rolled while the job ran. The job covers it only if nothing
-        // was appended to it meanwhile.
+        // Decide by offset which finished segments are now durable. A segment may have been rolled while the job ran,
+        // and the job covers that segment only if nothing was appended to it meanwhile.
         let durable = self.shared.durable();
         let (synced, unsynced) = std::mem::take(&mut self.unsynced)
             .into_iter()

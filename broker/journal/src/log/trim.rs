@@ -1,8 +1,8 @@
 //! Cuts the front off the oldest segment, by copying the rest into a segment of its own.
 //!
-//! For a moment both files are there and overlap. A marker, `<base>.start`, tells recovery that the log starts with
-//! the segment of that base, if it exists. Each step is durable before the next: the copy under a temporary name, the
-//! marker, the copy's real name, the removal of the old segment, the removal of the marker.
+//! For a moment both files exist and overlap. A marker file, `<base>.start`, tells recovery that the log starts with
+//! the segment of that base, if that segment exists. The steps are: write the copy under a temporary name, create the
+//! marker, rename the copy, remove the old segment, and remove the marker. Each step is durable before the next begins.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), 
     replaced.and(removed)
 }
 
-/// The byte position of the first batch to keep, and the end of the last. `None` if all batches would be kept, or none.
+/// Finds the part of the segment to keep, and returns its first byte position and its end. `None` if all of the batches
+/// would be kept, or none of them.
 fn find_rest(
     shared: &Shared,
     sweep: &Sweep,

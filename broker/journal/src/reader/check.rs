@@ -12,7 +12,8 @@ use crate::disk::{DiskError, DiskFile};
 use crate::limits::VERIFY_BYTES;
 use crate::log::{Damage, DamageKind, SearchFailed, Segment, Stop};
 
-/// The pause between two checks of a segment, per byte checked. It limits such checks to about one percent of the time.
+/// The minimum pause between two checks of a segment, per byte of the segment. With this pause, checking takes about
+/// one percent of the time.
 const CHECK_PAUSE_NANOS_PER_BYTE: u64 = 100;
 
 impl LogReader {
@@ -43,8 +44,8 @@ impl LogReader {
         Ok(total)
     }
 
-    /// The path of a segment that another program removed, or of the newest one if it was replaced or truncated. The
-    /// result is meaningless once the directory has been opened again.
+    /// Returns the path of a segment that another program removed, or of the newest segment if another program replaced
+    /// or truncated it. The result is meaningless once the log has been closed and its directory opened again.
     #[must_use]
     pub fn changed_segment(&self) -> Option<PathBuf> {
         self.shared.changed_segment()
@@ -78,8 +79,9 @@ impl LogReader {
         Ok(())
     }
 
-    /// Checks the offsets in a replica's small compacted segment before a read, unless they were checked recently.
-    /// Reads of single batches touch many segments, so their checks share one rate limit across all logs.
+    /// Before a read from a small compacted segment of a replica, checks the segment's offsets, unless they were
+    /// checked recently. Single-batch reads can touch many segments, so the checks that they trigger share one rate
+    /// limit across all logs.
     pub(super) fn check_offsets(
         &self,
         segment: &Segment,

@@ -87,7 +87,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// First offset of the next batch; none at the end of the segment.
+    /// The first offset of the next batch, or `None` at the end of the segment.
     pub(super) fn next_base(&mut self) -> Result<Option<u64>, Refused> {
         if self.position >= self.end {
             return Ok(None);

@@ -32,8 +32,8 @@ pub fn set_aside(
     let (disk, log) = (disk.as_ref(), log.reader());
     let from = from.max(log.start());
     let path = to.join(format!("{:020}.log", from.0));
-    // Keep the copy from an earlier attempt. If that attempt crashed while truncating the log, a new copy would miss
-    // records.
+    // Keep the copy from an earlier attempt. If that attempt crashed while truncating the log, a new copy would lack
+    // the records that were already truncated.
     if disk.open_read_only(&path).is_ok() {
         return Ok(true);
     }

@@ -22,7 +22,8 @@ impl Generations {
         self.around(offset).0.is_some()
     }
 
-    /// The generation at an offset and the one after it, where they are known.
+    /// Returns the generation that covers an offset, and the generation that follows it. Each is `None` if it is
+    /// unknown.
     fn around(&self, offset: u64) -> (Option<Generation>, Option<Generation>) {
         let after = self.0.partition_point(|(_, start)| start.0 <= offset);
         let known = |index: usize| {

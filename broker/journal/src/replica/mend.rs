@@ -22,7 +22,7 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
-/// How long a failed repair is remembered instead of retried, because each attempt scans a whole segment.
+/// How long to wait before a failed repair is tried again. Each attempt scans a whole segment.
 const FAILURE_KEPT: Duration = Duration::from_millis(500);
 
 /// The other replicas of a log.
@@ -30,8 +30,7 @@ pub trait Source: Debug + Send + Sync {
     /// The generations that this replica's batches must have.
     fn generations(&self) -> Generations;
 
-    /// Fetches batches starting at offset `from`, from the first replica that has a batch that `fits` accepts.
-    /// Blocking.
+    /// Fetches batches starting at offset `from`. Uses the first replica whose batch passes the `fits` check. Blocking.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended>;
 
     /// Reports damage in the open log, so that the source calls [`LogReader::mend`] later. It must not block.
@@ -101,8 +100,8 @@ impl LogReader {
         };
         let mut is_changed = false;
         let scan = target.mend(source, &mut |batch, position| {
-            // Hold this guard during the write, so that the log stays open. A closed log may be truncated and written
-            // again.
+            // Hold this guard during the write, so that the log stays open. Once the log is closed it may be truncated
+            // and rewritten, and this write would then corrupt it.
             let attached = shared.source();
             attached.as_ref().ok_or(NotMended::Unavailable)?;
             is_changed = true;
@@ -115,16 +114,18 @@ impl LogReader {
             let _ = segment.reindex(shared);
         }
         if segment.check_headers(shared, &scan?).is_err() {
-            // The headers still fail their checksum, which can locate only a single wrong bit. Make a fetch that
-            // accepts no batch, so that the source decides whether to abandon this copy of the log.
+            // The headers still fail the seal's checksum, and that checksum can locate the damage only if a single bit
+            // is wrong. Call `fetch` with a check that rejects every batch, so that the source decides whether to
+            // abandon this copy of the log.
             source.fetch(Offset(segment.base), &|_| false)?;
         }
         Ok(())
     }
 }
 
-/// Repairs one segment of the closed log in `dir`: the first that prevents the log from opening or has lost flushed
-/// data, or else the one that holds `suspect`. Returns `Ok` only if something changed.
+/// Repairs one segment of the closed log in `dir`. It picks the first segment that keeps the log from opening or has
+/// lost flushed data. If there is none, it picks the segment that holds `suspect`. Returns `Ok` only if something
+/// changed.
 pub fn mend(
     disk: &dyn Disk,
     dir: &Path,
@@ -245,8 +246,9 @@ impl<'a> Target<'a> {
         Offset(claimed.unwrap_or(expected))
     }
 
-    /// Whether a peer's batch is the one that belongs at `position`. Replicas compact at different times, so a batch that
-    /// compaction may have changed must resemble the damaged one.
+    /// Whether a peer's batch is the one that belongs at `position`. Replicas compact at different times, so the peer's
+    /// version of a batch may hold different records. If compaction may have changed the batch, it must therefore also
+    /// resemble the damaged bytes.
     fn fits(&self, header: &BatchHeader, batch: &Bytes, position: u64, expected: u64) -> bool {
         let resembles = || resemble(batch, &self.stored(position, batch.len()));
         let is_whole = header.is_control() || header.records() == header.offsets();

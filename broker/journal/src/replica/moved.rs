@@ -1,7 +1,8 @@
 //! Finds a flipped bit in an offset of a compacted segment.
 //!
-//! A batch's CRC omits its offset, and compaction leaves gaps, so the wrong offset can look right. The seal has a CRC over
-//! all headers. If one bit differs, the difference of the two CRCs tells which.
+//! A batch's CRC does not cover its offset, and compaction leaves gaps, so a wrong offset can look valid. The segment's
+//! seal (summary file) has a CRC over all headers. If exactly one bit was flipped, the difference between the stored
+//! and the computed CRC identifies that bit.
 
 use felix_model::{BatchHeader, HEADER_BYTES};
 
@@ -42,7 +43,8 @@ pub(super) fn find(file: &dyn DiskFile, seal: &Seal) -> Option<Moved> {
     })
 }
 
-/// Finds which bit of a message of `bits` bits changes its CRC by `difference`. Each byte starts with its lowest bit.
+/// Finds the bit that changes the CRC of a `bits`-bit message by `difference` when it is flipped. Within each byte,
+/// bits are counted from the lowest.
 fn flipped_bit(difference: u32, bits: usize) -> Option<usize> {
     let one_bit_earlier = |change: &u32| Some((change >> 1) ^ (POLYNOMIAL * (change & 1)));
     let changes = std::iter::successors(Some(POLYNOMIAL), one_bit_earlier);

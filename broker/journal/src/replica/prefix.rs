@@ -22,8 +22,8 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 const PART: u8 = 0;
 const LAST: u8 = 1;
 
-/// The compacted first part of a log, or just its start offset if nothing is compacted. The files are held open, so
-/// later compaction and retention do not change it.
+/// A snapshot of the compacted first part of a log, or just the log's start offset if nothing is compacted. It holds
+/// the files open, so later compaction and retention do not affect it.
 #[derive(Debug)]
 pub struct Prefix {
     dir: PathBuf,
@@ -71,7 +71,8 @@ impl Prefix {
                     DiskError::new("open", &segment.path(shared), &ErrorKind::NotFound.into())
                 }
             })?;
-            // The last compacted segment may still grow after its compacted part.
+            // Copy only the compacted part of the last compacted segment, because the segment may continue past that
+            // part.
             let (next, length) = match segment.sparse {
                 Some(sparse) if Some(index) == compacted => (sparse.next, sparse.bytes),
                 Some(_) | None => (segment.next(), segment.bytes()),

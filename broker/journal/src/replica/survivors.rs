@@ -1,10 +1,10 @@
-//! Lists the records that compaction left in one replica, so that another can drop the same ones.
+//! Lists the records that compaction kept in one replica, so that another replica can keep exactly the same records.
 //!
 //! ```text
 //! below u64 | tombstone floor u64 | per run of survivors: offsets skipped, offsets kept      (big-endian; LEB128)
 //! ```
 //!
-//! A run that keeps no offsets stands for the stub that ends there.
+//! An empty run means that the batch that ends at that offset was replaced by a stub.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// The size limit of an encoded list. It is enough for about 12 million runs of consecutive offsets.
 const LIST_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-/// Keeps the records that another replica has kept.
+/// A compaction rule that keeps the same records as another replica has kept.
 #[derive(Debug)]
 pub struct Survivors {
     below: Offset,
@@ -30,12 +30,12 @@ pub struct Survivors {
 }
 
 impl Survivors {
-    /// Lists the records in the compacted part of a log. Compaction is blocked meanwhile, or the list could include a
-    /// key's value but not the tombstone that deleted it.
+    /// Lists the records in the compacted part of a log. Compaction is blocked meanwhile. Otherwise the list could
+    /// include a key's value but not the tombstone that deleted it.
     pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
         let _unchanged = log.shared().manifest();
         let (mut next, below) = (log.start(), log.cleaned_to());
-        // A wrong offset in the list would make the followers drop that record.
+        // Check the offsets first. If a record were listed under a corrupt offset, the followers would drop it.
         log.check_compacted(next..below)?;
         let mut runs = Runs::default();
         while next < below && runs.bytes.len() < LIST_BYTES_MAX {
@@ -117,7 +117,7 @@ impl Keep for Survivors {
     }
 }
 
-/// Encodes rising ranges, and joins those that touch.
+/// Encodes ascending offset ranges, and merges adjacent ones.
 #[derive(Default)]
 struct Runs {
     bytes: Vec<u8>,

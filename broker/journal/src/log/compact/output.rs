@@ -56,7 +56,7 @@ impl Output {
         })
     }
 
-    /// Bytes so far.
+    /// The size of the output so far, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }

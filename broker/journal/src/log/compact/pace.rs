@@ -32,7 +32,7 @@ impl<'a> Pace<'a> {
         }
     }
 
-    /// Counts bytes that were read, and sleeps if they exceed the rate. Breaks when `pause` does.
+    /// Counts bytes that were read, and sleeps if reading is ahead of the rate limit. Returns `Break` if `pause` does.
     pub(crate) fn spend(&mut self, bytes: u64) -> ControlFlow<()> {
         self.spent += bytes;
         self.since_pause += bytes;

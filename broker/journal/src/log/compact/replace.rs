@@ -34,8 +34,8 @@ impl Run<'_> {
             .manifest
             .write(shared.files.disk().as_ref(), &shared.dir)
             .and_then(|()| {
-                // Raise the tombstone floor, which warns readers that deletions may be missing, before they can see the
-                // new segment.
+                // Raise the tombstone floor before readers can see the new segment. The floor warns them that deletions
+                // below it may be missing.
                 shared.raise_floor(self.manifest.tombstone_floor);
                 swap(shared, &output, sparse, taken)
             });
@@ -128,8 +128,8 @@ fn write_derived(
     Ok(())
 }
 
-/// Deletes the files of the replaced segments, except the first, which the rename overwrote. If that fails, retention
-/// later deletes them before the new segment, so that they never become part of the log again.
+/// Deletes the files of the replaced segments, except the first, which the rename overwrote. If deleting fails,
+/// retention later removes the old files before it removes the new segment, so they never become part of the log again.
 fn remove(shared: &Shared, taken: &[Arc<Segment>]) -> Result<(), DiskError> {
     let mut waiting: Vec<_> = taken.iter().skip(1).cloned().collect();
     let result = waiting.iter().try_for_each(|old| {
