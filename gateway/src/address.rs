@@ -31,8 +31,9 @@ pub(crate) struct Seen {
     pub(crate) secure: bool,
     /// The `Host` header, in lower case and without the scheme's default port.
     pub(crate) host: Option<String>,
-    /// Whether the client is certainly on this machine. A loopback connection is not enough, because it may
-    /// come from an untrusted local proxy, so the request must have no such proxy's forwarding headers.
+    /// Whether the client is certainly on this machine. A loopback connection may come from a local proxy that
+    /// relays remote clients. So a request with forwarding headers counts only if a trusted proxy reports a
+    /// loopback address.
     pub(crate) is_from_here: bool,
 }
 
@@ -69,8 +70,8 @@ impl Seen {
     }
 }
 
-/// The client's address from `X-Forwarded-For`. If the header has fewer entries than there are trusted proxies,
-/// they did not write it, and it is ignored.
+/// Reads the client's address from `X-Forwarded-For`. Each trusted proxy adds one entry, so a header with fewer
+/// entries than proxies did not come from them and is ignored.
 fn named_ip(headers: &HeaderMap, trusted_proxies: usize) -> Option<IpAddr> {
     let entry = from_the_right(headers, &FORWARDED_FOR, trusted_proxies)?;
     let ip = entry.parse::<IpAddr>();
@@ -86,7 +87,8 @@ fn is_secure(headers: &HeaderMap, trusted_proxies: usize) -> bool {
     said.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
-/// The n-th entry from the right, across all headers of that name. Returns `None` for n = 0.
+/// Returns the entry at position `place`, counted from the right and starting at 1, across all headers called
+/// `name`. Returns `None` if `place` is 0.
 fn from_the_right<'h>(headers: &'h HeaderMap, name: &HeaderName, place: usize) -> Option<&'h str> {
     let mut left = HEADER_BYTES_MAX;
     let mut entries = Vec::new();

@@ -34,9 +34,9 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) shared_streams: OnceLock<Box<dyn SharedStreams>>,
-    /// Each user's remaining write rate limit, shared by all of that user's sessions.
+    /// Each user's write rate limiter, shared by all of that user's sessions.
     pub(crate) people: People,
-    /// The rooms (a scope's streams and caches) that are known to exist.
+    /// Remembers the scopes whose streams and caches are known to exist.
     pub(crate) rooms: Rooms,
     /// Counts sessions by client address. The next field, `of_person`, counts them by user.
     pub(crate) at_ip: Arc<Slots<IpAddr>>,
@@ -67,8 +67,8 @@ impl App {
         Self { shared, scope }
     }
 
-    /// Returns the state for a new session. Its scope also includes the streams that `SharedStreams`
-    /// currently offers to every page.
+    /// Returns the state for a new session. The session's scope also includes the streams that [`SharedStreams`]
+    /// currently lists.
     pub(crate) fn for_session(mut self) -> Self {
         if let Some(streams) = self.shared.shared_streams.get() {
             Arc::make_mut(&mut self.scope).share(streams.names());

@@ -16,7 +16,7 @@ use crate::identity::{self, Identity, Secret};
 use crate::origin::{BadOrigin, Origins};
 use crate::sign_in::{self, SignIn};
 
-/// The longest client secret.
+/// The maximum size of a client secret.
 const SECRET_BYTES_MAX: usize = 4_096;
 
 /// Why authentication could not be set up. Nothing was started.
@@ -46,7 +46,7 @@ pub enum AuthRefused {
     Client(#[from] reqwest::Error),
 }
 
-/// Everything that authenticates a browser.
+/// The components that authenticate browsers.
 #[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) origins: Origins,

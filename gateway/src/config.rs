@@ -30,10 +30,11 @@ pub struct Config {
     pub oidc_scopes: String,
     /// File with the client secret, for providers that require one when the gateway signs users in.
     pub oidc_client_secret_file: Option<PathBuf>,
-    /// The origin under which browsers reach this gateway, `https://app.example`. Needed for signing in at the gateway
-    /// itself, and when a proxy changes the host name.
+    /// The origin at which browsers reach this gateway, such as `https://app.example`. Required if users sign in
+    /// through the gateway, or if a proxy changes the host name.
     pub public_url: Option<String>,
-    /// Origins of other pages that may connect, each exactly as browsers send it. The gateway's own is always allowed.
+    /// Origins of other pages that may connect, each exactly as browsers send it. The gateway's own origin is
+    /// always allowed.
     #[serde(deserialize_with = "list")]
     pub origins: Vec<String>,
     /// Directory of static files to serve. Without it, none are served.
@@ -46,9 +47,9 @@ pub struct Config {
     pub brokers: Vec<String>,
     /// Name in the brokers' certificates.
     pub broker_name: String,
-    /// PEM file with the roots to trust for brokers, an https control plane and the provider. For the
-    /// provider, the system's roots are trusted too. Without it, the system's roots are used, and the control
-    /// plane must be plain http.
+    /// PEM file with the root certificates to trust for brokers, an https control plane and the identity provider.
+    /// For the provider, the system's roots are trusted too. If this key is unset, the system's roots are used, and
+    /// the control plane must be plain http.
     pub broker_ca: Option<PathBuf>,
     /// Base URL of the control plane that exchanges tokens.
     pub controlplane_url: String,
@@ -60,8 +61,8 @@ pub struct Config {
     pub client_cert: Option<PathBuf>,
     /// PEM private key of `client_cert`.
     pub client_key: Option<PathBuf>,
-    /// The initial number of shared connections to brokers. The gateway opens another when each has 200
-    /// users.
+    /// The initial number of shared connections to brokers. The gateway opens another connection when every
+    /// existing one has 200 users.
     pub shared_connections: usize,
     /// Seconds between pings to a browser. 0 turns off both pings and the timeout.
     #[serde(deserialize_with = "seconds")]
@@ -150,7 +151,7 @@ pub enum ConfigRefused {
 }
 
 impl Config {
-    /// Reads defaults, then the file, then the environment. Later wins.
+    /// Loads the defaults, then the file, then the environment. Each source overrides the previous ones.
     ///
     /// # Errors
     /// [`ConfigRefused`] names the key and where it was set.

@@ -31,7 +31,7 @@ use crate::upstream::reach::{Reach, RootsRefused};
 /// Extra inputs from a process that embeds the gateway.
 #[derive(Debug, Default)]
 pub struct Embedding {
-    /// The text of the scope file, in place of the file the configuration names.
+    /// The text of the scope file. If set, it is used instead of the configured `scope_file`.
     pub scope: Option<String>,
     /// Files to serve when the configuration names no directory.
     pub pages: Option<Pages>,
@@ -89,7 +89,7 @@ pub async fn start(config: Config, embedding: Embedding) -> Result<Running, Star
     start_boxed(config, embedding, None).await
 }
 
-/// Serves only the console, on 127.0.0.1 and as `user`. Port 0 picks a free one.
+/// Serves only the console, on 127.0.0.1, with the credentials of `user`. Port 0 picks a free port.
 ///
 /// # Errors
 /// When the port is taken, or the tenant's name is invalid.

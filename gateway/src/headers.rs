@@ -22,7 +22,7 @@ pub(crate) fn policy(config: &Config) -> Option<HeaderValue> {
     for origin in origins.into_iter().flatten().filter_map(origin_of) {
         connect.push(' ');
         connect.push_str(&origin);
-        // Not every browser takes 'self' to mean the WebSocket of the same origin.
+        // Some browsers do not let 'self' match a WebSocket to the same origin, so list that URL too.
         if config.public_url.as_deref().and_then(origin_of).as_ref() == Some(&origin) {
             connect.push_str(&format!(" {}", origin.replacen("http", "ws", 1)));
         }

@@ -8,14 +8,15 @@ pub(crate) const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for a join, including calls to other servers. After it, the browser is told to retry later.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time that a browser has to accept the answer to its join. Together with [`GOODBYE_TIMEOUT`], it is
-/// less than [`DRAIN_TIMEOUT`].
+/// The time that a browser has to read the reply to its join. This timeout plus [`GOODBYE_TIMEOUT`] is less than
+/// [`DRAIN_TIMEOUT`].
 pub(crate) const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most characters of a browser's text that an error quotes. No valid name is longer.
+/// The most characters of browser input that an error message quotes. Every valid name fits.
 pub(crate) const QUOTED_CHARS_MAX: usize = 64;
 
-/// The most characters in an error message. Parsers quote their input, which the browser controls.
+/// The most characters in an error message. The limit is needed because parse errors quote their input, which the
+/// browser controls.
 pub(crate) const FAULT_CHARS_MAX: usize = 256;
 
 /// The most headers in a request. Browsers and proxies add many.
@@ -28,8 +29,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// under 40 KB, so this limit mainly protects file descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 20_000;
 
-/// Without a proxy, an address may open this many connections for each session that it is allowed. A browser
-/// opens several connections to load a page.
+/// The connections allowed per session, used to derive the per-address connection limit when there is no proxy. A
+/// browser opens several connections to load a page.
 pub(crate) const CONNECTIONS_PER_SESSION: usize = 8;
 
 /// A response must start within this time, so that a client cannot hold a connection by sending its request
@@ -42,11 +43,11 @@ pub(crate) const BEACONS_MAX: usize = 1_024;
 /// The most beacons (requests from closing tabs) in progress for one address.
 pub(crate) const BEACONS_PER_ADDRESS: usize = 16;
 
-/// The retry delay for a beacon (a closing tab's request) that was over the limit.
+/// The retry delay given to a beacon (a request from a closing tab) that exceeds a limit.
 pub(crate) const BEACON_WAIT: Duration = Duration::from_secs(1);
 
-/// The burst of subscriptions and watches that a session may start. A page that reconnects starts all of them
-/// at once, but has no reason to keep restarting them.
+/// The most subscriptions and watches that a session may start in one burst. A page that reconnects restarts all of
+/// its subscriptions and watches at once, so bursts are normal but a high sustained rate is not.
 pub(crate) const BEGINS_BURST: u64 = 256;
 
 /// How many subscriptions and watches a session may start per second, once it has used up [`BEGINS_BURST`].
@@ -61,8 +62,8 @@ pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The most unanswered writes per session. At the limit, the gateway stops reading the socket.
 pub(crate) const WRITES_WAITING_MAX: usize = 256;
 
-/// The most unanswered writes to one resource, with the `independent_writes` feature. Further writes are
-/// refused, so that the gateway can keep reading the socket.
+/// The most unanswered writes to one resource when the session uses the `independent_writes` feature. Further
+/// writes are refused, so that the gateway can keep reading the socket.
 pub(crate) const RESOURCE_WRITES_MAX: usize = WRITES_WAITING_MAX / 2;
 
 /// The most unanswered queries per session. At the limit, the gateway stops reading the socket.
@@ -71,7 +72,7 @@ pub(crate) const ASKS_WAITING_MAX: usize = 64;
 /// The most pending page reads and time look-ups per session.
 pub(crate) const READS_WAITING_MAX: usize = 4;
 
-/// The most subscriptions per session. A scope with more streams than this allows one for each stream.
+/// The most subscriptions per session. If the scope has more streams than this, the limit is the number of streams.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 64;
 
 /// The most users on one shared connection. A broker allows 1,024 QUIC streams per connection, and a user needs
@@ -85,7 +86,8 @@ pub(crate) const EVENTS_HELD_MAX: usize = 1_024;
 /// for large records.
 pub(crate) const EVENTS_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The most bytes of keys and values in a watched cache. Each browser gets all of them in one message.
+/// The most bytes of keys and values in a watched cache. A browser receives the cache's whole contents in one
+/// message.
 pub(crate) const WATCHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The most events that are written before the socket is flushed.
@@ -97,7 +99,8 @@ pub(crate) const SOCKET_READ_BYTES: usize = 2 * 1024;
 /// A socket's write buffer. It is flushed when it is full, or when there is nothing more to send.
 pub(crate) const SOCKET_WRITE_BYTES: usize = 16 * 1024;
 
-/// The most bytes in the body of a closing tab's beacon, which holds an ID token and a few names.
+/// The most bytes in the body of a beacon (a request from a closing tab). The body holds an ID token and a few
+/// names.
 pub(crate) const BEACON_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the closing handshake may take before the socket is dropped.
@@ -112,7 +115,7 @@ pub(crate) const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 /// The period over which a stopping gateway spreads its browsers' reconnects.
 pub(crate) const RECONNECT_SPREAD: Duration = Duration::from_millis(2_500);
 
-/// The retry delay for a browser that has too many sessions.
+/// The retry delay given to a browser that is refused for having too many sessions.
 pub(crate) const SESSIONS_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a session checks that its permissions still cover its subscriptions and watches.

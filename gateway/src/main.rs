@@ -13,7 +13,7 @@ const PROGRAM: &str = "felix-gateway";
 #[derive(Debug, Parser)]
 #[command(version, about)]
 struct Cli {
-    /// TOML file; its keys are in docs/reference/configuration.md, and an unknown one is refused.
+    /// TOML configuration file. Its keys are listed in docs/reference/configuration.md; unknown keys are refused.
     #[arg(long, env = "GATEWAY_CONFIG")]
     config: Option<PathBuf>,
     /// Shows the configuration that would be used, and stops.

@@ -1,5 +1,5 @@
-//! Serves the gateway's metrics in two forms: JSON that is compatible with the existing Felix project's
-//! gateway, and Prometheus text without labels.
+//! Serves the gateway's metrics in two forms: JSON that is compatible with the original Felix gateway, and
+//! Prometheus text without labels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,11 +41,11 @@ felix_process::metrics! {
     event_bytes = "counter" "felix_gateway_event_bytes_total"
         "Bytes of encoded events sent to browsers.";
     feeds = "gauge" "felix_gateway_feeds"
-        "Subscriptions and cache watches at brokers that are shared by browsers.";
+        "Shared subscriptions and cache watches that the gateway has open at brokers.";
     browsers_slow = "counter" "felix_gateway_browsers_slow_total"
-        "Times a browser fell behind a shared subscription and had to read on its own.";
+        "Times a browser fell behind a shared subscription and had to read from the broker separately.";
     publish_seconds = "histogram" "felix_gateway_publish_seconds"
-        "Time from sending a publish to the broker until its answer.";
+        "Time from sending a publish until the broker replies.";
     relay_seconds = "histogram" "felix_gateway_relay_seconds"
         "Time from an event's arrival from the broker until it is sent to a browser.";
     @field measured: Mutex<Measured>;
@@ -93,7 +93,8 @@ struct Measured {
     refused: BTreeMap<Limited, u64>,
 }
 
-/// A histogram of microseconds, to two significant digits and up to a minute. It is allocated on first use.
+/// A histogram of durations in microseconds, up to a minute, with two significant digits. It is allocated on first
+/// use.
 #[derive(Debug, Default)]
 struct Spread(Option<Times<u32>>);
 
@@ -150,7 +151,7 @@ impl Metrics {
         record_for(&mut self.measured().event_relay, alias, took);
     }
 
-    /// Counts a refusal by a limit.
+    /// Counts a request that was refused because of a limit.
     pub(crate) fn limited(&self, why: Limited) {
         *self.measured().refused.entry(why).or_default() += 1;
     }

@@ -33,7 +33,8 @@ pub(crate) enum OriginRefused {
 pub(crate) enum Page {
     /// The origin is allowed.
     Allowed,
-    /// The request has no `Origin` header. Either the client is not a browser, or no other site can read the response.
+    /// The request has no `Origin` header. Browsers omit the header only when no other site can read the response,
+    /// and other clients need not send it.
     Unsaid,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct Origins {
 }
 
 impl Origins {
-    /// Reads the configuration.
+    /// Parses the configured origins.
     pub(crate) fn new(public_url: Option<&str>, others: &[String]) -> Result<Self, BadOrigin> {
         Ok(Self {
             own: public_url.map(parse).transpose()?,

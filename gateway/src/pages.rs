@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-/// One file.
+/// A static file.
 #[derive(Clone, Debug)]
 pub struct Page {
-    /// Its media type.
+    /// The file's media type.
     pub kind: &'static str,
-    /// Its content.
+    /// The file's contents.
     pub bytes: Cow<'static, [u8]>,
 }
 
-/// Files by their path below the gateway's address, without a leading slash; `index.html` answers `/`.
+/// A set of static files, looked up by URL path without the leading slash. A request for `/` gets `index.html`.
 #[derive(Clone)]
 pub struct Pages(Arc<Find>);
 
@@ -25,7 +25,7 @@ impl Pages {
         Self(Arc::new(find))
     }
 
-    /// The media type that goes with a file's name.
+    /// Returns the media type for a file name, based on its extension.
     #[must_use]
     pub fn kind_of(name: &str) -> &'static str {
         match name.rsplit_once('.').map_or("", |(_, ending)| ending) {

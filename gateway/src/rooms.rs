@@ -26,7 +26,7 @@ pub(crate) struct Rooms {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room<'a> {
     pub(crate) namespace: &'a str,
-    /// The value of the scope's field in `join`, such as a room id.
+    /// The scope value that the browser sent in `join`, such as a room id.
     pub(crate) value: &'a str,
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn open(app: &App, room: Room<'_>, client: &Client, presented: 
             Ok(false) => {
                 tracing::debug!(name, "cannot create the room: no template matches its name")
             }
-            Err(why) => tracing::warn!(name, why, "a room could not be opened"),
+            Err(why) => tracing::warn!(name, why, "could not create the room"),
         },
         Err(failed) => tracing::debug!(name, %failed, "could not check whether the room exists"),
     }
@@ -80,8 +80,8 @@ fn is_unknown(failed: &CallFailed) -> bool {
     failed.code() == "not_found"
 }
 
-/// Asks the control plane to create the room, with all of the user's permissions. Returns `false` if no
-/// template matches.
+/// Asks the control plane to create the room, using a token with all of the user's permissions. Returns `false` if
+/// no template matches.
 async fn make(app: &App, room: Room<'_>, name: &str, presented: Presented) -> Result<bool, String> {
     let ask = Ask::Everything(Audience::ControlPlane);
     let granted = app.auth.identity.admit(presented, ask).await;

@@ -28,7 +28,7 @@ pub(super) struct Change {
     retained: bool,
 }
 
-/// Versions of a key.
+/// The version history of a key.
 #[derive(Debug, Serialize)]
 pub(super) struct History {
     /// The newest versions, oldest first.
@@ -63,7 +63,7 @@ impl From<felix_client::Change> for Change {
     }
 }
 
-/// Streams the changes of keys with a prefix.
+/// Streams changes to the keys that start with the requested prefix.
 pub(super) async fn watch(
     who: Viewer,
     Path((namespace, cache)): Path<(String, String)>,

@@ -1,4 +1,4 @@
-//! Lists the caches that the caller manages, and those that the caller's permissions name.
+//! Lists the caches that the caller manages or that are named in the caller's permissions.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ pub(super) async fn list(
     Ok(Json(Listing { items, next }))
 }
 
-/// Shows one cache. Its existence is checked only if the caller manages it.
+/// Shows one cache. For a caller who does not manage the cache, the console does not check that it exists.
 pub(super) async fn one(
     caller: Caller,
     Path((namespace, name)): Path<(String, String)>,
@@ -106,7 +106,7 @@ async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, R
     }
 }
 
-/// The caches that the user's permissions name exactly, without a wildcard.
+/// Returns the caches that appear in the user's permissions by exact name, not through a wildcard.
 fn named(permissions: &Permissions, wanted: &str) -> BTreeMap<String, Option<CacheRecord>> {
     let exact = |pattern: &NamePattern| match pattern {
         NamePattern::Exact(name) => Some(name.to_string()),
@@ -162,8 +162,8 @@ impl Cache {
     }
 }
 
-/// Whether a permission covers some keys of this cache. The page then offers the action, although the broker
-/// may refuse it for other keys.
+/// Whether the user may perform `action` on at least some keys of this cache. If so, the page offers the action,
+/// although the broker may refuse it for other keys.
 fn on_some_key(permissions: &Permissions, action: Action, wanted: &str, name: &str) -> bool {
     permissions.grants().iter().any(|grant| {
         let gives = grant.action == action || action.implied_by().contains(&grant.action);

@@ -22,7 +22,8 @@ use crate::app::App;
 use crate::identity::Secret;
 use crate::sign_in::session_of;
 
-/// The CSRF header that every changing request must carry. Another site's page cannot send it without a CORS preflight.
+/// The CSRF header that every write request must carry. Another site's page cannot send it without a CORS
+/// preflight.
 const HEADER: HeaderName = HeaderName::from_static("x-felix-console");
 
 /// The user behind a request. Holds one of the user's request slots, and memory for the request body.
@@ -142,8 +143,8 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<Secret> {
         .then(|| Secret::new(token.trim()))
 }
 
-/// Guards requests that make changes. The gateway must allow console writes, the request must carry the
-/// header that other sites cannot send, and its origin must be allowed.
+/// Guards write requests. The gateway must allow console writes, and the request must carry the CSRF header and
+/// come from an allowed origin.
 pub(super) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
     if let Err(refusal) = may_change(&app, &request) {
         return refusal.into_response();
@@ -167,14 +168,15 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
         let message = format!("the request lacks the CSRF header; send the header {HEADER}: 1");
         return Err(Refusal::forbidden("csrf", message));
     }
-    // A request with a cookie must also have an `Origin` header, because any page can make the browser send a
-    // cookie. Only a token's holder can send a bearer token.
+    // A request that relies on a cookie must have an `Origin` header, because any page can make the browser send a
+    // cookie. A request with a bearer token may omit the header, because other pages do not know the token.
     match bearer(headers) {
         Some(_) => app.auth.origins.check(headers, &seen).map(drop),
         None => app.auth.origins.must(headers, &seen),
     }
     .map_err(foreign)?;
-    // A read-only local console still accepts its one-time link, because that changes nothing in the cluster.
+    // A read-only local console still accepts its one-time link, because redeeming the link changes nothing in the
+    // cluster.
     if !app.config.console_writes && request.uri().path() != "/link" {
         let message =
             "this console is read-only; set console_writes on the gateway to allow changes";

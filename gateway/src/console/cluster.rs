@@ -81,7 +81,8 @@ pub(super) async fn copies(
     Ok(Json(Listing::whole(shards)))
 }
 
-/// Lists the control plane's Raft members. The list is empty if it has none, and `None` if the caller may not see them.
+/// Lists the control plane's Raft members. Returns an empty list if the control plane does not use Raft, and `None`
+/// if the caller may not see the members.
 async fn members(api: &Api) -> Result<Option<Vec<Value>>, CallFailed> {
     match api.probe_members().await {
         Err(CallFailed::Refused { status: 404, .. }) => Ok(Some(Vec::new())),
@@ -90,8 +91,8 @@ async fn members(api: &Api) -> Result<Option<Vec<Value>>, CallFailed> {
     }
 }
 
-/// Lists the brokers and, while a broker is down, the shards that are missing a replica. Every page polls this
-/// route, so it makes no calls to brokers.
+/// Lists the brokers and, while a broker is down, the shards that are missing a replica. This route must be cheap
+/// because every page polls it, so it asks only the control plane.
 pub(super) async fn outage(caller: Caller) -> Result<Json<Value>, Refusal> {
     let api = caller.api().await?;
     let brokers = api.list_brokers().await?;

@@ -1,4 +1,4 @@
-//! Entries and counters of a cache.
+//! Reads and writes the entries and counters of a cache.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub(super) struct Stored {
     version: Option<u64>,
 }
 
-/// The body of a counter add.
+/// The body of a request to add to a counter.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Add {
@@ -82,7 +82,7 @@ impl From<KeyEntry> for Entry {
     }
 }
 
-/// Lists the keys with a prefix, and their entries.
+/// Lists the keys that start with the requested prefix, and their entries.
 pub(super) async fn keys(
     caller: Caller,
     Path((namespace, cache)): Names,

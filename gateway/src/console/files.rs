@@ -22,7 +22,7 @@ pub(super) async fn moved() -> Redirect {
     Redirect::permanent(ROOT)
 }
 
-/// Serves one of the console's files. Paths that the page routes itself get `index.html`.
+/// Serves one of the console's files. A path that belongs to the page's client-side router gets `index.html`.
 pub(super) async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let name = uri.path().strip_prefix(ROOT).unwrap_or_default();
     match find(name) {

@@ -23,7 +23,7 @@ pub(super) struct Move {
     moved: bool,
 }
 
-/// The moves of a group's position, one per shard.
+/// The planned or applied change to a group's position on each shard.
 #[derive(Debug, Serialize)]
 pub(super) struct Moves {
     moves: Vec<Move>,
@@ -129,7 +129,7 @@ impl Found {
         Ok(Self { standings, shards })
     }
 
-    /// Pairs the group's progress with each shard, or with `only` that shard.
+    /// Pairs each shard with the group's progress on it. If `only` is set, returns just that shard's pair.
     fn pairs(&self, only: Option<u32>) -> Result<Vec<(&ShardProgress, &Shard)>, Refusal> {
         let wanted = |shard: u32| only.is_none_or(|only| only == shard);
         let pairs = self

@@ -122,7 +122,7 @@ async fn of_stream(client: &Client, stream: &str) -> Result<Vec<Group>, Refusal>
     Ok(all)
 }
 
-/// One group on every shard of its stream.
+/// Shows one group's progress on every shard of its stream.
 pub(super) async fn one(
     caller: Caller,
     Path((namespace, stream, group)): Path<(String, String, String)>,
@@ -150,8 +150,8 @@ pub(super) async fn look(client: &Client, stream: &str, group: &str) -> Result<G
     complete(client, stream, group, BTreeMap::new()).await
 }
 
-/// Adds the group's progress on the shards that are not in `known`. Shards that the group has never read also
-/// count towards its lag.
+/// Fetches the group's progress on the shards that are missing from `known`. Shards that the group has never read
+/// are included, because their records count towards its lag.
 async fn complete(
     client: &Client,
     stream: &str,

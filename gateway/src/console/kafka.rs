@@ -127,7 +127,8 @@ async fn positions(
         let (space, name) = (stream.namespace.as_str(), stream.stream.as_str());
         let key = (space.to_owned(), name.to_owned());
         if !ends.contains_key(&key) {
-            // A group's offsets may outlive their stream. There is then no end offset to compute the lag from.
+            // A group's offsets may remain after the stream is deleted. The lag is then unknown, because there is
+            // no end offset.
             let found = streams::look(client, space, name).await;
             let found = found.map_or_else(|_| Vec::new(), |stream| stream.shards);
             let known = found.iter().filter(|shard| shard.error.is_none());

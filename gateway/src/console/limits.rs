@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
-/// Concurrent requests per user. A page sends three at once, so several tabs fit.
+/// The most concurrent requests per user. A page sends three at once, so this allows several tabs.
 pub(super) const CALLS: usize = 16;
 /// Concurrent live views (server-sent event streams) per user. Each tab has one.
 pub(super) const LIVES: usize = 8;
-/// Concurrent changing requests per user. Each may carry a body of the largest size.
+/// The most concurrent write requests per user. Each may carry a body of up to [`BODY_BYTES`].
 pub(super) const CHANGES: usize = 4;
 /// Bytes of request bodies in memory, across all users. Decoding a body takes up to three times its size.
 pub(super) const BODIES_BYTES: usize = 256 * 1024 * 1024;
-/// Tokens kept per user. A new token replaces that user's least recently used one.
+/// The most pasted tokens that are cached per user. Beyond that, the user's least recently used token is evicted.
 pub(super) const TOKENS: usize = 8;
-/// Users whose connections are kept. The least recently active user is dropped first.
+/// The most users whose connections are kept open. The least recently active user is evicted first.
 pub(super) const PEOPLE: usize = 256;
 /// The most new tokens that brokers may be checking at once, for all client addresses together. Each check
 /// opens a broker connection, so this limit bounds the cost of invalid tokens.
 pub(super) const NEW_TOKENS: usize = 64;
-/// New tokens being checked at once for one address. It allows for several tabs that open together.
+/// The most new tokens that brokers may be checking at once for one client address. The value allows several tabs
+/// to open together.
 pub(super) const NEW_TOKENS_PER_ADDRESS: usize = 8;
 /// A user who is idle for this long is forgotten, and the user's connections are closed.
 pub(super) const IDLE: Duration = Duration::from_secs(300);
@@ -31,7 +32,7 @@ pub(super) const BODY_BYTES: usize = 23 * 1024 * 1024;
 pub(super) const PREVIEW_BYTES: usize = 4 * 1024;
 /// The most bytes of a key or a header value that a listing shows.
 pub(super) const KEY_BYTES: usize = 1024;
-/// Headers of a record that are shown in a listing.
+/// The most headers that a listing shows for one record.
 pub(super) const HEADERS: usize = 64;
 /// The most records on one page.
 pub(super) const ROWS: u64 = 200;
@@ -63,11 +64,12 @@ pub(super) const GROUP_STREAMS: usize = 50;
 pub(super) const LETTERS: usize = 100;
 /// How many of a key's newest versions its history shows.
 pub(super) const VERSIONS: usize = 200;
-/// How long a key's history waits for a further change. This applies to deleted keys, whose last version is unknown.
+/// How long to wait for another change while reading a key's history. Only deleted keys need this timeout, because
+/// their last version is unknown.
 pub(super) const HISTORY_QUIET: Duration = Duration::from_millis(700);
 /// The most shards per leader whose replica lag the cluster page measures. Each shard costs one request.
 pub(super) const LAG_SHARDS: usize = 200;
 /// Concurrent lag requests per leader.
 pub(super) const LAG_CALLS: usize = 8;
-/// How long the cluster page waits for a leader.
+/// How long the cluster page waits for a leader to report replica lag.
 pub(super) const LAG_TIME: Duration = Duration::from_secs(3);

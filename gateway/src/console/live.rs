@@ -21,11 +21,11 @@ use super::refusal::Refusal;
 /// An update on its way to the browser.
 #[derive(Debug)]
 pub(super) enum Update<T> {
-    /// An item to show. If it has a position, the pair is its shard and the offset after it.
+    /// An item to show, optionally with its shard and the offset that follows it.
     Item(T, Option<(u32, u64)>),
-    /// A shard's position before its first item.
+    /// A shard's starting offset, sent before the shard's first item.
     At(u32, u64),
-    /// Says which log (incarnation and generation) a shard's following offsets belong to.
+    /// Identifies the log (incarnation and generation) that the shard's subsequent offsets refer to.
     Log(u32, LogId),
     /// A log was truncated or recreated; the text is for the user.
     Reset(String),
@@ -93,7 +93,7 @@ struct Notice<'a> {
     message: &'a str,
 }
 
-/// A channel for one view.
+/// Creates the update channel for one live view.
 pub(super) fn channel<T>() -> (mpsc::Sender<Update<T>>, mpsc::Receiver<Update<T>>) {
     mpsc::channel(TAIL_WAITING)
 }

@@ -29,13 +29,13 @@ use crate::identity::Secret;
 pub struct LocalUser {
     /// The user's tenant.
     pub tenant: String,
-    /// The namespace of the first page.
+    /// The namespace that the console shows when it opens.
     pub namespace: String,
     /// Connects to the brokers.
     pub client: Builder,
     /// Tokens for the brokers.
     pub tokens: TokenSource,
-    /// The control plane and tokens for it, if the user has any.
+    /// A control plane client and its token source, if the user has control plane credentials.
     pub controlplane: Option<(Api, TokenSource)>,
     /// Whether the console may change anything.
     pub writes: bool,
@@ -65,7 +65,7 @@ impl LocalConsole {
         }
     }
 
-    /// The user, if the request carries the key.
+    /// Returns the local user if the request carries the access key.
     pub(super) fn person(&self, headers: &HeaderMap) -> Result<Arc<Person>, Refusal> {
         if !carries(headers, &self.user.key) {
             return Err(link_needed(
@@ -99,7 +99,7 @@ impl LocalConsole {
     }
 }
 
-/// Trades the link's secret for the key.
+/// Exchanges the secret of the one-time link for the access key.
 pub(super) async fn open_link(
     State(app): State<App>,
     headers: HeaderMap,

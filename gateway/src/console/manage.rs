@@ -27,7 +27,8 @@ pub(super) struct New<T> {
     settings: T,
 }
 
-/// The settings of a stream that can change later. Those left out keep their value or default.
+/// The stream settings that can be changed after creation. An omitted setting keeps its current value, or gets the
+/// default in a new stream.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StreamSettings {
@@ -40,7 +41,7 @@ pub(super) struct StreamSettings {
     max_record_size: Option<String>,
 }
 
-/// The settings of a cache that can change later.
+/// The cache settings that can be changed after creation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CacheSettings {
@@ -82,7 +83,8 @@ pub(super) async fn change_stream(
 ) -> Answer {
     let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
     let (namespace, stream) = (name(&namespace)?, name(&stream)?);
-    // The control plane replaces the age and size limits of retention together, so read the current ones first.
+    // The control plane replaces both retention limits (age and size) at once. Read the current limits first, so
+    // that changing one preserves the other.
     let before = api.stream(tenant, &namespace, &stream).await?.retention;
     let patch = StreamPatch {
         replication_factor: settings.replication,
@@ -192,7 +194,7 @@ impl StreamSettings {
 
     fn max_record_bytes(&self) -> Result<Option<u32>, Refusal> {
         let bytes = self.max_record_size.as_deref().map(size).transpose()?;
-        // The control plane refuses too large a value and names the limit.
+        // Saturating is safe, because the control plane refuses an oversized value and reports the limit.
         Ok(bytes.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX)))
     }
 }

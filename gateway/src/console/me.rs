@@ -31,7 +31,7 @@ pub(super) struct Me {
     via: &'static str,
     grants: Vec<Grant>,
     writable: bool,
-    /// The namespace of the first page.
+    /// The namespace that the console shows when it opens.
     namespace: String,
     namespaces: BTreeSet<String>,
     actions: Vec<&'static str>,
@@ -96,7 +96,8 @@ pub(super) async fn me(caller: Caller) -> Result<Json<Me>, Refusal> {
     }))
 }
 
-/// Collects namespaces from the caller's streams and permissions, and those that the caller manages.
+/// Lists the namespaces that contain the caller's streams, appear in the caller's permissions, or are managed by
+/// the caller.
 async fn namespaces(
     caller: &Caller,
     permissions: &Permissions,

@@ -38,7 +38,8 @@ pub(super) enum Via {
     Session,
     /// By a token sent with every request.
     Token,
-    /// By the access key of a local `felixctl console`. Requests use the credentials of the felixctl context.
+    /// By the access key of a local `felixctl console`. Requests then use the credentials of felixctl's selected
+    /// context.
     Context,
 }
 
@@ -73,7 +74,8 @@ pub(super) struct Person {
     tokens: TokenSource,
     client: OnceCell<Client>,
     used: Mutex<Instant>,
-    /// The user's tokens for the brokers and for the control plane. Dropping one ends its control plane session.
+    /// The user's tokens for the brokers and for the control plane. Dropping either value ends the control plane
+    /// session that issued its token.
     broker: Option<Granted>,
     controlplane: Option<Granted>,
     watch: Option<JoinHandle<()>>,
@@ -111,7 +113,7 @@ impl Console {
         &self.tenant
     }
 
-    /// Finds the user of a credential, and admits the user if the credential is new.
+    /// Returns the user that a credential belongs to. A credential that is not cached yet is authenticated first.
     pub(super) async fn person(
         &self,
         app: &App,
@@ -198,9 +200,9 @@ impl Console {
         Some(Arc::clone(found))
     }
 
-    /// Caches a user, or returns the entry that another request cached first. When the table is full, users who
-    /// pasted a token are evicted first, and they never evict a signed-in user. A user with too many tokens
-    /// loses one of their own entries.
+    /// Caches a user, or returns the entry that another request cached first. When the table is full, entries for
+    /// pasted tokens are evicted first. A pasted token never evicts a signed-in user. If a user already has too
+    /// many pasted tokens, that user's least recently used entry is evicted.
     fn keep(&self, key: [u8; 32], person: Arc<Person>) -> Result<Arc<Person>, Refusal> {
         let mut people = self.lock();
         if let Some(other) = people.get(&key).filter(|one| !one.over.is_cancelled()) {
@@ -239,7 +241,7 @@ impl Console {
     }
 }
 
-/// The key of the least recently active user for which `among` holds.
+/// Returns the key of the least recently active user that matches the filter `among`.
 fn oldest(
     people: &BTreeMap<[u8; 32], Arc<Person>>,
     among: impl Fn(&Person) -> bool,
@@ -249,8 +251,8 @@ fn oldest(
     oldest.map(|(key, _)| *key)
 }
 
-/// Admits a signed-in user with a token for brokers, and one for the control plane if the user has a role
-/// there.
+/// Admits a signed-in user. Fetches a token for the brokers and, if the user has a role at the control plane, a
+/// token for the control plane too.
 async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<Person, Refusal> {
     let admit = |audience| {
         let presented = Presented::Session(id.clone());
@@ -472,7 +474,8 @@ mod tests {
         }
         assert!(signed_in.iter().all(|key| console.known(key).is_some()));
         assert!(console.known(&last).is_some(), "the newest token is kept");
-        // One more sign-in evicts the user with a pasted token, and leaves no room for another such user.
+        // One more sign-in evicts the last pasted token. The table then holds only sign-ins, so a new pasted token
+        // is refused.
         comes(&console, Via::Session, PEOPLE);
         assert!(console.known(&last).is_none());
         let stranger = kept(&console, Via::Token, "stranger", "stranger's");

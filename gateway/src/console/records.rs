@@ -25,7 +25,8 @@ const ROWS_DEFAULT: u64 = 50;
 #[derive(Debug, Serialize)]
 pub(super) struct Page {
     shard: u32,
-    /// The requested position as an offset. The first row is the first record at or after it.
+    /// The requested start position, resolved to an offset. The first row is the first record at or after this
+    /// offset.
     from: u64,
     start: u64,
     end: u64,
@@ -42,7 +43,7 @@ pub(super) struct Wanted {
     #[serde(default)]
     shard: u32,
     from: Option<String>,
-    /// An offset or `end`. If set, the page holds the records just below it, and `from` is ignored.
+    /// An offset or `end`. If set, the page holds the records just before that position, and `from` is ignored.
     before: Option<String>,
     count: Option<u64>,
 }
@@ -250,7 +251,7 @@ fn unpack(mut batches: Bytes, from: u64, until: u64) -> Result<Step, Refusal> {
     Ok(step)
 }
 
-/// Returns a page of a shard that starts at a position or ends below one.
+/// Returns a page of a shard's records, starting at the position `from` or ending just before `before`.
 pub(super) async fn page(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
@@ -293,9 +294,9 @@ async fn onwards(log: &Log<'_>, shard: &Shard, from: u64, count: u64) -> Result<
     })
 }
 
-/// Returns the last records below an offset. Compaction leaves gaps, so the offset of the first such record is
-/// unknown. The scanned range grows until it holds enough records, and shrinks if it holds more bytes than one
-/// page may read.
+/// Returns the last `count` records before the offset `before`. Compaction leaves gaps, so the offset at which
+/// those records start is unknown. The scanned range grows until it holds enough records, and shrinks if it holds
+/// more bytes than one page may read.
 async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<Page, Refusal> {
     let mut window = Window::new(count);
     loop {
@@ -322,7 +323,7 @@ async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<
     }
 }
 
-/// The number of offsets to scan below a position.
+/// The size of the range of offsets to scan when paging backwards.
 #[derive(Debug)]
 struct Window {
     span: u64,

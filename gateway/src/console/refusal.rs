@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::identity::{Ended, Refused};
 
-/// The most bytes of an axum rejection that are passed on.
+/// The most bytes of an axum rejection message that are included in the response.
 const REFUSAL_BYTES: usize = 4 * 1024;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
@@ -101,7 +101,7 @@ impl Refusal {
         }
     }
 
-    /// A limit that all users share is reached.
+    /// The error for reaching a limit that all users share.
     pub(super) fn full(message: impl fmt::Display) -> Self {
         Self::unavailable("full", message)
     }
@@ -116,7 +116,7 @@ impl Refusal {
         }
     }
 
-    /// Adds the current version or offset that the refusal refers to.
+    /// Attaches a number to the error, such as a key's current version or the oldest retained offset.
     pub(super) fn with_number(self, number: Option<u64>) -> Self {
         Self { number, ..self }
     }
@@ -135,7 +135,8 @@ impl Refusal {
     }
 
     fn of_client(code: &str, retry: Retry, message: String) -> Self {
-        // Treat `no_token` as temporary. A user who has signed out is refused earlier, before any call to a broker.
+        // Treat `no_token` as temporary. It cannot mean that the user has signed out, because such a request is
+        // refused before any call to a broker.
         if code == "no_token" {
             return Self::no_token(None);
         }
@@ -349,7 +350,7 @@ async fn wrap_rejection(response: Response) -> Response {
 
 fn request_id() -> String {
     let mut bytes = [0; 8];
-    // If there is no randomness, answer anyway with a less useful id.
+    // If the random source fails, still send the response. The request id is then just not unique.
     let _ = getrandom::fill(&mut bytes);
     format!("{:016x}", u64::from_be_bytes(bytes))
 }

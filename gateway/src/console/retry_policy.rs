@@ -30,7 +30,7 @@ pub(super) struct GroupPolicy {
     policy: Policy,
     /// The policy's source: `default`, `group`, or `mixed` if a change reached only some shards.
     source: &'static str,
-    /// The first waits between attempts, without jitter.
+    /// The delays before the first few retries, without jitter.
     delays_ms: Vec<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Searches a shard for a text, one range per call, so that the page can show progress and stop.
+//! Searches a shard for text. Each call scans one range of offsets, so that the page can show progress and cancel.
 
 use std::time::Instant;
 

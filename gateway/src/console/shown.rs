@@ -72,9 +72,9 @@ pub(super) fn bytes_of(text: &str, what: &str) -> Result<Bytes, Refusal> {
 /// How much of a record is shown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extent {
-    /// As much as a table needs.
+    /// A truncated record, for a table row.
     Preview,
-    /// Everything.
+    /// The complete record.
     Whole,
 }
 

@@ -1,4 +1,4 @@
-//! Shows the streams and shards that the caller's permissions allow.
+//! Shows the streams and shards that the caller is allowed to see.
 
 use std::time::Duration;
 
@@ -121,7 +121,7 @@ pub(super) async fn names(
     Ok((names, next))
 }
 
-/// Streams with their shards.
+/// Fetches the named streams and their shards from the broker.
 async fn describe(
     client: &Client,
     namespace: &str,
@@ -140,7 +140,7 @@ async fn describe(
     Ok(found.map(Stream::of).collect())
 }
 
-/// One stream with its shards.
+/// Fetches one stream and its shards.
 pub(super) async fn look(
     client: &Client,
     namespace: &str,
@@ -167,7 +167,7 @@ pub(super) async fn look(
     }
 }
 
-/// One shard of a stream.
+/// Fetches one shard of a stream.
 pub(super) async fn shard(
     client: &Client,
     namespace: &str,

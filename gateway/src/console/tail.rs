@@ -27,7 +27,8 @@ const LAST: &str = "last-event-id";
 pub(super) struct Wanted {
     shard: Option<String>,
     from: Option<String>,
-    /// For each shard, the log that its offset in `Last-Event-ID` belongs to, as in `0:7.2,1:7.1`.
+    /// Identifies the log that each shard's offset in `Last-Event-ID` refers to. Each entry is
+    /// `shard:incarnation.generation`, as in `0:7.2,1:7.1`.
     #[serde(default)]
     logs: String,
 }
@@ -82,8 +83,8 @@ pub(super) async fn tail(
     Ok(live::answer(who, "records", told, work))
 }
 
-/// Picks the start of each requested shard. For a durable stream, `latest` becomes the current end offset, so
-/// a browser can resume even before it has seen a record.
+/// Picks the start position of each requested shard. For a durable stream, `latest` is resolved to the current end
+/// offset. The browser then has an offset to resume from even before it has seen a record.
 fn starts(
     stream: &Stream,
     wanted: &Wanted,

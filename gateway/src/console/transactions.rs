@@ -1,4 +1,4 @@
-//! Lists the transactions that hold back the readers of a stream.
+//! Lists a stream's open transactions, which block readers that see only committed records.
 
 use axum::Json;
 use axum::extract::Path;

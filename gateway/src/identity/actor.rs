@@ -33,7 +33,7 @@ impl Actor {
         }
     }
 
-    /// A token for the control plane that proves that the gateway may act for others.
+    /// Returns a control plane token that allows the gateway to act on behalf of users.
     pub(super) async fn token(&self) -> Result<Secret, Failed> {
         let mut held = self.held.lock().await;
         let at = now();
@@ -63,7 +63,7 @@ impl Actor {
         }
     }
 
-    /// A token for brokers that allows only opening connections.
+    /// Returns a broker token without permissions, which is good only for opening connections.
     pub(super) async fn connection_token(&self) -> Result<String, Failed> {
         let spec = ExchangeSpec {
             audience: Some("felix-broker".into()),

@@ -13,7 +13,8 @@ use super::Secret;
 /// The permissions to request for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// Exactly these permissions, for brokers. The session is refused if a required one is missing.
+    /// A broker token with exactly these permissions. The session is refused if the user lacks a required
+    /// permission.
     Exactly {
         required: Vec<Permission>,
         optional: Vec<Permission>,
@@ -128,7 +129,7 @@ pub(crate) struct Minted {
     pub(crate) expires_at: TimeMs,
 }
 
-/// The control plane's answer holds no usable token.
+/// The error for a control plane response that holds no usable token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the gateway cannot read the token that the control plane issued")]
 pub(crate) struct Unreadable;

@@ -15,8 +15,8 @@ use super::Secret;
 use super::desk::TokenClient;
 use super::now;
 
-/// The most sessions that wait to be ended. Beyond that, the session that is due last is dropped from the queue
-/// and expires by itself. Sign-outs are due at once, so closed tabs never displace them.
+/// The most sessions that may wait in the queue. On overflow, the session with the latest deadline is dropped and
+/// left to expire. Signed-out sessions are due immediately, so sessions of closed tabs never displace them.
 const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Closer {
         Self(shared)
     }
 
-    /// Ends the session of this refresh token at this time, or soon after.
+    /// Schedules the session of the refresh token `chain` to be ended at the time `at`, or soon after.
     pub(super) fn end_at(&self, at: TimeMs, chain: Secret) {
         self.0.waiting().put(at, chain);
         self.0.changed.notify_one();
@@ -77,7 +77,7 @@ impl Waiting {
         }
     }
 
-    /// Removes the first session that is due, or returns the time until one is.
+    /// Removes the first session that is due. If none is due, returns the time to wait.
     fn due(&mut self, at: TimeMs) -> Result<Secret, Duration> {
         let Some(first) = self.chains.first_entry() else {
             return Err(Duration::MAX);

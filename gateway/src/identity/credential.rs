@@ -11,7 +11,8 @@ use super::now;
 use super::refused::Refused;
 use crate::sign_in::Session;
 
-/// The user whose failure budget a rejected token exchange counts against ([`super::failures`]).
+/// Identifies the user who is charged with a failed attempt when a token exchange is rejected
+/// ([`super::failures`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Payer([u8; 32]);
 
@@ -22,13 +23,13 @@ pub(super) struct ProviderToken {
     pub(super) payer: Payer,
 }
 
-/// A token that a page holds, or a sign-in that the gateway keeps.
+/// A browser's credential: either a provider token that the page holds, or a sign-in that the gateway stores.
 #[derive(Clone, Debug)]
 pub(super) enum Credential {
     Held(ProviderToken),
     Session(Arc<Session>),
-    /// A newer token, sent by a page that joined with the gateway's sign-in cookie. The token sets the
-    /// permissions. The session still ends with the sign-in, because signing out must close all of the
+    /// A newer token, sent by a page that joined with the gateway's sign-in cookie. The token determines the
+    /// permissions. The session still ends when the sign-in ends, because signing out must close all of the
     /// browser's sockets.
     Renewed {
         shown: ProviderToken,
@@ -37,7 +38,7 @@ pub(super) enum Credential {
 }
 
 impl Payer {
-    /// The failure budget that all unidentified users share.
+    /// Stands for all unidentified users, who share one limit on failed attempts.
     pub(super) const UNKNOWN: Self = Self([0; 32]);
 
     /// The user with this subject at the provider.
@@ -96,7 +97,7 @@ impl Credential {
         }
     }
 
-    /// Waits until the gateway sign-in ends. For a page's own token, it never returns.
+    /// Waits until the gateway sign-in ends. Never returns if the page joined with its own token.
     pub(super) async fn over(&self) {
         match self {
             Self::Held(_) => std::future::pending().await,

@@ -100,7 +100,8 @@ impl TokenClient {
         }
     }
 
-    /// The gateway's own (actor) token, which is needed only for a broker token on shared connections.
+    /// Returns the gateway's own (actor) token if connections are shared and `ask` is for a broker token. Other
+    /// requests do not need it.
     async fn acting_for(&self, ask: &Ask) -> Result<Option<Secret>, Failed> {
         match (&self.actor, ask.audience()) {
             (Some(actor), Audience::Broker) => actor.token().await.map(Some),

@@ -1,8 +1,8 @@
 //! Remembers credentials that the control plane rejected, and limits each user's failed attempts.
 //!
 //! The control plane limits failed sign-ins per address, and all users share the gateway's address. So each
-//! user gets a failure budget well below the gateway's own, and a rejected credential is not sent again at
-//! once.
+//! user is allowed far fewer failures than that limit, and a rejected credential is not sent again for a few
+//! seconds.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use parking_lot::{Mutex, MutexGuard};
 use super::credential::{Payer, ProviderToken};
 use super::refused::{Failed, Refused};
 
-/// Failed or pending attempts allowed per user. The control plane allows an address 200 failures. A browser
-/// that restores all its tabs can have this many pending.
+/// The most failed or pending attempts per user. The value is well below the 200 failures that the control plane
+/// allows per address, but is enough for a browser that restores all its tabs at once.
 const AT_ONCE: u64 = 32;
-/// The interval after which a user regains one attempt. That is a fiftieth of the rate that the control plane
-/// allows an address.
+/// The interval after which a user regains one attempt. The resulting rate is a fiftieth of the control plane's
+/// limit for one address.
 const ONE_MORE_MS: u64 = 5_000;
-/// How long a rejection is remembered. It is short, because the tenant may add the token's provider
-/// meanwhile.
+/// How long a rejection is remembered. The time is short, because the token becomes valid as soon as the tenant
+/// adds its identity provider.
 const REFUSED_MS: u64 = 5_000;
 /// The most users whose failures are counted separately. Further users share one count.
 const ACCOUNTS_MAX: usize = 16_384;
@@ -39,7 +39,7 @@ struct FailureTable {
 /// A user's recent failures. Users without recent failures have no entry.
 #[derive(Clone, Copy, Debug)]
 struct Account {
-    /// Milliseconds until all failures are forgiven.
+    /// Milliseconds until the user's failure count has decayed to zero.
     owed_ms: u64,
     at: TimeMs,
 }
@@ -179,7 +179,7 @@ mod tests {
         let at = TimeMs(0);
         for number in 0..AT_ONCE as usize {
             let attempt = failures.attempt(&shown("eve", number), at).unwrap();
-            // The other attempts are abandoned.
+            // Reject every second attempt and drop the rest. Both count as failures.
             if number % 2 == 0 {
                 attempt.refused(&no(), at);
             }
@@ -208,7 +208,8 @@ mod tests {
             let who = shown(&number.to_string(), 0);
             match failures.attempt(&who, TimeMs(0)) {
                 Ok(attempt) if number < REFUSED_MAX + 100 => attempt.refused(&no(), TimeMs(0)),
-                // An abandoned attempt also creates an account, and does not scan the full table.
+                // Drop the remaining attempts. That still creates an account, but avoids scanning the full table of
+                // rejections each time.
                 Ok(_) => {}
                 Err(failed) => assert!(matches!(failed, Failed::Undecided(_))),
             }

@@ -2,8 +2,8 @@
 //!
 //! The control plane throttles failed authentication per address, and all browsers share the gateway's
 //! address. So the gateway itself refuses tokens that are malformed, forged or meant for another application.
-//! The control plane still verifies the rest, and a failure is charged to the token's user
-//! ([`super::failures`]). One browser therefore cannot use up the budget of all.
+//! The control plane verifies every token that passes, and a rejection counts against that token's user
+//! ([`super::failures`]). One browser therefore cannot get the whole gateway throttled.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,9 +28,10 @@ pub(super) struct Precheck {
 }
 
 impl Precheck {
-    /// `roots` are trusted in addition to the system's roots.
+    /// Creates the checker. When it fetches the provider's keys, it trusts `roots` in addition to the system's
+    /// roots.
     pub(super) fn new(issuer: &str, client_id: &str, roots: Vec<CertificateDer<'static>>) -> Self {
-        // The operator configured the provider, so any address is allowed.
+        // Allow private, loopback and plain http addresses, because the provider's URL comes from the operator.
         let rules = AddressRules {
             private: true,
             loopback: true,

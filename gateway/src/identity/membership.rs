@@ -1,9 +1,9 @@
 //! Holds one session's token, renews it, and ends the session when renewal is refused.
 //!
 //! All of this state is in one object that is dropped with the session. So a refresh cannot outlive its
-//! session, and a session never runs two. The session's token source renews a token after two thirds of its
-//! life, or at once when a broker refuses it. This also detects a removed user: brokers end the user's
-//! streams, and the renewal that follows fails.
+//! session, and a session never runs two refreshes at once. The session's token source renews a token after two
+//! thirds of its lifetime, or at once when a broker refuses it. Renewal also detects a removed user: brokers end
+//! the user's streams, and the renewal that follows fails.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -48,10 +48,11 @@ pub(super) struct Membership {
 struct State {
     credential: Credential,
     minted: Minted,
-    /// Whether the token has not yet been handed to the token source.
+    /// Whether the current token still has to be handed to the token source.
     unspent: bool,
     chain: Option<Secret>,
-    /// The refresh token that the page's newer sign-in replaced, and the expiry of the last token that it produced.
+    /// The previous refresh token, which a newer sign-in replaced, and the expiry time of the last token issued
+    /// with it.
     earlier: Option<(TimeMs, Secret)>,
 }
 
@@ -128,7 +129,7 @@ impl Membership {
         }
     }
 
-    /// Continues with a newer sign-in of the same user.
+    /// Switches the session to a newer sign-in of the same user, and returns the new token's expiry time.
     pub(super) async fn renew_with(&self, shown: ProviderToken) -> Result<TimeMs, Refused> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
@@ -153,7 +154,7 @@ impl Membership {
         self.state().minted.token.clone()
     }
 
-    /// The next token, for the token source.
+    /// Returns the next token for the token source, renewing it if necessary.
     async fn next(&self) -> Result<String, Refused> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
@@ -179,9 +180,9 @@ impl Membership {
         outcome
     }
 
-    /// Stores a new token. The token is rejected, and its control plane session ended, if it is another user's,
-    /// if it lacks a required permission, or if this session has ended. One lock covers the check and the
-    /// store, so a concurrent `end` cannot miss the new token.
+    /// Stores a new token, unless it belongs to another user, lacks a required permission, or arrives after this
+    /// session has ended. In those cases, ends the token's control plane session instead. One lock covers both
+    /// checking and storing, so a concurrent `end` cannot miss the new token.
     fn put<T>(
         &self,
         issued: Issued,
@@ -202,8 +203,8 @@ impl Membership {
         }
     }
 
-    /// Gets a new token with the refresh token. If that is refused, exchanges the credential again, because a
-    /// role change revokes refresh tokens even for users who still have access.
+    /// Gets a new token with the refresh token. If the refresh is refused, exchanges the credential again, because
+    /// a role change revokes refresh tokens even for users who still have access.
     async fn renewed(&self) -> Result<Issued, Refused> {
         let credential = self.state().credential.clone();
         credential.confirm().await?;
@@ -309,8 +310,8 @@ impl Drop for Membership {
     }
 }
 
-/// Renews a session's token before it expires. Ends the membership when its sign-in ends or its token
-/// expires. Each session runs one such task.
+/// Renews a session's token before it expires. Ends the session when the sign-in ends or the token expires. Each
+/// session runs this function as a task.
 pub(super) async fn keep(membership: Weak<Membership>, tokens: TokenSource) {
     let mut tried: Option<TimeMs> = None;
     loop {
@@ -343,8 +344,8 @@ pub(super) async fn keep(membership: Weak<Membership>, tokens: TokenSource) {
             () = credential.over() => return end(&membership, Ended::SignedOut),
             () = tokio::time::sleep(wait.min(left)) => {}
         }
-        // The result is ignored, because `Membership` records the outcome itself. The future is boxed so that
-        // an idle session does not hold its memory.
+        // The result is ignored, because `Membership` records the outcome itself. The future is boxed so that it
+        // takes no memory while the session is idle.
         let _ = Box::pin(tokens.token()).await;
         tried = Some(minted_at);
     }

@@ -1,6 +1,6 @@
 //! Trades a provider's sign-in for a Felix token limited to one scope, and renews it while the session lasts.
 //!
-//! The gateway has no permissions of its own on data. It keeps users' tokens only in memory.
+//! The gateway's own identity has no access to data. Users' tokens are kept only in memory.
 
 mod actor;
 mod ask;
@@ -43,10 +43,10 @@ use refused::Failed;
 
 use crate::sign_in::{SessionId, Sessions};
 
-/// The credential of a join, a console request, or a closing tab's beacon.
+/// The credential sent with a join, a console request or a beacon (the request that a closing tab sends).
 #[derive(Clone, Debug)]
 pub(crate) enum Presented {
-    /// A token of the provider.
+    /// An ID token from the identity provider.
     IdToken(Secret),
     /// The cookie of a gateway sign-in. The caller must have checked the request's origin.
     Session(SessionId),
@@ -80,7 +80,8 @@ pub(crate) struct Identity {
 pub(crate) struct Granted {
     /// The user's principal, which stays the same for the whole session.
     pub(crate) principal: Arc<str>,
-    /// Supplies a valid token. Tokens are renewed at two thirds of their life, one fetch at a time.
+    /// Supplies a valid token. It renews each token after two thirds of its lifetime, and runs one renewal at a
+    /// time.
     pub(crate) tokens: TokenSource,
     membership: Arc<Membership>,
     keeper: JoinHandle<()>,
@@ -137,7 +138,8 @@ impl Identity {
         )))
     }
 
-    /// Returns a source of tokens that can only open a shared connection, or `None` if connections are not shared.
+    /// Returns the token source for opening shared connections, or `None` if connections are not shared. Its tokens
+    /// grant no other permissions.
     pub(crate) fn connection_tokens(&self) -> Option<TokenSource> {
         self.shared.desk.actor()?;
         let desk = Arc::clone(&self.shared.desk);

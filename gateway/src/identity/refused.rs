@@ -2,11 +2,11 @@
 
 use felix_controlplane_client::CallFailed;
 
-/// The control plane's message when a known user has none of the requested permissions. It is the only 403 that
-/// does not count as a failed attempt.
+/// The control plane's message when a known user has none of the requested permissions. Unlike other 403 responses
+/// about the user, this one does not count as a failed attempt.
 const NOTHING_LEFT: &str = "no permissions";
 
-/// Why a join, a console request, or a closing tab's beacon is refused.
+/// Why a join, a console request or a beacon (the request that a closing tab sends) is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
     /// The credential is invalid or has expired.
@@ -43,7 +43,7 @@ pub(super) enum Failed {
     NotAccepted(Refused),
     /// The control plane refused the gateway's own token, with which it acts for users.
     ActorRefused,
-    /// The control plane is unreachable, or a proxy reports so. If `sent` is true, the call may have taken
+    /// The control plane is unreachable, or a proxy reports that it is. If `sent` is true, the call may have taken
     /// effect.
     Unreachable { sent: bool, why: String },
     /// The call failed without a decision about the user.

@@ -27,7 +27,7 @@ struct Slot {
     people: Arc<AtomicUsize>,
 }
 
-/// One user's client. If the connection is shared, this also counts the user on it.
+/// One user's broker client. If its connection is shared, `place` keeps the user counted on that connection.
 #[derive(Debug)]
 pub(crate) struct Attached {
     pub(crate) client: Client,
@@ -35,7 +35,7 @@ pub(crate) struct Attached {
 }
 
 impl Attached {
-    /// A client with connections of its own.
+    /// Wraps a client that does not share its connections.
     pub(crate) const fn alone(client: Client) -> Self {
         Self {
             client,

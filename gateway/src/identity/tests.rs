@@ -123,8 +123,8 @@ async fn a_sign_in_becomes_a_token_for_exactly_the_scope() {
         Action::StreamSubscribe,
         "stream:t/ns/board-7-edits"
     )));
-    // None of these is allowed: an optional permission that the user lacks, another room, and an action that
-    // was not requested.
+    // The token allows none of the following: an optional permission that the user lacks, another room, or an
+    // action that was not requested.
     for other in [
         permission(Action::CacheRead, "cache:t/ns/board-7-presence"),
         permission(Action::StreamSubscribe, "stream:t/ns/board-8-edits"),
@@ -362,7 +362,7 @@ async fn a_session_survives_a_role_change_that_keeps_its_permissions() {
     let bench = Bench::new(controlplane::Behaviour::default()).await;
     let granted = bench.admit(&bench.token("ann")).await.unwrap();
     let held = granted.tokens.token().await.unwrap();
-    // The change ended the user's sessions at the control plane, but the user still has access.
+    // Simulate a role change that revokes the user's refresh tokens but leaves the user's access intact.
     bench
         .plane
         .plane

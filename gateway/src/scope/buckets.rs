@@ -1,4 +1,5 @@
-//! Limits the writes and bytes of each session and user with token buckets. The caller passes the time.
+//! Limits the write rate and byte rate of each session and user with token buckets. Callers supply the current
+//! time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,9 +13,9 @@ use crate::metrics::Limited;
 /// A rate per second and a burst size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
-    /// At least 1.
+    /// Tokens added per second; at least 1.
     pub(crate) per_second: u64,
-    /// At least 1.
+    /// The bucket's capacity; at least 1.
     pub(crate) burst: u64,
 }
 
@@ -25,11 +26,11 @@ pub(crate) struct Rates {
     pub(crate) bytes: Option<Rate>,
 }
 
-/// One bucket. It starts full.
+/// A token bucket, initially full.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     rate: Rate,
-    /// The tokens available at `filled`, in thousandths.
+    /// The tokens that were available at the time `filled`, in thousandths of a token.
     held: u64,
     filled: Duration,
 }
@@ -61,7 +62,7 @@ impl Bucket {
     fn fill(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.filled);
         let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
-        // `held` is in thousandths, so a rate of one per second adds one for every 1,000 microseconds.
+        // `held` counts thousandths of a token. At one token per second, it grows by one every 1,000 microseconds.
         let gained = micros.saturating_mul(self.rate.per_second) / 1_000;
         if gained == 0 {
             return;
@@ -129,8 +130,8 @@ impl Buckets {
     }
 }
 
-/// Each user's write budget, shared by all of the user's sessions. An entry is kept until it has refilled, so
-/// reconnecting does not reset the limit.
+/// Each user's write rate limiter, shared by all of the user's sessions. An entry is kept until its buckets have
+/// refilled, so reconnecting does not reset the limit.
 #[derive(Debug)]
 pub(crate) struct People {
     rates: Rates,
@@ -149,7 +150,7 @@ impl People {
     /// any limit refuses the write, none is charged.
     ///
     /// # Errors
-    /// [`Over`] if a limit is exceeded. It holds the longest of the limits' waits.
+    /// [`Over`] if a limit is exceeded. It says how long to wait until all three limits allow the write.
     pub(crate) fn charge(
         &self,
         who: &Arc<str>,

@@ -114,7 +114,7 @@ const SESSION: RatesPart = RatesPart {
     byte_burst: Some(1024 * 1024),
 };
 
-/// The default limits of all of one user's sessions together.
+/// The default limits of one user, across all of that user's sessions.
 const PRINCIPAL: RatesPart = RatesPart {
     writes_per_s: Some(100),
     write_burst: Some(200),
@@ -122,10 +122,10 @@ const PRINCIPAL: RatesPart = RatesPart {
     byte_burst: Some(2 * 1024 * 1024),
 };
 
-/// Names that `join` already uses, and that the scope's field therefore cannot have.
+/// The JSON keys that `join` already uses. `scope.field` must not be one of them.
 const TAKEN: [&str; 5] = ["type", "token", "protocol", "features", "namespace"];
 
-/// Largest payload that can be allowed: it must fit a frame of the native protocol.
+/// The upper bound on the configurable payload size. A payload must fit in one frame of the native protocol.
 const PAYLOAD_BYTES_CEILING: usize = 8 * 1024 * 1024;
 
 pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
@@ -268,7 +268,7 @@ fn resource(at: &str, part: &ResourcePart) -> Result<Resource, ScopeRefused> {
     })
 }
 
-/// Returns, for each known action, whether it is listed.
+/// Returns one flag per action in `known`, which is set if the resource lists that action.
 fn actions<const N: usize>(
     at: &str,
     part: &ResourcePart,

@@ -12,19 +12,21 @@ pub use file::ScopeRefused;
 
 use self::buckets::Rates;
 
-/// The most streams offered to every page. Each adds two permissions to the user's token, whose size is limited.
+/// The most [`SharedStreams`] that are added to a scope. Each adds two permissions to the user's token, and tokens
+/// have a size limit.
 const SHARED_STREAMS_MAX: usize = 32;
 
-/// Streams that every page may use under their own names, as far as the user's roles allow.
+/// Supplies streams that are added to every scope. Pages refer to them by their real names, and the user's roles
+/// still apply.
 pub trait SharedStreams: std::fmt::Debug + Send + Sync {
-    /// Called whenever a browser connects. Only the first 32 names are used.
+    /// Returns the stream names. Called whenever a browser connects; only the first 32 names are used.
     fn names(&self) -> Vec<StreamName>;
 }
 
 /// The validated scope file.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Scope {
-    /// The key under which `join` carries the scope's value.
+    /// The JSON key in `join` that holds the scope value, such as a room id.
     pub(crate) field: String,
     pub(crate) streams: Vec<Stream>,
     pub(crate) caches: Vec<Cache>,
@@ -42,9 +44,9 @@ pub(crate) struct Resource {
     /// The name that browsers use.
     pub(crate) alias: String,
     name: String,
-    /// Whether a user without permission for it may still join.
+    /// Whether a user who has no permission for this resource may still join.
     pub(crate) optional: bool,
-    /// The limit on one session's writes to it.
+    /// The rate limit on one session's writes to this resource.
     pub(crate) rate: Rates,
 }
 
@@ -111,7 +113,8 @@ impl Scope {
         !self.field.is_empty()
     }
 
-    /// Adds these streams to the scope as optional ones. A name that is already an alias in the scope file is skipped.
+    /// Adds the named streams to the scope as optional resources. Skips any name that is already a stream alias in
+    /// the scope file, or is longer than 64 bytes.
     pub(crate) fn share(&mut self, mut names: Vec<StreamName>) {
         names.retain(|name| name.as_ref().len() <= 64 && self.stream(name.as_ref()).is_none());
         for name in names.iter().take(SHARED_STREAMS_MAX) {

@@ -18,7 +18,7 @@ impl Serialize for Base64 {
     }
 }
 
-/// A message with a fixed set of fields.
+/// A reply whose JSON fields are known at compile time, unlike those of [`Hello`].
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Answer {

@@ -34,8 +34,8 @@ pub(crate) struct Subscribe {
     pub(crate) from: Begin,
     /// The log (incarnation and generation) that the offset in `from` belongs to.
     pub(crate) log: Option<LogId>,
-    /// The number that identifies this subscription in binary events. Unless the browser named the subscription
-    /// (its slot), this is the stream's number, so that all browsers can share one encoding.
+    /// The number that identifies this subscription in binary events. An unnamed subscription (one without a slot)
+    /// uses the stream's index. That index is the same for all browsers, so they can share one encoded event.
     pub(crate) sub: u32,
 }
 

@@ -104,7 +104,7 @@ impl Fault {
         self
     }
 
-    /// Names the subscription that failed.
+    /// Adds the slot (subscription name) and shard that identify the failed subscription.
     pub(crate) fn subscription(mut self, slot: Option<&str>, shard: Option<u32>) -> Self {
         self.slot = slot.map(|slot| quoted(slot).to_owned());
         self.shard = shard;
@@ -124,7 +124,7 @@ impl Fault {
     }
 }
 
-/// Shortens a browser's text for quoting in an error message. A valid name is never cut.
+/// Truncates browser input for quoting in an error message. A valid name is never truncated.
 pub(crate) fn quoted(text: &str) -> &str {
     cut(text, QUOTED_CHARS_MAX)
 }

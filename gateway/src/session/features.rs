@@ -1,4 +1,4 @@
-//! Negotiates, at `join`, the features that go beyond protocol version 1.
+//! Negotiates optional extensions to protocol version 1 when a browser joins.
 
 /// One feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(crate) enum Feature {
     Drain = 1 << 3,
     /// The page can send a newer token without reconnecting. An extension specific to this gateway.
     Refresh = 1 << 4,
-    /// Events as binary frames, in the layout that the existing Felix project's gateway uses.
+    /// Events as binary frames, in the layout that the original Felix gateway uses.
     BinaryEvents = 1 << 5,
     /// Several subscriptions to one stream, each under a name (its slot) that the browser chooses.
     Slots = 1 << 6,
@@ -34,13 +34,14 @@ pub(crate) enum Feature {
     Time = 1 << 13,
     /// A page can retry a publish without storing the record twice.
     IdempotentPublish = 1 << 14,
-    /// Positions name their log, so that truncation and recreation are detected. An extension specific to this gateway.
+    /// Each offset carries the id of its log, so that a page can detect a truncated or recreated log. An extension
+    /// specific to this gateway.
     Positions = 1 << 15,
     /// Writes to different resources do not wait for each other. An extension specific to this gateway.
     IndependentWrites = 1 << 16,
 }
 
-/// Every feature under its name.
+/// Maps each feature's wire name to the feature.
 pub(crate) const NAMES: [(&str, Feature); 17] = [
     ("rate_limited", Feature::RateLimited),
     ("binary", Feature::Binary),
@@ -66,9 +67,9 @@ pub(crate) const NAMES: [(&str, Feature); 17] = [
 pub(crate) struct Features(u32);
 
 impl Features {
-    /// Returns the known features among `asked`, and their names in the same order without repeats. If `binary`
-    /// is requested, `binary_events` is left out. `idempotent_publish` is granted only if the page sent a
-    /// `session` name (`is_named`).
+    /// Returns the requested features that the gateway supports, and their names in request order without
+    /// duplicates. If `binary` is requested, `binary_events` is left out. `idempotent_publish` is granted only if
+    /// the page sent a `session` id (`is_named`).
     pub(crate) fn agree(asked: &[String], is_named: bool) -> (Self, Vec<&'static str>) {
         let (mut features, mut names) = (Self::default(), Vec::new());
         let wants_binary = asked.iter().any(|name| name == "binary");

@@ -25,7 +25,7 @@ pub(crate) struct Join {
     pub(crate) session: Option<String>,
 }
 
-/// A message after the first one.
+/// Any message that a browser sends after `join`.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Message {
     Subscribe {
@@ -118,11 +118,11 @@ pub(crate) struct Wanted {
     pub(crate) shard: Option<u32>,
 }
 
-/// The start of a subscription.
+/// The position at which a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Begin {
-    /// The first offset wanted.
+    /// Starts at this offset.
     Offset(u64),
     Word(Live),
 }
@@ -171,7 +171,7 @@ impl std::fmt::Debug for Join {
     }
 }
 
-/// The most features that a join may request, far more than exist.
+/// The most features that a join may request. The limit is far above the number of features that exist.
 const FEATURES_MAX: usize = 64;
 
 /// The most subscriptions in one message.
@@ -183,10 +183,10 @@ const BINARY_HEAD: usize = 32;
 /// Kind byte of a binary publish.
 const BINARY_PUBLISH: u8 = 2;
 
-/// Flag of a binary publish: an ack is wanted.
+/// The flag of a binary publish that requests an acknowledgement.
 const WANTS_ACK: u16 = 1;
 
-/// Flag of a binary publish: it has a sequence number.
+/// The flag of a binary publish that marks its sequence number as set.
 const HAS_SEQ: u16 = 2;
 
 impl Join {
@@ -255,7 +255,8 @@ fn page_name(name: Option<String>, field: &str) -> Result<Option<String>, Fault>
     }
 }
 
-/// The fields that all messages share. They are enough to address an error reply to an invalid message.
+/// The fields that all messages share. They are parsed first, so that the error for an invalid message can carry
+/// its id.
 #[derive(Deserialize)]
 struct Head<'a> {
     #[serde(rename = "type", borrow)]

@@ -1,5 +1,5 @@
-//! Runs a browser's session without I/O: messages in, effects out. The caller passes the time, and nothing
-//! here waits.
+//! Runs a browser's session as a state machine without I/O: it takes messages and returns effects. Callers supply
+//! the current time, and no function blocks.
 
 pub(crate) mod answer;
 mod effect;

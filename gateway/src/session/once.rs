@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-/// Identifies a page: a digest of its user and of the id that the page keeps across reconnects.
+/// Identifies one browser page across reconnects. It is a digest of the user and of an id that the page chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Page([u8; 32]);
 
-/// The commit entity and idempotency key with which the broker detects a repeated publish.
+/// The entity and idempotency key under which a publish is committed. The broker uses them to detect a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Once {
     /// Identifies the page. All of a page's publishes have the same entity.

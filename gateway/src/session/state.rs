@@ -24,14 +24,15 @@ pub(crate) struct Session {
     pub(crate) principal: Arc<str>,
     pub(crate) rights: Rights,
     pub(crate) writes: Writes,
-    /// Set if the page may retry its publishes.
+    /// Identifies the page in idempotency keys. Set only if the page may retry its publishes.
     page: Option<Page>,
     buckets: Buckets,
-    /// Created on the first write to an alias that has its own limit.
+    /// Rate limiters for the resources that have their own limit. Each is created on the first write to its
+    /// resource.
     alias_buckets: BTreeMap<(Kind, usize), Buckets>,
-    /// The subscription number for each pair of a stream and a slot (the browser's name for a subscription).
+    /// The numbers of named subscriptions, keyed by stream index and slot (the name that the browser chose).
     slots: BTreeMap<(usize, String), u32>,
-    /// The remaining budget for starting subscriptions, watches and renewals.
+    /// Rate-limits new subscriptions, new watches and token renewals.
     begins: Buckets,
     asks: usize,
     reads: usize,
@@ -86,7 +87,7 @@ impl Session {
         }
     }
 
-    /// Whether nothing more should be read from the socket for now.
+    /// Whether so many requests are pending that the gateway should pause reading the socket.
     pub(crate) fn is_full(&self) -> bool {
         self.writes.is_full() || self.asks >= ASKS_WAITING_MAX
     }
@@ -165,7 +166,7 @@ impl Session {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`dispatch` sends no other message here"
+        reason = "`dispatch` passes only writes to this function"
     )]
     fn queue_write(&mut self, message: Message, now: Duration, people: &People) -> Outcome {
         match message {
@@ -261,7 +262,7 @@ impl Session {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`dispatch` sends no other message here"
+        reason = "`dispatch` passes only reads to this function"
     )]
     fn start_read(&mut self, message: Message) -> Outcome {
         match message {
@@ -481,7 +482,8 @@ impl Session {
         )
     }
 
-    /// Charges a write to every limit that applies. On refusal, returns `fault` with its message filled in.
+    /// Counts a write against every limit that applies. If a limit refuses the write, returns `fault` with its
+    /// message filled in.
     fn charge(
         &mut self,
         (kind, place): (Kind, usize),

@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 /// The resource that a queue writes to, or `None` for the queue that all resources share.
 pub(crate) type QueueId = Option<(Kind, usize)>;
 
-/// A write. It names its resource by position in the scope file.
+/// A write request. Its resource is identified by its index in the scope file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
     Publish {
@@ -89,7 +89,7 @@ pub(crate) struct Queue {
     waiting: VecDeque<Write>,
     /// The number of started, unanswered writes.
     begun: usize,
-    /// The stream that the started writes go to, or `None` if the started write must run alone.
+    /// The stream that the writes in flight publish to, or `None` if the write in flight must run alone.
     lane: Option<usize>,
 }
 
@@ -117,7 +117,7 @@ impl Writes {
         queue.is_none_or(|queue| queue.len() < RESOURCE_WRITES_MAX)
     }
 
-    /// Whether the socket must not be read until some writes are answered.
+    /// Whether so many writes are unanswered that the gateway must pause reading the socket.
     pub(crate) fn is_full(&self) -> bool {
         self.len() >= WRITES_WAITING_MAX
     }

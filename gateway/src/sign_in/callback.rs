@@ -1,4 +1,4 @@
-//! Handles a browser's return from the provider.
+//! Handles the redirect back from the identity provider after a user has signed in there.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use super::store::LIFE;
 use super::{SignIn, answer, cookie, field, go, session_of};
 use crate::identity::Secret;
 
-/// The longest accepted code or state, in bytes.
+/// The maximum length of the `code` and `state` parameters, in bytes.
 const ANSWER_BYTES_MAX: usize = 4_096;
 
 pub(super) async fn callback(State(sign_in): State<Arc<SignIn>>, request: Parts) -> Response {

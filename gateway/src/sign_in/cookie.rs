@@ -1,7 +1,7 @@
 //! Reads and writes the cookies for a login in progress, a sign-in, and a sign-out at the provider.
 //!
-//! All have the `__Host-` prefix, so no other host or path can set or receive them. All are `Secure`.
-//! Browsers accept that over `http` only on loopback, so sign-in from another machine needs https.
+//! All three have the `__Host-` prefix, so no other host can set or receive them. They are also `Secure`.
+//! Browsers accept a `Secure` cookie over http only on loopback, so sign-in from another machine needs https.
 
 use axum::http::HeaderMap;
 use axum::http::header::COOKIE;

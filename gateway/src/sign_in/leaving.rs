@@ -1,5 +1,5 @@
-//! Tracks sign-outs that continue at the provider: the ID token to send there, and the state that the browser
-//! must return with. The caller passes the time.
+//! Tracks sign-outs that continue at the identity provider. Each holds the ID token to send to the provider, and
+//! then the `state` value that the browser must bring back. Callers supply the current time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use crate::identity::Secret;
 
 /// How long a user may take to sign out at the identity provider.
 pub(super) const LOGOUT_TIME: Duration = Duration::from_secs(300);
-/// The most sign-outs in progress. Only a signed-in user can start one. At the limit, the oldest is dropped.
+/// The most sign-outs in progress. Only a signed-in user can start a sign-out. At the limit, the oldest is dropped.
 const LOGOUTS_MAX: usize = 10_000;
 
 /// One sign-out under way.

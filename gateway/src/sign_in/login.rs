@@ -1,4 +1,4 @@
-//! Sends a browser to the provider.
+//! Starts a sign-in by redirecting the browser to the identity provider.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +28,7 @@ impl SignIn {
         let redirect_uri = self.own_url(&seen, "/auth/callback")?;
         let asked = self.provider.begin(&redirect_uri, prompt).await;
         let asked = asked.map_err(|failed| refusal(&failed))?;
-        // Two tabs that sign in at the same time share the cookie, so that neither ends the other's login.
+        // Reuse an existing login cookie. Replacing it would break a login that another tab has in progress.
         let browser = match cookie::read(&request.headers, cookie::LOGIN) {
             Some(browser) => browser,
             None => cookie::random().map_err(|error| no_randomness(&error))?,

@@ -1,8 +1,8 @@
 //! Ends a sign-in and every socket that it opened. Then sends the browser to sign out at the provider, if the
 //! provider supports OpenID Connect RP-Initiated Logout.
 //!
-//! The page never sees the ID token that the provider needs. It opens an address of this gateway, which
-//! redirects the browser.
+//! The page never sees the ID token that the provider needs. Instead, the page opens a URL on this gateway,
+//! which redirects the browser to the provider with that token.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -183,7 +183,7 @@ pub(crate) fn opened(
     )
 }
 
-/// A plain-text answer that is not cached and sends no referrer.
+/// Builds a plain-text response with headers that disable caching and the referrer.
 fn answer(status: StatusCode, text: &str) -> Response {
     let mut response = (status, text.to_owned()).into_response();
     let headers = response.headers_mut();
@@ -193,7 +193,7 @@ fn answer(status: StatusCode, text: &str) -> Response {
     response
 }
 
-/// Sends the browser elsewhere, with cookies.
+/// Builds a redirect to `to` that also sets `cookies`.
 fn go(to: &str, cookies: &[String]) -> Response {
     let Ok(to) = HeaderValue::from_str(to) else {
         return answer(
@@ -221,7 +221,7 @@ fn guard(headers: &mut HeaderMap) {
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
 }
 
-/// The single value of a query's field; [`Err`] when the field comes twice.
+/// Returns the value of a query parameter. Fails if the parameter appears more than once.
 fn field(request: &Parts, name: &str) -> Result<Option<String>, Response> {
     let query = request.uri.query().unwrap_or_default();
     let pairs = felix_login::url::form_urlencoded::parse(query.as_bytes());

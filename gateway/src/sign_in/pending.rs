@@ -1,4 +1,5 @@
-//! Tracks logins in progress, and the state that each browser must return with. The caller passes the time.
+//! Tracks logins in progress, each with the `state` value that its browser must bring back from the provider.
+//! Callers supply the current time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,15 +11,15 @@ use crate::identity::Secret;
 
 /// How long a user may take to sign in at the identity provider.
 pub(super) const LOGIN_TIME: Duration = Duration::from_secs(600);
-/// The most logins in progress, in total and per address. When a limit is reached, the oldest login that counts
-/// against it is dropped.
+/// The most logins in progress, in total and per address. At the per-address limit, that address's
+/// oldest login is dropped. At the total limit, the oldest of all logins is dropped.
 const LOGINS_MAX: usize = 10_000;
 const LOGINS_PER_ADDRESS_MAX: usize = 200;
 
 /// One login under way.
 #[derive(Debug)]
 pub(super) struct Login {
-    /// Hash of the cookie of the browser that began it.
+    /// The hash of the login cookie, which identifies the browser that started this login.
     pub(super) browser: [u8; 32],
     pub(super) proof: Proof,
     /// The path on this origin to open after signing in.
@@ -27,7 +28,7 @@ pub(super) struct Login {
     pub(super) began_at: Instant,
 }
 
-/// Why a callback is refused. Only `TooLate` ends the login.
+/// Why a callback is refused. The pending login is removed only in the case of `TooLate`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NotTaken {
     /// The login is unknown: it has finished, was dropped, or never started here.
@@ -41,7 +42,7 @@ pub(super) enum NotTaken {
     TooLate,
 }
 
-/// The logins in progress, by the hash of their state.
+/// The logins in progress, keyed by the hash of their `state` parameter.
 #[derive(Debug, Default)]
 pub(super) struct Pending(BTreeMap<[u8; 32], Login>);
 

@@ -1,4 +1,5 @@
-//! Validates `return_to`. It must be a path on this origin that no browser could read as another host.
+//! Validates the `return_to` parameter, to prevent open redirects. The value must be a path on this origin that no
+//! browser could interpret as another host.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -24,7 +25,7 @@ pub(super) fn of(request: &Parts) -> Result<String, Response> {
 /// Returns `text` if it is a safe path.
 fn path(text: &str) -> Option<&str> {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'\\';
-    // `//host` is another host, and `/\host` is one to some browsers.
+    // Browsers treat `//host` as a URL of another host, and some do the same with `/\host`.
     let is_own = text.starts_with('/') && !text.starts_with("//");
     // Returning to `/auth/` would start the sign-in again.
     let is_here = text.starts_with("/auth/");

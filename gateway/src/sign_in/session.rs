@@ -19,7 +19,7 @@ struct Answer<'a> {
     subject: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
-    /// Milliseconds until the sign-in ends at the latest.
+    /// The longest that the sign-in can still last, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_in_ms: Option<u64>,
 }

@@ -60,7 +60,7 @@ impl Session {
     /// Returns a valid ID token, and renews it first if it expires soon.
     ///
     /// # Errors
-    /// [`Refused`] when the person has to sign in again.
+    /// [`Refused`] when the user has to sign in again.
     pub(crate) async fn id_token(&self) -> Result<Secret, Refused> {
         if let Some(token) = self.good_token()? {
             return Ok(token);
@@ -95,8 +95,8 @@ impl Session {
                 let good = now() < state.until;
                 good.then(|| state.id_token.clone()).ok_or_else(over)
             }
-            // Only this error means that the user was refused. Other errors are about the gateway's client
-            // registration.
+            // Only this error means that the provider no longer accepts the user. Its other refusals concern the
+            // gateway's client registration.
             Err(ProviderFailed::Refused(word)) if felix_auth::oidc::needs_sign_in(&word) => {
                 tracing::info!("a sign-in ended: the provider refused to renew it");
                 self.end();
@@ -170,8 +170,8 @@ impl Session {
         Ok(good.then(|| state.id_token.clone()))
     }
 
-    /// Whether the sign-in is still valid. It is not if it has ended, has been idle too long, or has an
-    /// expired ID token and no refresh token. An open socket counts as use.
+    /// Whether the sign-in is still valid. A sign-in is invalid once it has ended, has been idle too long, or has
+    /// an expired ID token and no refresh token. It is never idle while it has an open socket.
     fn is_valid(self: &Arc<Self>, at: TimeMs) -> bool {
         let idle_ms = u64::try_from(IDLE.as_millis()).unwrap_or(u64::MAX);
         let mut state = self.state();

@@ -101,8 +101,7 @@ async fn a_state_from_another_browser_is_refused_and_ends_nothing() {
     let (mut victim, mut attacker) = (Browser::default(), Browser::default());
     let asked = bench.begin(&mut attacker, "").await;
     let back = bench.back(&asked);
-    // Login CSRF: the victim opens the attacker's callback, first without a login in progress and then with
-    // one.
+    // Login CSRF: the victim opens the attacker's callback URL, both before and after starting a login.
     let bad = StatusCode::BAD_REQUEST;
     refused(victim.get(&bench, &back).await, bad, "another browser").await;
     bench.begin(&mut victim, "").await;
@@ -256,7 +255,7 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
             move || log.clone()
         })
         .finish();
-    // Every task of this test runs on this thread.
+    // A thread-local subscriber sees all logs, because every task of this test runs on this thread.
     let _logging = tracing::subscriber::set_default(subscriber);
     let secrets = {
         let bench = Bench::new(Behaviour {
@@ -319,7 +318,7 @@ async fn no_other_site_may_read_an_answer() {
 async fn signing_in_issues_a_new_session_and_ends_the_old_one() {
     let bench = Bench::new(Behaviour::default()).await;
     let mut browser = Browser::default();
-    // Session fixation: a planted cookie is not adopted.
+    // Session fixation: the gateway must not adopt a session cookie that an attacker planted.
     let planted = "A".repeat(43);
     browser
         .cookies

@@ -1,13 +1,13 @@
-//! Decides when to ping a browser and when to disconnect it. The caller passes the time.
+//! Decides when to ping a browser and when to disconnect it. Callers supply the current time.
 
 use std::time::Duration;
 
 /// The heartbeat of one socket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Beat {
-    /// Zero turns off both pings and the timeout.
+    /// The time between pings. Zero turns off both pings and the timeout.
     interval: Duration,
-    /// Zero turns off the timeout.
+    /// How long the browser may stay silent. Zero turns off the timeout.
     timeout: Duration,
     /// The time of the last sign of life.
     heard: Duration,
@@ -36,9 +36,9 @@ impl Beat {
         }
     }
 
-    /// Records a sign of life: the browser sent something, or a blocked send made progress. It is also called
-    /// while the gateway is not reading the socket. A send that completes at once does not count, because the
-    /// kernel also buffers data for a browser that has gone.
+    /// Records a sign of life: the browser sent something, or a blocked send made progress. A send that completes
+    /// at once does not count, because the kernel buffers data even for a browser that has gone. Also called while
+    /// the gateway has paused reading, because it cannot see the browser's pongs then.
     pub(super) const fn heard(&mut self, now: Duration) {
         self.heard = now;
     }
@@ -49,7 +49,7 @@ impl Beat {
         is_last.then(|| now.saturating_sub(self.pinged))
     }
 
-    /// How long a blocked send may make no progress.
+    /// How long a blocked send may go without progress before the browser is disconnected.
     pub(super) fn patience(&self) -> Option<Duration> {
         (!self.interval.is_zero() && !self.timeout.is_zero()).then_some(self.timeout)
     }
@@ -74,7 +74,7 @@ impl Beat {
 /// progress and not to the whole send.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SendProgress {
-    /// `None` means no timeout.
+    /// How long the send may go without progress. `None` means no timeout.
     patience: Option<Duration>,
     /// The number of bytes written at the last check. The next field, `moved`, is when that number last grew.
     written: u64,

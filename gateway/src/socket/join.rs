@@ -24,7 +24,7 @@ use crate::session::once::Page;
 use crate::session::{Rights, Session};
 use crate::sign_in::SessionId;
 
-/// The facts about a browser that its upgrade request provides.
+/// What the gateway knows about a browser from its WebSocket upgrade request.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) ip: IpAddr,
@@ -39,7 +39,7 @@ pub(super) struct Joined {
     pub(super) granted: Arc<Granted>,
     pub(super) client: Client,
     pub(super) namespace: String,
-    /// The value of the scope's field in `join`, such as a room id.
+    /// The scope value that the browser sent in `join`, such as a room id.
     pub(super) value: String,
     /// Counts this session against the limits per address, per user and per shared connection.
     pub(super) places: Permits,
@@ -52,11 +52,11 @@ pub(super) type Permits = (
     Option<SlotGuard>,
 );
 
-/// Waits for the first message and answers it. `waiting` counts the socket against its address until it has
-/// joined.
+/// Waits for the first message and answers it. The guard `waiting` counts the socket against the per-address limit
+/// on sockets that have not joined yet.
 ///
 /// # Errors
-/// The reason to close with. A refused browser has already been sent the error.
+/// The reason for closing the socket. If the join was refused, the browser has already been sent the error.
 pub(super) async fn join(
     app: &App,
     caller: Caller,
@@ -132,7 +132,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     .ok_or_else(|| too_many_sessions(app, Limited::PrincipalSessions, features))?;
     let reached = app.reach.connect(&namespace, granted.tokens.clone()).await;
     let Attached { client, place } = reached.map_err(|failed| {
-        tracing::warn!(%failed, "no broker can be reached for a browser");
+        tracing::warn!(%failed, "refused a join: cannot connect to a broker");
         Fault::new(
             Code::Unavailable,
             "the brokers cannot be reached at the moment",
@@ -168,7 +168,8 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     Ok((joined, hello))
 }
 
-/// Counts a session against a limit, and returns its guard. Returns `Some(None)` if there is no limit.
+/// Counts a session against the limit `most`, and returns its guard. Returns `None` if the limit is reached, and
+/// `Some(None)` if there is no limit.
 pub(super) fn place<K: Eq + std::hash::Hash>(
     most: usize,
     take: impl FnOnce(usize) -> Option<Slot<K>>,
@@ -188,7 +189,8 @@ fn too_many_sessions(app: &App, why: Limited, features: Features) -> Fault {
     }
 }
 
-/// The requested namespace, or else the gateway's own. It must be one that the scope file allows.
+/// Returns the requested namespace, or the gateway's configured namespace by default. Fails if the scope file does
+/// not allow that namespace.
 pub(super) fn namespace(app: &App, asked: Option<String>) -> Result<String, Fault> {
     let own = &app.config.namespace;
     let asked = asked.unwrap_or_else(|| own.clone());
@@ -226,7 +228,7 @@ pub(super) fn presented(caller: Caller, token: Option<String>) -> Result<Present
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "it is the argument of map_err"
+    reason = "`map_err` passes the error by value"
 )]
 pub(super) fn refused(refused: Refused) -> Fault {
     let code = match &refused {
@@ -370,7 +372,8 @@ fn hello(
     .to_text()
 }
 
-/// Aliases of optional resources for which the user lacks a listed action.
+/// Returns the aliases of the optional resources on which the user may not perform every action that the scope file
+/// lists.
 fn missing<'a>(scope: &'a Scope, rights: &Rights) -> Vec<&'a str> {
     let lacks = |wanted: bool, has: &[bool], place: usize| wanted && has.get(place) != Some(&true);
     let streams = scope.streams.iter().enumerate().filter_map(|(place, one)| {

@@ -1,5 +1,5 @@
-//! Serves `POST /members/leave`, the beacon of a closing tab. It deletes a cache key, so that other users see
-//! at once that the tab has gone.
+//! Serves `POST /members/leave`, which a closing tab calls with `navigator.sendBeacon`. The request deletes the
+//! tab's cache key, so that other users see at once that the tab has gone.
 
 use std::net::SocketAddr;
 

@@ -146,8 +146,8 @@ impl Live {
         None
     }
 
-    /// Starts a subscription. If it replaces an unanswered one, returns that one's error, so that each gets
-    /// exactly one answer.
+    /// Starts a subscription. If it replaces a subscription that has not been answered yet, returns an error reply
+    /// for the old one, so that every request gets exactly one reply.
     fn subscribe(&mut self, subscribe: Subscribe) -> Option<String> {
         let sub = subscribe.sub;
         let replaced = self
@@ -176,7 +176,8 @@ impl Live {
         answer
     }
 
-    /// Adds the subscription's stream, slot and shard to an error, so that the browser can tell which one failed.
+    /// Adds a subscription's stream, slot and shard to an error, so that the browser can tell which subscription
+    /// failed.
     pub(super) fn about(&self, fault: Fault, subscribe: &Subscribe) -> Fault {
         fault
             .stream(self.stream_alias(subscribe.stream))
@@ -273,7 +274,7 @@ impl Live {
         }
     }
 
-    /// Polls the subscriptions in turn for the next step.
+    /// Polls the subscriptions round-robin, and returns the first [`Step`] that is ready.
     pub(super) fn poll_reading(&mut self, cx: &mut Context<'_>) -> Poll<(Subscribe, Step)> {
         let count = self.readings.len();
         for offset in 0..count {
@@ -294,7 +295,7 @@ impl Live {
         Poll::Pending
     }
 
-    /// The next message of a watch.
+    /// Polls the cache watches for the next message to send.
     pub(super) fn poll_watch(&mut self, cx: &mut Context<'_>) -> Poll<Utf8Bytes> {
         let mut place = 0;
         while let Some((_, watching)) = self.watches.get_mut(place) {
@@ -307,7 +308,7 @@ impl Live {
         Poll::Pending
     }
 
-    /// If the user's permissions have changed, ends the subscriptions and watches that they no longer cover.
+    /// If the user's permissions have changed, ends the subscriptions and watches that are no longer allowed.
     pub(super) fn recheck_rights(&mut self) -> Vec<String> {
         let rights = self.granted.rights();
         if Arc::ptr_eq(&rights, &self.rights_checked) {

@@ -28,8 +28,8 @@ use crate::limits::{
 use crate::metrics::Limited;
 use crate::origin::OriginRefused;
 
-/// Counts, by address, the sockets that have not joined yet. An address may have as many of them as it may
-/// have sessions. The limit also works behind a proxy.
+/// Counts, by client address, the sockets that have not joined yet. The limit has the same value as the per-address
+/// session limit, and also applies behind a proxy.
 type Unjoined = Arc<Slots<IpAddr>>;
 
 pub(crate) fn routes() -> Router<App> {
@@ -41,7 +41,7 @@ pub(crate) fn routes() -> Router<App> {
         .layer(Extension(Unjoined::default()))
 }
 
-/// Why a socket is closed. The code and the reason are what the browser sees.
+/// Why a socket is closed. Each variant determines the close code and reason that the browser sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Goodbye {
     GoingAway,
@@ -72,7 +72,7 @@ impl Goodbye {
     }
 }
 
-/// Why a request does not become a WebSocket.
+/// Why a WebSocket upgrade is refused.
 enum UpgradeRefused {
     Origin(OriginRefused),
     TooMany,
@@ -111,8 +111,8 @@ fn admit(
     Ok((caller, waiting.ok_or(UpgradeRefused::TooMany)?))
 }
 
-/// Tells a page why its WebSocket upgrade is refused, because browsers hide that response from scripts. Any
-/// origin may read the answer, since it does not depend on the user.
+/// Tells a page whether a WebSocket upgrade would be refused, and why. This route exists because browsers hide the
+/// upgrade response from scripts. Any origin may read the answer, since it does not depend on the user.
 async fn check(
     State(app): State<App>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -155,7 +155,8 @@ async fn upgrade(
         })
 }
 
-/// The guards that count a socket: one while it is open, and one until it has joined.
+/// The guards that count a socket against the limits. The first is held while the socket is open, and the second
+/// until it has joined.
 type Admission = (Arc<Connection>, Option<Slot<IpAddr>>);
 
 /// Serves one socket from the join to the close.

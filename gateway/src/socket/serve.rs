@@ -33,7 +33,7 @@ use crate::upstream::calls::read_fault;
 use crate::upstream::item::Encoding;
 use crate::upstream::reading::Step;
 
-/// Serves a browser that has joined until one side leaves.
+/// Serves a joined browser until either side closes the connection.
 pub(super) async fn serve(
     app: &App,
     joined: Joined,
@@ -65,7 +65,7 @@ struct SessionLoop {
     read: u64,
     /// Reports why the session must end.
     ended: EndReceiver,
-    /// Events to send, all from one stream. Subscriptions are not polled until it is empty.
+    /// Events to send, all from one stream. Subscriptions are not polled until this queue is empty.
     outbox: VecDeque<Frame>,
     /// The stream of the events in `outbox`.
     outbox_of: usize,
@@ -241,8 +241,8 @@ impl SessionLoop {
         self.send(socket, Frame::Text(text.into())).await
     }
 
-    /// Sends queued events. Returns after one event if the browser asked for a throttle, and after any send
-    /// that had to wait. The main loop can then still read a slow browser's messages.
+    /// Sends queued events. Returns early after a send that had to wait, or after one event if the browser asked
+    /// for a throttle. Returning early lets the main loop keep reading a slow browser's messages.
     async fn send_events(&mut self, socket: &mut WebSocket) -> Flow {
         let app = self.live.app.clone();
         let (mut count, mut bytes) = (0u64, 0u64);
@@ -275,7 +275,7 @@ impl SessionLoop {
         self.push(socket.send(frame)).await.map(drop)
     }
 
-    /// Runs a send for as long as the browser keeps reading.
+    /// Drives a send to completion, and gives up if the browser stops reading.
     async fn push(
         &mut self,
         sending: impl Future<Output = Result<(), axum::Error>> + Send,
@@ -286,7 +286,7 @@ impl SessionLoop {
         if let Poll::Ready(sent) = polled {
             return sent.map(|()| Sent::AtOnce).map_err(|_| Goodbye::Gone);
         }
-        // Boxed, because few browsers ever make a send wait.
+        // Sends rarely block, so box this future to keep it out of every session's memory.
         Box::pin(self.wait(sending)).await.map(|()| Sent::Late)
     }
 
@@ -356,7 +356,8 @@ impl SessionLoop {
     async fn drain(&mut self, socket: &mut WebSocket) -> Flow {
         if self.live.session.features.has(Feature::Drain) {
             let spread = u64::try_from(RECONNECT_SPREAD.as_millis()).unwrap_or(u64::MAX);
-            // Without randomness all browsers reconnect at once, which still works.
+            // If the random source fails, all browsers get the same delay. They then reconnect together, which
+            // still works.
             let spread = getrandom::u64().unwrap_or(0) % spread.max(1);
             let least = u64::try_from(RECONNECT_AFTER.as_millis()).unwrap_or(u64::MAX);
             let reconnect_after_ms = least.saturating_add(spread);

@@ -125,7 +125,7 @@ async fn a_beacon_acts_only_in_a_namespace_that_is_listed() {
     assert!(listed.contains("signed_out"), "{listed}");
 }
 
-/// A browser whose receive window is closed.
+/// A socket that never finishes a send, like that of a browser that has stopped reading.
 struct Shut;
 
 impl Sink<Message> for Shut {

@@ -25,7 +25,7 @@ pub(crate) struct Behaviour {
     pub(crate) delegate: (u16, &'static str),
     /// The permissions that every user has.
     pub(crate) holds: Vec<&'static str>,
-    /// Seconds a token is good for.
+    /// The lifetime of a token, in seconds.
     pub(crate) life_s: u64,
     /// Whether every call except a revocation blocks until the test signals `go`.
     pub(crate) slow: bool,
@@ -108,7 +108,7 @@ impl ControlPlane {
             .collect()
     }
 
-    /// Sessions that can still be continued.
+    /// The number of sessions that still have a valid refresh token.
     pub(crate) fn live(&self) -> usize {
         self.book().live.len()
     }
@@ -237,7 +237,7 @@ fn granted(behaviour: &Behaviour, pair: &str) -> Option<String> {
     behaviour.holds.iter().find(covers).map(|_| pair.to_owned())
 }
 
-/// Trades a refresh token for the next one. Each works only once.
+/// Exchanges a refresh token for a new one. Each refresh token works only once.
 fn spend(plane: &ControlPlane, spent: &str) -> Option<String> {
     let mut book = plane.book();
     let place = book.live.iter().position(|one| one == spent)?;

@@ -1,4 +1,4 @@
-//! An OpenID provider that signs whatever it is told to.
+//! A stub OpenID provider that signs tokens with any claims that a test chooses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) const CLIENT: &str = "page";
 /// Configures the stub's features and faults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Behaviour {
-    /// Claims that replace those of the ID token; null removes one.
+    /// Claims that override the ID token's defaults. A null value removes the claim.
     pub(crate) claims: Value,
     /// If set, every request gets this status.
     pub(crate) away: Option<StatusCode>,
@@ -38,14 +38,14 @@ pub(crate) struct Behaviour {
     pub(crate) signs_out: bool,
     /// Overrides the address of the end-session endpoint.
     pub(crate) ends_at: Option<String>,
-    /// Seconds an ID token is good for.
+    /// The lifetime of an ID token, in seconds.
     pub(crate) life_s: Option<i64>,
 }
 
 #[derive(Default)]
 struct Book {
     behaviour: Behaviour,
-    /// Codes that were given out, with the challenge, nonce and redirect address they belong to.
+    /// The authorization codes that were issued, each with its PKCE challenge, nonce and redirect URI.
     codes: BTreeMap<String, BTreeMap<String, String>>,
     redeemed: u64,
     refreshed: u64,

@@ -20,7 +20,7 @@ use crate::session::answer::{Answer, Base64, CacheEntry};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CacheKey {
     pub(crate) namespace: String,
-    /// The name that browsers use. It is part of each encoded change.
+    /// The cache's name as browsers know it. Each encoded change contains this name.
     pub(crate) alias: String,
     pub(crate) name: String,
 }
@@ -28,7 +28,7 @@ pub(crate) struct CacheKey {
 impl Source for CacheKey {
     type Handle = Cache;
     type Item = EncodedChange;
-    /// `None` until the entries are loaded.
+    /// The cache's entries, or `None` until they are loaded.
     type Snapshot = Option<Values>;
 }
 
@@ -103,7 +103,8 @@ impl Feed<CacheKey> {
     }
 }
 
-/// Returns the entries once they are loaded, and moves `position` past the changes that they include.
+/// Returns the cache's entries, or `None` while they are still loading. Advances `position` past the changes that
+/// the entries already reflect.
 pub(super) fn entries(
     state: &State<CacheKey>,
     position: &mut u64,
@@ -167,7 +168,8 @@ impl Values {
     fn changes_to(&self, fresh: &Self) -> Vec<Entry> {
         let gone = |old: &&Entry| !fresh.held.contains_key(&old.key);
         let deleted = self.held.values().filter(gone).map(Entry::deleted);
-        // Compare more than the version, because a truncated or recreated log reuses versions for other values.
+        // Compare whole entries, not just versions, because a truncated or recreated log reuses versions for other
+        // values.
         let differs = |new: &&Entry| self.held.get(&new.key) != Some(*new);
         let written = fresh.held.values().filter(differs);
         deleted.chain(written.cloned()).collect()
@@ -192,7 +194,7 @@ impl Values {
     }
 }
 
-/// Loads the entries of every shard, and then moves changes into the feed.
+/// Loads the entries of every shard, and then forwards each change to the feed.
 pub(super) async fn read(feed: Arc<Feed<CacheKey>>, cache: Cache) -> Stopped {
     let mut watch = match cache.watch_prefix("").retained().await {
         Ok(watch) => watch,

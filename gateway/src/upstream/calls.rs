@@ -22,14 +22,14 @@ use crate::session::writes::Write;
 /// Resolves to a write's reply, if it has one.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-/// Resolves when the next write in the queue may start.
+/// Resolves when the next write in the queue may start. Its output is the future for this write's reply.
 pub(crate) type Beginning = Pin<Box<dyn Future<Output = Answering> + Send>>;
 
 /// Makes one session's calls to the brokers.
 pub(crate) struct Calls {
     app: App,
     pub(super) scope: Arc<Scope>,
-    /// The value of the scope's field in `join`, such as a room id.
+    /// The scope value that the browser sent in `join`, such as a room id.
     value: String,
     principal: Arc<str>,
     pub(super) client: Client,
@@ -78,7 +78,7 @@ impl Calls {
         &self.client
     }
 
-    /// The name of a stream of the scope, at the broker.
+    /// The broker's name for the scope's stream at index `place`.
     pub(crate) fn stream_name(&self, place: usize) -> String {
         let stream = self.scope.streams.get(place);
         stream.map_or_else(String::new, |one| one.resource.name_in(&self.value))
@@ -142,7 +142,7 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "a write starts in order and is answered later"
+        reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
     fn publish(&mut self, place: usize, payload: &Bytes, (ack, id): (bool, u64)) -> Beginning {
         let (publisher, payload, alias) = match self.publisher(place, payload) {
@@ -159,11 +159,11 @@ impl Calls {
         })
     }
 
-    /// Publishes a record that the page may retry. It is sent as a commit with an idempotency key and no state
-    /// changes, to the same shard as other publishes from browsers.
+    /// Publishes a record that the page may retry. The record is sent as a commit that has an idempotency key and
+    /// changes no state. It goes to the same shard as browsers' ordinary publishes.
     #[expect(
         clippy::async_yields_async,
-        reason = "a write starts in order and is answered later"
+        reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
     fn publish_once(
         &self,
@@ -226,7 +226,7 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "a write starts in order and is answered later"
+        reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
     fn add(&self, place: usize, key: String, delta: i64, id: u64) -> Beginning {
         let counter = match self.counter(place) {
@@ -293,7 +293,7 @@ impl Calls {
 
     #[expect(
         clippy::async_yields_async,
-        reason = "a write starts in order and is answered later"
+        reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
     fn write(
         &self,
@@ -337,7 +337,7 @@ impl Calls {
             .id(id)
     }
 
-    /// A cache of the scope.
+    /// Returns a client for the scope's cache at index `place`.
     ///
     /// # Errors
     /// When the cache's name is invalid.
@@ -345,7 +345,7 @@ impl Calls {
         self.client.cache(&self.cache_name(place))
     }
 
-    /// The name of a cache of the scope, at the broker.
+    /// The broker's name for the scope's cache at index `place`.
     pub(crate) fn cache_name(&self, place: usize) -> String {
         let cache = self.scope.caches.get(place);
         cache.map_or_else(String::new, |one| one.resource.name_in(&self.value))

@@ -1,7 +1,8 @@
 //! Shares one subscription or watch at the broker among all browsers that read the same stream or cache.
 //!
-//! Each browser first subscribes with its own token, so the broker authorises it. The feed borrows the connection and
-//! token of its oldest reader. If that browser leaves or is refused, the feed resumes with the next one's.
+//! Each browser first subscribes with its own token, so the broker authorises it. The shared subscription, called a
+//! feed, borrows the connection and token of its oldest reader. If that browser leaves or is refused, the feed resumes
+//! with the connection and token of the next oldest.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -23,11 +24,11 @@ pub(crate) trait Source: Clone + Debug + Eq + Hash + Send + Sync + 'static {
     type Handle: Clone + Debug + Send;
     /// One record or change.
     type Item: Weighed + Debug + Send + Sync;
-    /// The state that a new reader gets before the items.
+    /// The current state, such as a cache's entries, that a new reader receives before any items.
     type Snapshot: Default + Debug + Send;
 }
 
-/// The gateway's feeds of one kind.
+/// All of the gateway's stream feeds, or all of its cache feeds.
 #[derive(Debug)]
 pub(crate) struct Feeds<S: Source>(Mutex<HashMap<S, Arc<Feed<S>>>>);
 
@@ -47,7 +48,7 @@ pub(super) struct State<S: Source> {
     last_id: u64,
 }
 
-/// A browser's position in a feed. Dropping it leaves the feed.
+/// A browser's position in a feed. Dropping the reader removes the browser from the feed.
 #[derive(Debug)]
 pub(crate) struct Reader<S: Source> {
     feeds: Arc<Feeds<S>>,
@@ -79,8 +80,8 @@ impl<S: Source> Feeds<S> {
         self.0.lock().len()
     }
 
-    /// Adds a browser to the feed of `source`. If there is no feed yet, starts one at `offset`, with the read
-    /// function that `start` returns.
+    /// Adds a browser to the feed of `source`. If there is no feed yet, starts one at `offset`. In that case,
+    /// `start` is called to create the function that reads the source.
     pub(super) fn join<R, F>(
         self: &Arc<Self>,
         source: &S,
@@ -128,7 +129,7 @@ impl<S: Source> Feeds<S> {
         (mut id, mut handle): (u64, S::Handle),
         mut read: impl FnMut(Arc<Feed<S>>, S::Handle) -> F,
     ) {
-        let mut why = "no browser is still allowed to read this".to_owned();
+        let mut why = "no remaining browser may read this stream or cache".to_owned();
         let end = loop {
             let reading = read(Arc::clone(&feed), handle);
             let stopped = tokio::select! {
@@ -138,9 +139,9 @@ impl<S: Source> Feeds<S> {
             match stopped {
                 Stopped::Restart => {}
                 Stopped::Failed(failed) => {
-                    tracing::debug!(source = ?feed.source, %failed, "a feed switches to another user's token");
-                    // Stop borrowing this browser's token, but keep it as a reader. If it has lost its
-                    // permission, its own session ends the subscription.
+                    tracing::debug!(source = ?feed.source, %failed, "a shared subscription failed; trying another browser's token");
+                    // Stop using this browser's token, but keep the browser as a reader. If the user has lost
+                    // permission, the browser's session ends the subscription itself.
                     feed.state.lock().handles.remove(&id);
                     why = failed.to_string();
                 }
@@ -194,7 +195,8 @@ impl<S: Source> Reader<S> {
         })
     }
 
-    /// Polls until `look` returns a value. `look` receives the feed's state and this reader's position.
+    /// Calls `look` with the feed's state and this reader's position. Returns `Pending` until `look` returns a
+    /// value.
     pub(super) fn poll_with<T>(
         &mut self,
         cx: &mut Context<'_>,

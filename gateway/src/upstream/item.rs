@@ -30,7 +30,7 @@ pub(crate) struct Item {
     /// When the event was appended, in Unix microseconds, or 0 if unknown.
     pub(crate) time_us: u64,
     pub(crate) payload: Bytes,
-    /// The time at which the gateway received it.
+    /// The time at which the gateway received the event.
     pub(crate) arrived: Instant,
     text: OnceLock<Utf8Bytes>,
     binary: OnceLock<Bytes>,
@@ -46,7 +46,8 @@ pub(crate) struct Encoding<'a> {
 }
 
 impl Weighed for Item {
-    /// Estimates the event's memory. The payload counts once for each encoding that may be cached.
+    /// Estimates the event's memory use. The payload counts three times: once raw, and once for each cached
+    /// encoding.
     fn bytes(&self) -> usize {
         3 * self.payload.len()
     }
@@ -65,8 +66,8 @@ impl Item {
         }
     }
 
-    /// Encodes the event for one browser. Unless the browser named the subscription (its slot), the encoding is
-    /// cached and shared, because a stream's alias and number are the same for every browser.
+    /// Encodes the event for one browser. For an unnamed subscription (no slot), the result is cached and shared,
+    /// because every browser uses the same alias and number for the stream.
     pub(crate) fn message(&self, encoding: Encoding<'_>) -> Message {
         match (encoding.shape, encoding.slot) {
             (Shape::Text, None) => {
@@ -79,7 +80,7 @@ impl Item {
                     .clone(),
             ),
             (Shape::Binary, Some(_)) => Message::Binary(self.binary(encoding.sub)),
-            // This header holds the send time, so it cannot be shared.
+            // The `binary_events` header holds the send time, so browsers cannot share this encoding.
             (Shape::BinaryEvents, _) => Message::Binary(self.binary_events(encoding.sub)),
         }
     }

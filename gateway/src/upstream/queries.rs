@@ -10,7 +10,7 @@ use crate::session::Ask;
 use crate::session::answer::{Answer, Base64, RecordRead};
 use crate::session::fault::{Code, Fault};
 
-/// Resolves to the query's reply, and to whether the query counted against the limit on pending reads.
+/// Resolves to a pair: whether the query counted against the limit on pending reads, and the query's reply.
 pub(crate) type PendingQuery = Pin<Box<dyn Future<Output = (bool, String)> + Send>>;
 
 impl Calls {

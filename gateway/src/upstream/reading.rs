@@ -191,8 +191,9 @@ impl Reading {
         })
     }
 
-    /// Joins the feed once the subscription has caught up, and switches to it on reaching the feed's
-    /// position.
+    /// Moves from the browser's own subscription to the shared feed, in two steps. Once caught up, the browser
+    /// joins the feed as a reader. Its own subscription keeps reading up to the feed's position, and is then
+    /// dropped.
     fn switch_to_feed(&mut self) {
         let next = self.next;
         let reached = |offset: Option<u64>| match (next, offset) {

@@ -14,8 +14,8 @@ pub(crate) trait Weighed {
     fn bytes(&self) -> usize;
 }
 
-/// The newest events and the readers that wait for more. Both count and bytes are bounded, but the newest
-/// event is always kept.
+/// A ring buffer of the newest events, and the readers that wait for more. The buffer limits both the number of
+/// events and their bytes, but always keeps the newest event.
 #[derive(Debug)]
 pub(super) struct Ring<T> {
     /// The position of the oldest kept event. Positions count this ring's events and are not offsets.
@@ -122,8 +122,8 @@ impl<T: Weighed> Ring<T> {
     }
 }
 
-/// Like [`Ring::take`], but registers the task to be woken when more events arrive. `look` locks the ring and
-/// reads from it.
+/// Polls `look`, which should lock the ring and call [`Ring::take`]. If there is nothing to take, registers the
+/// task to be woken when more events arrive.
 pub(super) fn poll_take<T>(
     waker: &AtomicWaker,
     cx: &mut Context<'_>,

@@ -32,7 +32,7 @@ impl Source for StreamKey {
 }
 
 impl StreamKey {
-    /// Subscribes at an offset of this log, or at the end.
+    /// Subscribes at the offset `from`, or at the end of the log if `from` is `None`.
     pub(super) fn subscribe(&self, client: &Client, from: Option<u64>) -> Subscribe {
         let subscribe = client.subscribe(&self.name).shard(self.shard);
         let subscribe = subscribe.timestamps().stop_on_reset();
@@ -66,7 +66,8 @@ pub(super) fn join(
     (reader, own)
 }
 
-/// Moves records into the feed. Uses the subscription `open` if there is one, and otherwise subscribes.
+/// Forwards a shard's records to the feed. Uses the existing subscription `open` if there is one, and otherwise
+/// subscribes.
 async fn read(feed: Arc<Feed<StreamKey>>, client: Client, open: Option<Subscription>) -> Stopped {
     let next = feed.state.lock().ring.next_offset();
     let subscribed = match open {
@@ -102,7 +103,7 @@ async fn read(feed: Arc<Feed<StreamKey>>, client: Client, open: Option<Subscript
     })
 }
 
-/// The events of a batch, as browsers get them.
+/// Converts a batch into the events that browsers receive.
 pub(crate) fn items(batch: &Batch) -> Vec<Arc<Item>> {
     let arrived = Instant::now();
     let mut skipped = batch.skipped_before();

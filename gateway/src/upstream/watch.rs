@@ -28,7 +28,7 @@ enum Stage {
     Over,
 }
 
-/// Watches all shards of a cache. The stream ends after a `watch_failed`.
+/// Watches all shards of a cache. The returned stream ends after it yields a `watch_failed` error.
 pub(crate) fn watch(key: CacheKey, cache: Cache, feeds: Arc<Feeds<CacheKey>>) -> Watching {
     let step = |(stage, key): (Stage, CacheKey)| async move {
         let (text, stage) = match stage {
@@ -43,7 +43,8 @@ pub(crate) fn watch(key: CacheKey, cache: Cache, feeds: Arc<Feeds<CacheKey>>) ->
 }
 
 async fn begin(key: &CacheKey, cache: &Cache, feeds: &Arc<Feeds<CacheKey>>) -> (Utf8Bytes, Stage) {
-    // This watch asks for no entries. It only proves that the browser may read the cache.
+    // Open a watch with the browser's own token, only to check that the browser may read the cache. The entries
+    // come from the shared feed.
     let own = match cache.watch_prefix("").await {
         Ok(own) => own,
         Err(failed) => return failure(&key.alias, &failed),

@@ -73,8 +73,8 @@ impl Session {
         }))
     }
 
-    /// Returns the number of the subscription that the browser named `slot`. These numbers start after the
-    /// numbers that streams use.
+    /// Returns the number of the subscription that the browser named `slot`. Named subscriptions are numbered after
+    /// the streams, because unnamed subscriptions use their stream's index.
     fn slot(&mut self, stream: usize, slot: &str) -> Result<u32, Fault> {
         let key = (stream, slot.to_owned());
         if let Some(sub) = self.slots.get(&key) {

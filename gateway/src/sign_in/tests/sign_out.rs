@@ -1,4 +1,4 @@
-//! Signing out, here and at the provider.
+//! Tests signing out at the gateway and at the provider.
 
 use axum::http::StatusCode;
 use felix_login::url::Url;
@@ -26,8 +26,8 @@ async fn another_site_cannot_sign_anybody_out() {
         vec![header],
         vec![(ORIGIN.as_str(), "https://evil.example"), header],
         vec![(ORIGIN.as_str(), "null"), header],
-        // The right origin is not enough: another site could frame a form of this site. Only a script can send
-        // the CSRF header.
+        // The right origin is not enough, because another site could embed one of this site's forms in a frame. A
+        // form cannot send the CSRF header; only a script can.
         vec![(ORIGIN.as_str(), own.as_str())],
     ] {
         assert_eq!(
