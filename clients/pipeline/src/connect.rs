@@ -192,9 +192,12 @@ impl<'a> Connector<'a> {
             }
             Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,
             Target::File(path, format) if !file::is_standard(path) => Ok(file::scan(path, *format)),
-            Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => Err(
-                Failure::rejected("invalid_config", "these dead letters cannot be read back"),
-            ),
+            Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => {
+                Err(Failure::rejected(
+                    "invalid_config",
+                    "dead letters can be read back only from a topic, a stream or a regular file",
+                ))
+            }
         }
     }
 

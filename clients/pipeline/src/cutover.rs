@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use crate::record::{Partition, Record};
 
-/// Holds `PIPELINE/TOPIC/PARTITION/OFFSET`.
+/// The header that names a copied record's source, as `PIPELINE/TOPIC/PARTITION/OFFSET`.
 pub const SOURCE_HEADER: &str = "x-felix-source";
 
 /// The expression that gives [`SOURCE_HEADER`] its value.
@@ -17,7 +17,7 @@ pub(crate) fn header_expression(pipeline: &str) -> String {
     format!("'{pipeline}/' + topic + '/' + string(partition) + '/' + string(offset)")
 }
 
-/// Tracks a group's offset while it moves through one partition of a copy.
+/// Translates a group's offset by scanning one partition of the copied topic.
 pub struct Translation {
     /// The header's value without the offset.
     prefix: String,

@@ -88,7 +88,7 @@ impl Failed<'_> {
             .filter(|key| key.len() <= SHORT_BYTES_MAX);
         let record = Record {
             offset: self.source.offset,
-            // A compacted topic needs a key.
+            // Fall back to the record's id, because a compacted topic refuses records without a key.
             key: key.or_else(|| Some(partition.record_id(self.source.offset).into())),
             value: Some(Bytes::new()),
             ..Record::default()

@@ -17,7 +17,7 @@ pub struct Failure {
 /// The kind of failure, which decides whether the record is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// The other side is down or refuses everything, and nothing was written. The pipeline waits.
+    /// The remote system is down or refuses every request, and nothing was written. The pipeline waits.
     Unavailable,
     /// The answer was lost, so the record may have been written.
     Unknown,
@@ -25,7 +25,7 @@ pub enum Class {
     Transient,
     /// This record can never succeed.
     Rejected,
-    /// The record was held back behind an earlier one, to keep their order.
+    /// The record was not sent, because an earlier record failed and their order must be kept.
     NotTried,
     /// The destination wants no more records. The pipeline halts, whatever `on_error` says.
     Gone,

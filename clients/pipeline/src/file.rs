@@ -25,14 +25,14 @@ const LINES_AHEAD: usize = 256;
 pub(crate) struct FileSource {
     path: PathBuf,
     format: Format,
-    /// This sender is kept alive, because the engine stops when the channel closes.
+    /// Keeps the channel of assignment changes open, because the engine stops when that channel closes.
     changes: Mutex<Option<mpsc::UnboundedSender<Change>>>,
 }
 
 struct Lines(mpsc::Receiver<Outcome<Record>>, Option<Failure>);
 
 pub(crate) struct FileSink {
-    /// `None` is standard output.
+    /// The output file, or `None` for standard output.
     file: Arc<Mutex<Option<File>>>,
     format: Format,
     warning: Once,
@@ -180,7 +180,7 @@ impl Feed for Lines {
                     .then(|| self.0.try_recv().ok())
                     .flatten();
             }
-            // The lines before a failure are delivered first.
+            // Return a read error only once the lines before it have been delivered.
             self.1
                 .take_if(|_| records.is_empty())
                 .map_or(Ok(records), Err)

@@ -42,8 +42,8 @@ pub(crate) const SCHEMA_REQUESTS_MAX: usize = 8;
 pub(crate) const DATA_DEPTH_MAX: usize = 100;
 /// The most memory for one Avro value. A few bytes of Avro can declare any number of items.
 pub(crate) const AVRO_MEMORY_MAX: usize = 256 << 20;
-/// The limit on an Avro record's field count times its number of named types. Above it, the record is decoded by a
-/// slower reader that needs less memory.
+/// The limit on an Avro record's field count multiplied by the number of named types. The fast reader copies the named
+/// types for each field, so a record above this limit uses a slower reader that needs less memory.
 pub(crate) const AVRO_NAME_COPIES_MAX: usize = 1024;
 /// The most digits in a decimal. Converting one takes quadratic time.
 pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;

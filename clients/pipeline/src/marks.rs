@@ -27,8 +27,8 @@ pub(crate) struct Mark {
     /// The leader generation of the last batch read from a shard. Unused for topics, because librdkafka tracks their
     /// leader epochs.
     pub(crate) generation: Option<u64>,
-    /// The committed offset, as written in the metadata. After a truncation, Felix's Kafka listener reports a lower
-    /// offset than this.
+    /// The committed offset, as written in the offset's metadata. It can be higher than the offset that Felix's Kafka
+    /// listener reports, because the listener lowers that offset after a truncation.
     pub(crate) committed: Option<u64>,
 }
 

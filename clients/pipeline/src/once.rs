@@ -41,8 +41,8 @@ pub trait Log: Send + Sync {
     /// Reads some committed records from `from`, and returns them with the next offset to read. It may wait briefly.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>>;
 
-    /// Appends all the records or none. Returns `None` if it appended them, which requires that `sequence` is the
-    /// producer's next or that the producer is new. Otherwise returns a sequence number that the producer has reached.
+    /// Appends all the records or none. The append succeeds, and returns `None`, if the producer is new or `sequence`
+    /// is its next sequence number. Otherwise returns a sequence number that the producer has already reached.
     fn append<'a>(
         &'a self,
         producer: &'a str,
@@ -58,8 +58,8 @@ pub struct Writer {
     range: Option<(u64, u64)>,
     /// The greatest source position of each producer, among the records read or appended.
     positions: BTreeMap<String, SourcePosition>,
-    /// Each producer's next sequence number. `positions` accounts for all records with lower numbers: this writer
-    /// either appended them, or they lie before the end of `range`.
+    /// Each producer's next sequence number. `positions` already reflects every record with a lower sequence number,
+    /// because this writer has either appended that record or read past it (see `range`).
     sequences: BTreeMap<String, u32>,
 }
 

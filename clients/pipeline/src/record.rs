@@ -8,15 +8,15 @@ use bytes::Bytes;
 /// A record as it was read, or as it will be written.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its offset in the source partition.
+    /// The record's offset in the source partition.
     pub offset: u64,
     /// For a record that `split` made, the index of its item. The parts of a source record share its offset.
     pub part: Option<u32>,
-    /// Unix milliseconds.
+    /// The timestamp, in Unix milliseconds.
     pub timestamp_ms: Option<i64>,
     /// The key. An empty key is not the same as no key.
     pub key: Option<Bytes>,
-    /// `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Bytes>,
     /// The headers, in order. Names may repeat, and values may be null.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
@@ -25,7 +25,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Its size in a batch, rounded up.
+    /// An upper estimate of the record's size in a batch.
     pub(crate) fn bytes(&self) -> usize {
         let size = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter();
@@ -35,7 +35,7 @@ impl Record {
         size(&self.key) + size(&self.value) + headers + 32
     }
 
-    /// The SHA-256 of its key and value, in hexadecimal digits.
+    /// The SHA-256 of the record's key and value, in hexadecimal.
     pub(crate) fn digest(&self) -> String {
         let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
         for part in [&self.key, &self.value] {
@@ -68,7 +68,7 @@ impl Record {
 pub struct Partition {
     /// The topic, stream or file name.
     pub topic: Arc<str>,
-    /// Counted from 0.
+    /// The partition's index, counted from 0.
     pub index: u32,
 }
 

@@ -14,7 +14,7 @@ pub trait Sink: Send + Sync {
     -> BoxFuture<'a, Vec<Outcome>>;
 
     /// Whether `send` writes its records in order, and never lets a record succeed after one that must be resent. If
-    /// not, the engine passes only records that are safe to reorder in one call.
+    /// `false`, the engine puts records in the same call only when they are safe to reorder.
     fn keeps_order(&self) -> bool;
 
     /// For `exactly_once`: where a transaction must write the records that [`send`](Self::send) would get.
@@ -29,7 +29,7 @@ pub trait Sink: Send + Sync {
 /// Describes where the records passed to a sink came from.
 #[derive(Clone)]
 pub struct Origin {
-    /// Their source partition.
+    /// The partition that the records were read from.
     pub partition: Partition,
     /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. When standard input is replayed
     /// to a webhook or a counter, it holds the id of the run that read the line.

@@ -60,7 +60,7 @@ pub trait Source: Send + Sync {
     /// Reads an assigned partition from its committed offset, or else from its oldest record.
     fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>>;
 
-    /// Stores positions. The group refuses them from a member that it has replaced.
+    /// Commits positions to the group. The group refuses the commit if this member is stale.
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome>;
 
     /// For `exactly_once`: a producer whose transactions commit this partition's position.
@@ -113,9 +113,9 @@ pub trait Feed: Send {
 pub struct Jump {
     /// Why the position changed.
     pub cause: Cause,
-    /// The offset that was to be read next.
+    /// The next offset to read before the jump.
     pub from: u64,
-    /// The offset that is read next.
+    /// The next offset to read after the jump.
     pub to: u64,
 }
 

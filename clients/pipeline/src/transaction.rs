@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
 const TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// Kafka's brokers accept no more by default.
+/// The longest transaction timeout that Kafka brokers accept by default.
 const TIMEOUT_MAX: Duration = Duration::from_secs(900);
 
 /// Runs the transactions of one source partition.
@@ -48,7 +48,7 @@ pub struct Address {
 /// One record of a transaction.
 #[derive(Clone, Copy)]
 pub struct Write<'a> {
-    /// Its destination.
+    /// The topic or stream to write to.
     pub address: &'a Address,
     /// The record, with the offset of its source record.
     pub record: &'a Record,
@@ -58,7 +58,7 @@ pub struct Write<'a> {
 pub struct CommitFailed {
     /// The cause.
     pub failure: Failure,
-    /// The index of a write that the broker refused, if it is certain that its source record is at fault.
+    /// The index of the write that the broker refused. Set only if that write's source record is certainly the cause.
     pub refused: Option<usize>,
 }
 
@@ -76,7 +76,8 @@ pub(crate) fn id(group: &str, topic: &str, index: u32) -> String {
     format!("{group}/{topic}/{index}")
 }
 
-/// A dead instance delays the destinations' readers about as long as it keeps its partitions.
+/// The transaction timeout, which follows the session timeout. A dead instance's open transaction then blocks the
+/// destinations' readers for about as long as the instance keeps its partitions.
 pub(crate) fn timeout(plan: &Plan) -> Duration {
     plan.session_timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
 }

@@ -47,7 +47,7 @@ pub(crate) struct Fault {
 pub(crate) type Transformed = Result<Vec<Record>, Fault>;
 
 impl Transform {
-    /// Returns the result and its cost.
+    /// Applies the steps to one record. Returns the result and its cost.
     pub(crate) fn apply(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> (Transformed, u64) {
         evaluator
             .meter
@@ -152,7 +152,7 @@ impl Transform {
         };
         match evaluator.is_true(filter, subject) {
             // The filter cannot be evaluated on this tombstone. Let the tombstone pass, because an earlier record with
-            // its key may have been delivered.
+            // its key may have been delivered and must then be deleted.
             Err(failure) if subject.lacks(filter) && !is_over_limit(&failure) => Ok(true),
             result => result.map_err(|failure| Fault::at("filter", failure.during(&filter.text))),
         }

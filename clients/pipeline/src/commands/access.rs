@@ -57,8 +57,8 @@ impl Tokens {
                 digest(&SHA256, given).as_ref() == digest(&SHA256, token.as_bytes()).as_ref()
             })
         };
-        // Without a read token, the server listens only on loopback. Web pages can reach loopback too, so refuse
-        // requests that have an `Origin` header.
+        // Without a read token, the server listens only on loopback. A web page in a local browser can reach loopback
+        // too, so refuse requests with an `Origin` header, which browsers add.
         let may_read =
             has(&self.read) || (self.read.is_none() && !headers.contains_key(header::ORIGIN));
         let is_open = self.read.is_none() && self.skip.is_none();

@@ -154,8 +154,8 @@ impl Server {
                     part.topic, part.partition
                 );
             }
-            // A source outage revokes all partitions. Report the whole instance as blocked then, so that the alert
-            // keeps firing.
+            // A source outage revokes all partitions, which removes their gauges. Report the whole instance as blocked
+            // instead, so that an alert on these gauges keeps firing.
             if let Some(down) = status
                 .source_down
                 .as_ref()

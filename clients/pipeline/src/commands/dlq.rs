@@ -85,7 +85,8 @@ struct DeadLetterReader<'a> {
     /// The ids of the dead letters that were already replayed or dropped.
     resolved: BTreeSet<String>,
     pass: Pass,
-    /// The ids of the dead letters that this replay checked for newer data. Unchecked ones wait for the next replay.
+    /// The ids of the dead letters that were included in the check for newer data. All others wait for the next
+    /// replay.
     checked: Option<BTreeSet<String>>,
     /// The sink for audit entries, which record that a dead letter was replayed or dropped.
     sink: Option<Arc<dyn Sink>>,
@@ -100,9 +101,9 @@ struct Pass {
     found_ids: BTreeSet<String>,
     /// The number of records that are neither dead letters nor audit entries.
     foreign: u64,
-    /// The number of dead letters for which evaluating `--filter` failed.
+    /// The number of dead letters on which `--filter` could not be evaluated.
     undecided: u64,
-    /// The number of dead letters that arrived after the check for newer data.
+    /// The number of dead letters that arrived too late to be in `DeadLetterReader::checked`.
     late: u64,
 }
 
@@ -169,7 +170,7 @@ impl Command {
         } else {
             Err(Exit(
                 1,
-                format!("{failed} of {count} still fail, and stay among the dead letters"),
+                format!("{failed} of {count} dead letters failed again and remain unresolved"),
             ))
         }
     }
@@ -317,7 +318,7 @@ impl DeadLetterReader<'_> {
         match self.choice.ids.iter().find(|id| !found_ids.contains(*id)) {
             Some(id) => Err(Exit(
                 1,
-                format!("{id} is not among the open dead letters; see `pipeline dlq ls`"),
+                format!("{id} is not among the unresolved dead letters; see `pipeline dlq ls`"),
             )),
             None => Ok(()),
         }

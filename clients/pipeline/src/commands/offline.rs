@@ -47,7 +47,7 @@ pub(super) struct Explain {
     record: Option<PathBuf>,
 }
 
-/// Test data that replaces the caches and counters.
+/// The values that `cache()` and `counter()` return in a test, by cache and key.
 #[derive(Default)]
 struct Given(BTreeMap<String, BTreeMap<String, serde_json::Value>>);
 

@@ -203,8 +203,9 @@ async fn rows(source: &dyn Source) -> Outcome<Vec<Row>> {
     if let Some(Err(failure)) = answers.first().filter(|_| up.is_empty()) {
         return Err(failure.clone());
     }
-    // Read the start offsets before the committed offsets. In the other order, retention could pass the committed
-    // offset that was read, and a running instance would appear to have lost records.
+    // Read the start offsets before the committed offsets. In the other order, a running instance could commit and
+    // retention could advance between the two reads. The stale committed offset would then be below the start offset,
+    // which looks like data loss.
     let starts = source.starts(&up).await?;
     let committed = source.committed(&partitions).await?;
     let bounds = starts.into_iter().zip(source.ends(&up).await?);

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::schema::registry::Registry;
 
-/// The librdkafka properties that would override a key of the file.
+/// Pairs of a librdkafka property and the pipeline file's setting that it would override.
 const OVERRIDES: [(&str, &str); 3] = [
     ("metadata.broker.list", "`brokers`"),
     ("security.protocol", "`tls` and `sasl`"),
@@ -385,7 +385,7 @@ impl Checker<'_> {
         None
     }
 
-    /// Refuses the given keys that have no meaning for this kind of source or destination.
+    /// Reports an error for each key that is set but does not apply to this `kind` of source or destination.
     pub(super) fn only_with(
         &mut self,
         place: LineColumn,

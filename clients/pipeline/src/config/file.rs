@@ -43,7 +43,7 @@ pub(crate) struct PipelineFile {
     pub(crate) commit_interval: Option<At<String>>,
     /// How long a rebalance or a shutdown waits for records in flight; `10s` by default.
     pub(crate) drain_timeout: Option<At<String>>,
-    /// Files with the keys of `hmac_sha256()`, by name.
+    /// The files that hold the keys for `hmac_sha256()`, by the name that expressions use.
     #[serde(default)]
     pub(crate) secrets: BTreeMap<String, PathBuf>,
     /// Serves `/metrics`, `/health` and `/status`.
@@ -109,13 +109,13 @@ impl KafkaCluster {
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
-    /// The authorities to trust, as PEM.
+    /// The certificate authorities to trust, as PEM.
     pub(crate) ca_file: Option<PathBuf>,
     /// The client's certificate, as PEM.
     pub(crate) cert_file: Option<PathBuf>,
     /// The client's private key, as PEM.
     pub(crate) key_file: Option<PathBuf>,
-    /// Holds the password of the private key.
+    /// The file that holds the password of the private key.
     pub(crate) key_password_file: Option<PathBuf>,
 }
 
@@ -125,15 +125,15 @@ pub(crate) struct Sasl {
     pub(crate) mechanism: Mechanism,
     /// The user name for PLAIN and SCRAM.
     pub(crate) username: Option<String>,
-    /// Holds the password for PLAIN and SCRAM.
+    /// The file that holds the password for PLAIN and SCRAM.
     pub(crate) password_file: Option<PathBuf>,
-    /// Holds the token for OAUTHBEARER. It is read again every few seconds.
+    /// The file that holds the token for OAUTHBEARER. It is read again every few seconds.
     pub(crate) token_file: Option<PathBuf>,
     /// The OAuth endpoint that issues tokens for OAUTHBEARER, by the client credentials grant.
     pub(crate) token_url: Option<String>,
     /// The client's id at `token_url`.
     pub(crate) client_id: Option<String>,
-    /// Holds the client's secret.
+    /// The file that holds the client's secret.
     pub(crate) client_secret_file: Option<PathBuf>,
     /// The scopes to ask `token_url` for, separated by spaces.
     pub(crate) scope: Option<String>,
@@ -159,9 +159,9 @@ pub(crate) struct Registry {
     pub(crate) url: Option<String>,
     /// The user name for HTTP basic authentication.
     pub(crate) username: Option<String>,
-    /// Holds the password of `username`.
+    /// The file that holds the password of `username`.
     pub(crate) password_file: Option<PathBuf>,
-    /// Holds a bearer token.
+    /// The file that holds a bearer token.
     pub(crate) token_file: Option<PathBuf>,
     /// The certificates for HTTPS; those of the machine by default.
     #[serde(default, deserialize_with = "present")]
@@ -241,7 +241,7 @@ pub(crate) struct Source {
     pub(crate) topic: Option<String>,
     /// Several topics or patterns.
     pub(crate) topics: Option<Vec<String>>,
-    /// The topic's entry under `kafka`, if there are several.
+    /// The name of the topic's cluster under `kafka`. Required if there are several clusters.
     pub(crate) cluster: Option<At<String>>,
     /// A Felix stream.
     pub(crate) stream: Option<String>,
@@ -251,7 +251,8 @@ pub(crate) struct Source {
     pub(crate) file: Option<PathBuf>,
     /// The file's format.
     pub(crate) format: Option<Format>,
-    /// Converts the key, the value or both to JSON from Avro, Protobuf or JSON in a schema registry's framing.
+    /// Which of the key and the value to convert to JSON. They must be Avro, Protobuf or JSON in a schema registry's
+    /// wire format.
     #[serde(default, deserialize_with = "present")]
     pub(crate) decode: Option<At<Vec<KeyOrValue>>>,
     /// The entry under `registries` for `decode`, if there are several.
@@ -303,7 +304,7 @@ pub(crate) struct Destination {
     pub(crate) name: Option<String>,
     /// A Kafka topic. `{topic}` stands for the source topic.
     pub(crate) topic: Option<String>,
-    /// The topic's entry under `kafka`, if there are several.
+    /// The name of the topic's cluster under `kafka`. Required if there are several clusters.
     pub(crate) cluster: Option<At<String>>,
     /// Creates a missing topic with its source's partition count, compaction, retention and size limit.
     pub(crate) create: Option<bool>,
@@ -321,9 +322,9 @@ pub(crate) struct Destination {
     pub(crate) counter: Option<String>,
     /// A webhook, which gets each value in a POST request.
     pub(crate) url: Option<At<String>>,
-    /// Holds the keys that sign webhook requests, one on each line.
+    /// The file that holds the keys for signing webhook requests, one on each line.
     pub(crate) secret_file: Option<PathBuf>,
-    /// HTTP headers of a webhook whose values are secret, such as `Authorization`.
+    /// The webhook's secret HTTP headers, such as `Authorization`.
     #[serde(default)]
     pub(crate) secret_headers: Entries<At<SecretHeader>>,
     /// Lets the webhook be on a private or loopback address.
@@ -363,7 +364,7 @@ pub(crate) struct Destination {
     /// Replaces the timestamp, with a time or with Unix milliseconds.
     #[serde(default, deserialize_with = "present")]
     pub(crate) timestamp: Option<At<String>>,
-    /// Writes the key or the value with a schema, in a schema registry's framing.
+    /// Writes the key or the value with a schema, in a schema registry's wire format.
     #[serde(default, deserialize_with = "present")]
     pub(crate) encode: Option<At<Encode>>,
     /// The entry under `registries` for `encode`, if there are several.
@@ -409,8 +410,8 @@ pub(crate) enum NullValue {
 pub(crate) struct Limits {
     /// The most operations for one record; 10000000 by default. Reading or writing 16 bytes counts as one operation.
     pub(crate) cost: Option<At<u64>>,
-    /// The size limit for each value that a step reads or builds, and for all parts of a split record together; `64MiB`
-    /// by default.
+    /// The size limit for each value that a step reads or builds; `64MiB` by default. It also limits the total size of
+    /// a split record's parts.
     pub(crate) size: Option<At<String>>,
 }
 
@@ -442,7 +443,7 @@ pub(crate) struct SecretHeader {
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeadLetters {
     pub(crate) topic: Option<String>,
-    /// The topic's entry under `kafka`, if there are several.
+    /// The name of the topic's cluster under `kafka`. Required if there are several clusters.
     pub(crate) cluster: Option<At<String>>,
     /// Creates the topic if it is missing.
     pub(crate) create: Option<bool>,
@@ -459,7 +460,7 @@ pub(crate) struct DeadLetters {
 pub(crate) struct Retry {
     /// The number of attempts, including the first; 3 by default.
     pub(crate) attempts: Option<At<u64>>,
-    /// The first wait; `100ms` by default.
+    /// The wait before the first retry; `100ms` by default.
     pub(crate) backoff: Option<At<String>>,
     /// The longest wait; by default `30s`, or `backoff` if that is longer.
     pub(crate) backoff_max: Option<At<String>>,
@@ -474,9 +475,10 @@ pub(crate) struct Retry {
 pub(crate) struct Admin {
     /// The address to listen on, such as `127.0.0.1:9464`.
     pub(crate) listen: SocketAddr,
-    /// Holds the bearer token for reading metrics and status. Required unless `listen` is a loopback address.
+    /// The file that holds the bearer token for reading metrics and status. Required unless `listen` is a loopback
+    /// address.
     pub(crate) token_file: Option<PathBuf>,
-    /// Holds the bearer token for `pipeline skip`. With `token_file` alone, no record can be skipped.
+    /// The file that holds the bearer token for `pipeline skip`. With `token_file` alone, no record can be skipped.
     pub(crate) skip_token_file: Option<PathBuf>,
 }
 
@@ -488,8 +490,8 @@ pub(crate) struct Test {
     /// The values that `cache()` and `counter()` return, by cache and key.
     #[serde(default)]
     pub(crate) caches: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
-    /// The record that each destination must get. Only the fields given are compared. Destinations not listed must get
-    /// none.
+    /// The record that each destination must get. Only the given fields are compared. A destination that is not listed
+    /// must get no record.
     #[serde(default)]
     pub(crate) expect: BTreeMap<String, Sample>,
     /// The records that each destination with `split` gets, in order.

@@ -9,8 +9,8 @@ use super::file::KafkaCluster;
 use super::{Input, SOURCE_TOPIC, Target};
 use crate::kafka::matches;
 
-/// Matches one element of a regular expression and its repetition. An element is a character class, an escape, the
-/// remaining branches of a group, or one character.
+/// Matches one element of a regular expression, with its quantifier if it has one. An element is a character class, an
+/// escape, the remaining branches of a group, or one character.
 static PART: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
     Regex::new(r"(\[\^?[^\]]+\]|\\.|\(\?:|\|[^)]*|.)(?:\{(\d{1,3})[^}]*\}|[*+?]+)?")
 });
@@ -42,8 +42,8 @@ pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
     a == b || resolved(a).is_some_and(|a| Some(a) == resolved(b))
 }
 
-/// Whether two entries name the same cluster. On Felix, two logins at one address can be different tenants, each with
-/// its own topics.
+/// Whether two entries under `kafka` name the same cluster. A shared address is not enough if either entry has a login:
+/// on Felix, two logins can belong to different tenants, each with its own topics.
 pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
     let addresses = |cluster: &KafkaCluster| -> Vec<String> {
         let each = cluster

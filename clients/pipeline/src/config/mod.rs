@@ -141,7 +141,8 @@ impl Retry {
 }
 
 impl Plan {
-    /// Picks the action for a failed record. A record that exceeds a limit or lacks its schema is never skipped.
+    /// Picks the action for a failed record. If the record exceeds a limit or its schema is missing, `skip` becomes
+    /// `dead_letter`, or `halt` if the file has no dead letters.
     pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
         match (
             destination.on_error,

@@ -8,9 +8,9 @@ use super::file::LineColumn;
 /// A mistake in a pipeline file, or a warning about it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Problem {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: u64,
-    /// Counted from 1.
+    /// The column number, counted from 1.
     pub column: u64,
     /// The problem and how to fix it.
     pub message: String,

@@ -6,7 +6,7 @@ use super::{Target, Webhook};
 use crate::webhook::{Targets, header_name};
 
 impl Checker<'_> {
-    /// The webhook, and its default name.
+    /// Checks a webhook destination, and returns the webhook and its default name.
     pub(super) fn webhook(
         &mut self,
         to: &file::Destination,

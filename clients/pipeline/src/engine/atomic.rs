@@ -62,7 +62,8 @@ enum Fate<'a> {
 }
 
 impl<'a> AtomicBatch<'a> {
-    /// `outputs` has a list for each route, and `first` is the sequence number of the first record.
+    /// Builds the batch. `outputs` has one list for each route. `first` is the sequence number that the commit tracker
+    /// gave the first record.
     pub(super) fn new(
         engine: &'a Engine,
         routes: &'a [Route<'a>],
@@ -95,7 +96,7 @@ impl<'a> AtomicBatch<'a> {
         }
     }
 
-    /// Returns once every record is committed.
+    /// Commits the batch in one or more transactions. Returns once every record is committed.
     pub(super) async fn commit(mut self, committer: &mut Committer) {
         let (engine, Some(Route { ticket, .. })) = (self.engine, self.routes.first()) else {
             return;

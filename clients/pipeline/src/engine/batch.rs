@@ -10,8 +10,8 @@ use crate::schema::framing::Schemas;
 use crate::sink::Lookup;
 use crate::transform::{Fault, Transformed};
 
-/// The cost charged for a record that cannot be decoded. Decoding even a small record can take long to fail, so a task
-/// delivers its results after at most 100 such records.
+/// The cost charged for a record that cannot be decoded. Even a small record can be slow to fail, so the cost is set
+/// high enough that a task pauses to deliver its results after at most 100 such records.
 const FAILED_DECODE_COST: u64 = SLICE_COST / 100;
 
 /// Transforms the records of one partition.

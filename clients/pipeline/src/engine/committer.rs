@@ -1,8 +1,9 @@
 //! Runs one partition's transactions for `exactly_once`, and finds out whether a failed one was committed.
 //!
 //! After any failure, the committer initializes its transactional id again, which ends the open transaction. Then it
-//! reads the group's offset. If the offset has moved, this instance or another has committed the records before it. The
-//! later records are still in memory and are sent again, so the task need not read or transform them again.
+//! reads the group's offset. If the offset has moved, the records before that offset are committed, by this instance or
+//! another. The later records are still in memory and are sent again, so the task need not read or transform them
+//! again.
 
 use metrics::counter;
 use tokio::time::{Instant, sleep};

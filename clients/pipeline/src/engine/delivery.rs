@@ -286,8 +286,8 @@ impl Route<'_> {
             partition: partition.clone(),
             lineage: String::new(),
         };
-        // Never shorten a dead letter from standard input. A replay would have to read the record from the source
-        // again.
+        // Never shorten a dead letter from standard input. Replaying a shortened letter reads the record from the
+        // source again, and standard input cannot be read twice.
         let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
@@ -456,7 +456,7 @@ impl Route<'_> {
             == Ok(true)
     }
 
-    /// Whether the source is a file. A pipeline that reads a file exits with an error where others would block.
+    /// Whether the source is a file. A file pipeline exits with an error in the cases where other pipelines block.
     fn has_end(&self) -> bool {
         matches!(self.engine.plan.input, Input::File(..))
     }

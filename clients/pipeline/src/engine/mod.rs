@@ -42,11 +42,11 @@ const COMMIT_RETRY: Duration = Duration::from_millis(250);
 pub struct Endpoints {
     /// The source.
     pub source: Arc<dyn Source>,
-    /// One for each destination, in the file's order.
+    /// One sink for each destination, in the order of the pipeline file.
     pub sinks: Vec<Arc<dyn Sink>>,
-    /// Present if the file has dead letters.
+    /// The sink for dead letters, if the pipeline file has `dead_letters`.
     pub dead_letters: Option<Arc<dyn Sink>>,
-    /// Present if the pipeline is connected to Felix. It answers `cache()` and `counter()`.
+    /// Answers `cache()` and `counter()`. Present if the pipeline is connected to Felix.
     pub lookup: Option<Arc<dyn Lookup>>,
 }
 

@@ -39,7 +39,7 @@ pub(super) struct PartitionTask {
     origin: Origin,
     /// The offset after the last record that was added to the commit tracker.
     position: u64,
-    /// Present with `exactly_once`. Only this task locks it.
+    /// Runs the transactions of `exactly_once`; `None` for other guarantees. Only this task locks it.
     committer: Option<Mutex<Committer>>,
 }
 
@@ -88,8 +88,8 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Awaits a read. With `exactly_once`, the position may have moved past offsets that hold no records. If no records
-    /// arrive within `commit_interval` of the last commit, this commits that position alone.
+    /// Awaits a read. With `exactly_once`, if no records arrive within `commit_interval` of the last commit, commits
+    /// just the read position, which may have moved past offsets that hold no records.
     async fn commit_while<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if let Some(committer) = &self.committer {
@@ -408,8 +408,8 @@ impl<'a> Waiting<'a> {
         .await;
     }
 
-    /// Awaits a read, and clears the blocked status if the read waits a long time without an error. On an idle
-    /// partition, that is the only sign that the source has recovered.
+    /// Awaits a read, and clears the blocked status if the read stays pending for a long time. An idle partition
+    /// returns no records, so the absence of an error is the only sign that the source has recovered.
     async fn clear_if_slow<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if self.failures > 0 {

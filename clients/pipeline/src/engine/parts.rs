@@ -12,7 +12,7 @@ pub(super) enum End<'a> {
     Failed(Failed<'a>),
 }
 
-/// Maps each queued split record's sequence number to its number of remaining parts and its worst outcome so far.
+/// For each split record in the queue, by sequence number: how many parts remain, and the worst outcome so far.
 #[derive(Default)]
 pub(super) struct Parts<'a>(BTreeMap<u64, (usize, End<'a>)>);
 

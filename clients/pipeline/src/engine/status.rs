@@ -26,7 +26,7 @@ pub(crate) struct Status {
     pub(crate) delivery: String,
     pub(crate) updated_at_ms: i64,
     pub(crate) partitions: Vec<PartitionStatus>,
-    /// Present while the source cannot be reached. Every partition is then shown as blocked too.
+    /// Describes the outage while the source is unreachable. Every partition is then shown as blocked too.
     #[serde(default)]
     pub(crate) source_down: Option<Blocked>,
     /// The latest warnings that the source removed unread records, was truncated, or was recreated.
@@ -130,8 +130,8 @@ impl Engine {
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
         if partitions.is_empty() {
-            // An outage revokes all assigned partitions, so ask the source for its partitions instead. The group cannot
-            // be asked, because it does not answer during a join.
+            // An outage revokes all assigned partitions, so ask the source for its partitions instead. Do not probe the
+            // consumer group, because it does not answer during a rebalance.
             let mut all = source.partitions();
             let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
                 all
@@ -184,7 +184,7 @@ impl Engine {
             }
         }
         if board.source_down.take().is_some() {
-            tracing::info!("the source answers again");
+            tracing::info!("the source is reachable again");
         }
     }
 

@@ -12,7 +12,7 @@ use super::json::not_json;
 use super::number;
 use crate::failure::Outcome;
 
-/// Holds the text after the last number that the parser has reported.
+/// Decodes one JSON text. Tracks the unread text, which starts after the last number that the parser reported.
 struct Decoder<'a> {
     rest: &'a str,
 }

@@ -222,7 +222,7 @@ impl State {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
             return Err(Failure::rejected(
                 LOOKUP_LIMIT,
-                "too many lookups follow each other; to look up each item of a list, use `split`",
+                "too many lookups depend on the result of an earlier lookup; to look up each item of a list, use `split`",
             ));
         };
         self.meter.charge(0, found.as_ref().map_or(0, Bytes::len))?;

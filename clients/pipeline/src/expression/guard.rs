@@ -20,7 +20,8 @@ use crate::failure::{Failure, Outcome};
 /// The cost of compiling a regular expression that is computed at run time.
 const PATTERN_COST: usize = 2000;
 
-/// A hidden function. The variants from `Read` to `Estimate` return their last argument, and the rest return a boolean.
+/// A hidden function that `rewrite` inserts into an expression. The variants from `Read` to `Estimate` return their
+/// last argument, and the rest return a boolean.
 #[derive(Clone, Copy)]
 pub(super) enum Guard {
     /// Charges the cost of reading a whole value.
@@ -272,7 +273,8 @@ fn sorted_keys<'c, 'v>(range: &(dyn Val + 'v)) -> Option<CowVal<'c, 'v>> {
 
 fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<bool> {
     if let Some(list) = items(container) {
-        // If the wanted number is too long for 64 bits, every comparison processes its digits. Charge for that.
+        // If the number being searched for is too long for 64 bits, every comparison processes its digits. Charge for
+        // that.
         let digits = with_long(wanted, |long| long.text.len()).unwrap_or(0);
         meter.charge((digits / 16).saturating_mul(list.len()), 0)?;
         return Ok(list.iter().any(|item| equals(item.as_ref(), wanted)));

@@ -61,8 +61,8 @@ struct Part {
     form: Form,
 }
 
-/// The shape of an expression. Plain fields and map literals are copied as JSON text, which keeps their bytes and
-/// order.
+/// The shape of an expression. A plain field access or a map literal is written by copying JSON text, which preserves
+/// the original bytes and the order of fields.
 enum Form {
     /// A variable and a path of field names, as in `value.a.b`.
     Field(String, Vec<String>),
@@ -385,8 +385,8 @@ fn raise(failure: Failure) -> ExecutionError {
     ExecutionError::function_error(&format!("@{}", failure.code), failure.message)
 }
 
-/// Converts the CEL library's error to a failure. The library's messages can quote record contents, so they are
-/// replaced.
+/// Converts the CEL library's error to a failure. The library's messages can quote record contents, so this function
+/// writes its own.
 fn explain(error: ExecutionError) -> Failure {
     let (code, message) = match error {
         ExecutionError::NoSuchKey(key) => ("no_such_key", format!("there is no field `{key}`")),

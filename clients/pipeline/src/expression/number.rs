@@ -7,7 +7,7 @@ use cel::Value;
 use cel::objects::Opaque;
 
 pub(super) const TYPE_NAME: &str = "long_number";
-/// Any double can be printed and read back unchanged with this many digits.
+/// This many significant digits are enough to print any double and read it back unchanged.
 const DOUBLE_DIGITS_MAX: usize = 17;
 /// A number with at most this many digits survives conversion to a double and back.
 const DOUBLE_DIGITS_SAFE: usize = 15;

@@ -39,7 +39,7 @@ impl Patterns {
         // The library would silently replace a missing group with nothing.
         if !groups.iter().all(exists) && regex.is_match(text) {
             return Err(failed(
-                "the replacement names a group that the pattern lacks; write `${1}` before a letter, and `$$` for `$`",
+                "the replacement names a group that the pattern lacks; write `${1}` instead of `$1` before a letter, and `$$` for a literal `$`",
             ));
         }
         for captures in regex.captures_iter(text) {

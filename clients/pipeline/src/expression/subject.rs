@@ -40,7 +40,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Whether the expression cannot be evaluated, because it needs a value or an item and the record is a tombstone.
+    /// Whether the record is a tombstone and the expression needs a value or an item, so that it cannot be evaluated.
     pub(crate) fn lacks(&self, expression: &Expression) -> bool {
         self.record.value.is_none()
             && (expression.reads_value() || (expression.reads_item() && self.item.is_none()))

@@ -1,7 +1,7 @@
 //! Shares the shards of streams among a pipeline's instances, with Kafka's classic group protocol.
 //!
-//! The group's leader tells each member only its rank and the number of members. Each member computes its own shards
-//! from those two numbers, so adding shards to a stream needs no rebalance.
+//! The group's leader tells each member only its rank (its index among the members) and the number of members. Each
+//! member computes its own shards from those two numbers, so adding shards to a stream needs no rebalance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -277,7 +277,7 @@ impl Group {
             member: self.member().0,
             instance: None,
         }]) {
-            // If this fails, the session times out instead.
+            // If the request to leave fails, the broker removes this member when its session times out.
             let _ = self
                 .ask(KafkaLeave {
                     group: self.name.clone(),

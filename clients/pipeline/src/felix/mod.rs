@@ -21,8 +21,8 @@ pub(crate) use self::source::StreamSource;
 use crate::config::Plan;
 use crate::failure::{Class, Failure, Outcome};
 
-/// The limits that one record can exceed by itself, which fail only that record. Any other limit, such as a quota,
-/// affects all records.
+/// The names of the broker limits that a single record can exceed. Exceeding one of these fails only that record. Any
+/// other limit, such as a quota, affects all records.
 const RECORD_LIMITS: [&str; 4] = ["record_bytes", "message_too_large", "key_bytes", "overflow"];
 
 #[derive(Clone)]

@@ -270,7 +270,7 @@ impl Log for Shard {
                 Err(CallFailed::Refused(refused))
                     if refused.reason.as_deref() == Some(RawError::OutOfOrderSequence.word()) =>
                 {
-                    // The broker gives the next sequence only as the last word of its message.
+                    // The broker reports the expected sequence number only as the last word of its error message.
                     let next = refused
                         .message
                         .rsplit(' ')

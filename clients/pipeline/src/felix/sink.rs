@@ -24,12 +24,12 @@ pub(crate) struct StreamSink {
     destination: String,
     partitioning: Partitioning,
     publisher: Publisher,
-    /// The size limit for a batch in a transaction. It is at most the stream's record limit, so that an oversized
-    /// record is sent alone. The broker checks the record limit only in a batch of one record.
+    /// The size limit for a batch in a transaction. The broker enforces the stream's record size limit only on a batch
+    /// of one record. This value never exceeds the record size limit, so an oversized record is sent alone.
     batch_bytes: usize,
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
-    /// One writer for each shard, which the tasks of an `effectively_once` pipeline use one at a time.
+    /// One writer for each shard, used with `effectively_once`. The pipeline's tasks take turns to use each writer.
     writers: Mutex<BTreeMap<u32, SharedWriter>>,
 }
 

@@ -1,5 +1,4 @@
-//! Reads streams. The offsets are stored in a Kafka consumer group, which refuses commits from members that it has
-//! replaced.
+//! Reads streams. The offsets are stored in a Kafka consumer group, which refuses commits from stale members.
 
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ impl StreamSource {
         }
     }
 
-    /// The group's positions. With `stable`, it fails if an open transaction may change one of them.
+    /// Fetches the group's positions. With `stable`, fails if an open transaction may still change one of them.
     async fn positions(
         &self,
         partitions: &[Partition],

@@ -21,7 +21,7 @@ use crate::once::after;
 use crate::record::{Partition, Position};
 use crate::transaction::{self, CommitFailed, Producer, Write, fitting};
 
-/// The refusals of an append that its records cause.
+/// The append errors that are caused by the records themselves.
 const RECORD_ERRORS: [RawError; 3] = [
     RawError::MessageTooLarge,
     RawError::InvalidRecord,
@@ -35,13 +35,14 @@ pub(super) struct StreamProducer {
     id: Text,
     producer: u64,
     epoch: i16,
-    /// The stamp in the coordinator's last answer. While a transaction is open, this is its number.
+    /// The stamp in the coordinator's last response. While a transaction is open, the stamp identifies that
+    /// transaction.
     stamp: Option<Stamp>,
     /// The next sequence of each destination shard in this epoch.
     sequences: BTreeMap<Partition, u32>,
 }
 
-/// The writes to one shard, and the index of each among all writes of the transaction.
+/// The writes to one shard, each with its index in the transaction's full list of writes.
 #[derive(Default)]
 struct ShardWrites<'a> {
     writes: Vec<Write<'a>>,
@@ -181,7 +182,7 @@ impl StreamProducer {
         appended.map(drop).map_err(append_failure)
     }
 
-    /// Adds the offset to the transaction. The group refuses it from a member that it has replaced.
+    /// Adds the source offset to the transaction. The group refuses the offset if this member is stale.
     async fn send_offset(&self, offset: u64) -> Outcome {
         let position = Position {
             offset,
@@ -220,7 +221,7 @@ impl StreamProducer {
         self.accept(&answer)
     }
 
-    /// Keeps the stamp of a successful answer.
+    /// Fails if the coordinator's response has an error. Otherwise stores the response's stamp.
     fn accept(&mut self, answer: &TransactionAnswer) -> Outcome {
         if answer.error != 0 {
             let error = TransactionError::from_number(answer.error);
@@ -261,7 +262,8 @@ fn by_shard<'a>(writes: &[Write<'a>]) -> BTreeMap<Partition, ShardWrites<'a>> {
         .collect()
 }
 
-/// Blames the records only for errors that they can cause. A fenced producer must not turn them into dead letters.
+/// Converts an append error to a failure, which blames the records only if they can cause that error. For example,
+/// fencing of the producer must not send its records to the dead letters.
 fn append_failure(error: CallFailed) -> Failure {
     let is_invalid = RECORD_ERRORS.contains(&error.raw_error());
     let failure = failure(PublishFailed::Call(error));

@@ -17,8 +17,8 @@ use crate::failure::{Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::source::Layout;
 
-/// The topic settings that a copy inherits. They decide which records a topic keeps. Other settings depend on the
-/// cluster, or would change the copied records, as `message.timestamp.type` does.
+/// The topic settings that a copied topic inherits: those that decide which records it keeps. Other settings are not
+/// inherited, because they depend on the cluster or would change the records, as `message.timestamp.type` does.
 const COPIED: [&str; 7] = [
     "cleanup.policy",
     "delete.retention.ms",

@@ -27,8 +27,8 @@ pub(crate) struct Moved {
     pub(crate) after: u64,
     /// Why the group may receive records that it has already read.
     pub(crate) warning: Option<Failure>,
-    /// The source offset of a record that the group would miss: it has not read the record, and the copy begins after
-    /// it.
+    /// The source offset of a record that the group would miss. The group has not read that record, and the copied
+    /// topic starts at a later one.
     pub(crate) missing: Option<u64>,
 }
 

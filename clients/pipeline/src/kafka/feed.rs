@@ -45,7 +45,7 @@ pub(super) struct QueueFeed {
 
 #[derive(Clone)]
 enum Lost {
-    /// The broker does not have this offset.
+    /// The consumer asked for this offset, but it is out of range on the broker.
     At(u64),
     /// The topic was recreated with this id.
     Topic(LogId),
@@ -77,8 +77,8 @@ impl Feed for QueueFeed {
                 }
                 self.keep_until_lost(&mut records);
                 if let Some(last) = records.last() {
-                    // If the consumer went back, it will reach the handled offset again. Stop ignoring resets there,
-                    // because the next one would be new.
+                    // If the consumer moved back, it will reach the offset in `handled` again. A reset there would be a
+                    // new one, so stop ignoring it.
                     self.handled = self.handled.filter(|at| Some(*at) < self.next);
                     self.next = Some(last.offset + 1);
                     return Ok(records);

@@ -52,7 +52,7 @@ const FATAL: [(Code, &str); 6] = [
 
 pub(super) struct Group {
     config: ClientConfig,
-    /// Names of topics, and patterns.
+    /// The topic names and patterns to subscribe to.
     pub(super) names: Vec<String>,
     /// The consumer. It is replaced when a topic is recreated, because librdkafka would keep waiting for the new topic
     /// to reach the old topic's leader epoch.

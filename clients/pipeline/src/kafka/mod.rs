@@ -38,7 +38,7 @@ use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
-/// The delivery guarantees depend on these settings, so `properties` may not change them.
+/// The librdkafka settings that `properties` may not change, because the delivery guarantees depend on them.
 const RESERVED: [&str; 19] = [
     "acks",
     "request.required.acks",
@@ -192,7 +192,7 @@ pub(crate) fn endless_loop(topic: &str) -> Failure {
     )
 }
 
-/// Runs a call of librdkafka that blocks.
+/// Runs a blocking librdkafka call on Tokio's blocking thread pool.
 async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> Outcome<T> + Send + 'static,
 ) -> Outcome<T> {

@@ -18,8 +18,7 @@ const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 pub(super) struct Notices {
     topic_ids: BTreeMap<String, String>,
     has_recreated_topic: bool,
-    /// For each partition, the offsets at which librdkafka reset because the broker did not have them, earliest reset
-    /// first.
+    /// For each partition, the out-of-range offsets that made librdkafka reset its position, earliest reset first.
     resets: BTreeMap<Partition, Vec<u64>>,
 }
 

@@ -77,7 +77,7 @@ pub(super) fn token(source: Option<&str>) -> Outcome<OAuthToken> {
     }
     Ok(OAuthToken {
         token,
-        // Brokers take the principal from the token.
+        // This name is only a placeholder, because brokers take the principal from the token.
         principal_name: "felix-pipeline".to_owned(),
         lifetime_ms: crate::now_ms() + lifetime.as_secs().cast_signed() * 1000,
     })

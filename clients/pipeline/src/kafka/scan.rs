@@ -21,7 +21,7 @@ use crate::source::{Feed, Seek};
 
 struct Scan {
     consumer: BaseConsumer<Quiet>,
-    /// The partitions whose end was not reached.
+    /// The partitions that have not been read to their end yet.
     unread: Vec<i32>,
 }
 

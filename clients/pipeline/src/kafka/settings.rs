@@ -10,9 +10,10 @@ use super::admin::Admin;
 use crate::config::{Cluster, SOURCE_TOPIC, Topic};
 use crate::failure::{Failure, Outcome};
 
-/// These decide which records a topic keeps, so they are compared even if the source uses its broker's default.
+/// The settings that are compared even if the source uses its broker's default, because they decide which records a
+/// topic keeps.
 const ALWAYS_COMPARED: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
-/// Felix stores every other setting without applying it.
+/// The topic settings that take effect on Felix. It stores all others without applying them.
 const APPLIED_BY_FELIX: [&str; 5] = [
     "cleanup.policy",
     "max.message.bytes",

@@ -30,7 +30,8 @@ const CREATION_POLL: Duration = Duration::from_millis(50);
 pub(super) const PRODUCER_DEFAULTS: [(&str, &str); 6] = [
     ("partitioner", "murmur2_random"),
     ("linger.ms", "2"),
-    // Leave the size limit to the broker. The broker refuses whole batches, so the sink resends their records singly.
+    // Leave the size limit to the broker. If the broker refuses a batch as too large, the sink resends its records one
+    // at a time.
     ("message.max.bytes", "1000000000"),
     // librdkafka's own default, which fits Kafka's default limit.
     ("batch.size", "1000000"),
@@ -43,9 +44,10 @@ pub(crate) struct TopicSink {
     topic: Topic,
     directory: PathBuf,
     may_repeat: bool,
-    /// The template for new topics. Dead letters have none.
+    /// The source whose settings new topics copy. `None` for the dead letter sink.
     model: Option<Model>,
-    /// The source's topic patterns, used to detect loops. Set if the copy of a future topic could match one of them.
+    /// The source's topic patterns, used to detect loops. Set only if a topic that this sink writes to later could
+    /// match one of them.
     read_too: Vec<String>,
     /// The topics that are known to exist.
     prepared: Mutex<BTreeSet<String>>,
@@ -64,8 +66,8 @@ struct Model {
 }
 
 impl TopicSink {
-    /// Connects to the topic's cluster. If `model` is given, missing topics are created with the settings of the source
-    /// in it.
+    /// Connects to the topic's cluster. `model` names the source whose settings are copied when a missing topic is
+    /// created.
     pub(crate) async fn connect(
         plan: &Plan,
         topic: &Topic,
@@ -226,7 +228,8 @@ impl TopicSink {
         self.send_chosen(topic, partition, records, &refused, outcomes)
             .await;
 
-        // Resend a record that overtook an earlier one with the same key, so that the key ends with its newest value.
+        // A resent record may now follow a newer record with the same key. Send the newer record again, so that the key
+        // ends with its newest value.
         let (mut late_keys, mut overtaken_keys, mut any_arrived) =
             (BTreeSet::new(), BTreeSet::new(), false);
         let mut again = Vec::new();

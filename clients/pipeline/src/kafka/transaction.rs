@@ -42,9 +42,9 @@ pub(super) struct TopicProducer {
     group: Arc<Group>,
     marks: Arc<Marks>,
     partition: Partition,
-    /// Each `init` starts a new client, because a fenced one cannot be used again.
+    /// The producer. Each `init` creates a new one, because a fenced producer cannot be used again.
     client: Option<Arc<ThreadedProducer<Reports>>>,
-    /// Shrinks when a broker refuses a batch for its size.
+    /// The size limit for a batch. It shrinks when a broker refuses a batch as too large.
     batch_bytes: usize,
 }
 
@@ -125,8 +125,9 @@ impl TopicProducer {
         Ok(())
     }
 
-    /// Finds the cause of a failed batch, whose first write has the index `first`. A broker refuses a whole batch for
-    /// one record, and librdkafka then discards the records of other partitions.
+    /// Checks the outcomes of a batch, and finds the root cause if it failed. `first` is the index of the batch's first
+    /// write. One bad record makes others fail: the broker refuses its whole batch, and librdkafka then discards the
+    /// records queued for other partitions.
     fn check(
         &mut self,
         batch: &[Write<'_>],
@@ -160,7 +161,7 @@ impl TopicProducer {
         })
     }
 
-    /// Adds the offset to the transaction. The group refuses it from a member that it has replaced.
+    /// Adds the source offset to the transaction. The group refuses the offset if this member is stale.
     async fn send_offset(&self, offset: u64) -> Outcome {
         let position = Position {
             offset,
@@ -183,7 +184,7 @@ impl TopicProducer {
 
 impl Drop for TopicProducer {
     fn drop(&mut self) {
-        // Stopping a client blocks.
+        // Drop the client on a blocking thread, because stopping it blocks.
         let client = self.client.take();
         tokio::task::spawn_blocking(move || drop(client));
     }

@@ -1,4 +1,4 @@
-//! Translates StreamForge's expressions to CEL. Anything whose meaning is in doubt gives `None`.
+//! Translates StreamForge's expressions to CEL. Returns `None` for any expression whose meaning is uncertain.
 //!
 //! StreamForge has a colon form (`AND:/a,==,1:/b,>,2`) and a function form (`and($a == 1, field('/b') > 2)`).
 
@@ -324,8 +324,8 @@ fn compared(operator: &str, constant: &str) -> Kind {
     }
 }
 
-/// Builds a CEL map from `NAME=VALUE` entries. If `pointer` reads the value as a field, the entry is left out when that
-/// field is missing. Otherwise `computed` translates the value.
+/// Builds a CEL map from `NAME=VALUE` entries. If `pointer` recognizes a value as a field reference, the map omits that
+/// entry when the field is missing. `computed` translates every other value.
 fn object<'a>(
     entries: impl Iterator<Item = &'a str>,
     pointer: impl Fn(&str) -> Option<String>,

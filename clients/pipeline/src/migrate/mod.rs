@@ -29,7 +29,7 @@ const OBSOLETE: [&str; 13] = [
     "/routing/routing_type",
 ];
 
-/// Settings and the librdkafka properties that they stand for.
+/// Pairs of a StreamForge setting and the equivalent librdkafka property.
 const PROPERTIES: [(&str, &str); 5] = [
     ("/performance/fetch_min_bytes", "fetch.min.bytes"),
     ("/performance/fetch_max_wait_ms", "fetch.wait.max.ms"),

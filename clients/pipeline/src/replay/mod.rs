@@ -33,8 +33,8 @@ pub(crate) struct Replay<'a> {
     connector: &'a Connector<'a>,
     evaluator: &'a Evaluator,
     sinks: BTreeMap<String, Arc<dyn Sink>>,
-    /// The state that protects each destination's newer data from being overwritten. `None` if the destination only
-    /// appends.
+    /// For each destination, the state that keeps a replay from overwriting newer data. `None` for a destination that
+    /// only appends.
     guards: BTreeMap<GuardName, Option<Guard>>,
 }
 
@@ -64,8 +64,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Registers a dead letter for the check for newer data. Call [`read_source`](Self::read_source) after the last
-    /// one.
+    /// Adds a dead letter to those that must not overwrite newer data. Call [`read_source`](Self::read_source) after
+    /// adding the last one.
     pub(crate) async fn guard(&mut self, letter: &DeadLetter) -> Outcome {
         // Ignore errors here: the replay reports them later.
         let Ok(destination) = self.destination(&letter.destination) else {
@@ -140,8 +140,8 @@ impl<'a> Replay<'a> {
                 let mut feed = self.connector.scan_source(partition, seek).await?;
                 while let records @ [_, ..] = feed.next().await?.as_slice() {
                     let schemas = self.plan.schemas(records).await?;
-                    // Fail if the registry is down: a record that cannot be decoded now may have been delivered
-                    // earlier.
+                    // Fail if the registry is down. A record that cannot be decoded now may have been delivered
+                    // earlier, and ignoring it could hide a newer write.
                     schemas.check_answered()?;
                     let outputs = self
                         .transform(destination, partition, records, &schemas)

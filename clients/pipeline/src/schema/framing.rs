@@ -57,7 +57,7 @@ pub(crate) struct Writer {
 
 /// The schemas that a batch of records needs.
 pub(crate) enum Schemas<'a> {
-    /// For `test` and `explain`, whose records stay JSON.
+    /// No schemas. Used by `test` and `explain`, which neither decode nor encode records.
     Offline,
     Fetched(Option<&'a Decoder>, ById),
 }

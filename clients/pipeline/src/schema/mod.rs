@@ -129,7 +129,7 @@ impl Schema {
     }
 }
 
-/// JSON that may not grow past a limit.
+/// A buffer for JSON output, with a size limit.
 struct Output {
     bytes: Vec<u8>,
     size_max: u64,

@@ -1,4 +1,4 @@
-//! Decides which addresses a webhook may have, using the same rule as for identity providers.
+//! Decides which addresses a webhook may use. The rule is the one that `felix_auth` applies to identity providers.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,9 +16,9 @@ const RESERVED: &str =
 /// Which addresses a webhook may have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Targets {
-    /// Only those of the public internet.
+    /// Public internet addresses only.
     Public,
-    /// Private and loopback addresses too, but no reserved one and no cloud's metadata service.
+    /// Also private and loopback addresses. Reserved addresses and cloud metadata services are still refused.
     Any,
 }
 

@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str) -> Option<BigDecimal> {
     text.parse().ok().filter(is_short)
 }
 
-/// The number times ten to the power of `scale`, if that is whole and has at most `precision` digits.
+/// Multiplies the number by 10^`scale`. Returns `None` unless the result is an integer of at most `precision` digits.
 pub(super) fn unscaled(text: &str, precision: usize, scale: usize) -> Option<BigInt> {
     let scale = i64::try_from(scale).ok();
     let scale = scale.filter(|scale| scale.unsigned_abs() <= DECIMAL_DIGITS_MAX)?;

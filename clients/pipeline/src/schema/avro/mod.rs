@@ -100,8 +100,8 @@ impl Avro {
                     out.text(":")
                 };
                 for (RecordField { name, schema, .. }, reader) in fields {
-                    // Only a string is left out when it is not wanted. Fields of other types are always written, so
-                    // that the size limit on the JSON also limits the work of decoding them.
+                    // Only string fields are skipped when they are not wanted. Other fields are always written to the
+                    // JSON, so that its size limit also bounds the work of decoding them.
                     if let Some(reader) = reader {
                         begin(name, out)?;
                         to_json::write(&read_value(reader, &mut data)?, schema, names, out)?;

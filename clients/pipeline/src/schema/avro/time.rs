@@ -13,7 +13,7 @@ const DAY: i128 = 86_400 * SECOND;
 #[derive(Clone, Copy)]
 pub(super) struct Unit {
     kind: Kind,
-    /// The digits after the seconds.
+    /// The number of digits in the fraction of a second.
     digits: u8,
 }
 

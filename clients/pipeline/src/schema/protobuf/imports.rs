@@ -10,7 +10,8 @@ use protox::file::{File, FileResolver, GoogleFileResolver};
 use crate::schema::Reference;
 
 const META: &str = "confluent/meta.proto";
-/// Confluent's serializers do not register these files, because its registry has them built in.
+/// Files that a schema may import without registering them. Confluent's registry has them built in, so its serializers
+/// never register them.
 const BUILT_IN: [(&str, &str); 7] = [
     (
         META,

@@ -22,9 +22,9 @@ use crate::config::nearest;
 use crate::failure::{Failure, Outcome};
 use crate::limits::DATA_DEPTH_MAX;
 
-/// The name of the schema's own file, which no import can have.
+/// The file name under which the schema itself is compiled. It is chosen so that it cannot clash with an import.
 const FILE: &str = "(schema).proto";
-/// A double holds every whole number below this.
+/// A double can represent every integer below this value exactly.
 const DOUBLE_EXACT_MAX: u64 = 1 << 53;
 
 pub(super) struct Protobuf {
@@ -235,7 +235,7 @@ fn check_integers<'a>(
     Ok(())
 }
 
-/// Converts the library's error. Most of its messages can quote record contents, so they are replaced.
+/// Converts the library's error. Most of its messages can quote record contents, so this function writes its own.
 fn explain(error: &serde_json::Error, path: &str) -> Failure {
     let text = error.to_string();
     let names_only_fields =

@@ -18,7 +18,7 @@ use crate::limits::{LOGIN_TIMEOUT, MESSAGE_BYTES_MAX, SCHEMA_BYTES_MAX, SCHEMA_R
 use crate::schema::{Language, Reference, Schema, invalid_schema};
 
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
-/// The codes for a missing subject, version or schema. A plain 404 means a wrong URL.
+/// The registry's error codes for a missing subject, version or schema. A 404 without such a code means a wrong URL.
 const NOT_FOUND: std::ops::RangeInclusive<u32> = 40401..=40499;
 
 pub(crate) struct Client {
