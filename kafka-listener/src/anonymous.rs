@@ -49,8 +49,9 @@ impl AnonymousLogin {
         Ok(Self { given, tenant, now })
     }
 
-    /// Returns the current login. A replaced token gives a new login, which expires later. Until the listener has the
-    /// keys to verify the new token, it keeps the old login, whose connections close when it expires.
+    /// Returns the current login. When the token is replaced, builds a new login with a later expiry. The old login
+    /// stays in use until the listener has the keys to verify the new token. Connections that use the old login close
+    /// when it expires.
     pub(crate) fn who(&self, names: &Names, upstream: &Upstream) -> Arc<Who> {
         let mut now = self.now.lock();
         if *self.given.token.token() != *now.0 {

@@ -118,7 +118,7 @@ pub enum ConfigRefused {
 }
 
 impl Config {
-    /// Reads defaults, then the file, then the environment. Later wins.
+    /// Reads defaults, then the file, then the environment. Each overrides the ones before it.
     ///
     /// # Errors
     /// [`ConfigRefused`] names the invalid key and where it was set.
@@ -147,7 +147,7 @@ impl Config {
         )?;
         conflict(
             self.tls_cert.is_none() && !self.plaintext && !self.listen.ip().is_loopback(),
-            "without tls_cert only loopback is served: set tls_cert and tls_key, or plaintext = true",
+            "without tls_cert the listener accepts only a loopback address: set tls_cert and tls_key, or plaintext = true",
         )?;
         conflict(
             self.brokers.is_empty(),
@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn the_configuration_has_at_most_17_keys() {
-        // The budget is fifteen keys, plus the client certificate and its key (docs/adr/0029).
+        // The listener may have at most fifteen configuration keys, plus the client certificate and its key
+        // (docs/adr/0029).
         assert!(ENVIRONMENT.len() <= 17, "{}", ENVIRONMENT.len());
     }
 

@@ -10,7 +10,7 @@ use felix_model::ShardIndex;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// How long an answer is used. Leaders report about as often.
+/// How long the control plane's answer is cached. Leaders report their replicas' lag about this often.
 const KEPT: Duration = Duration::from_secs(1);
 /// How long Metadata waits for the control plane.
 const TIMEOUT: Duration = Duration::from_millis(500);

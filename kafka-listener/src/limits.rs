@@ -21,7 +21,8 @@ pub(crate) const ANSWER_PARTITIONS_MAX: usize = 100_000;
 /// Most topics or groups of one request that are handled concurrently.
 pub(crate) const GATHERED_AT_ONCE: usize = 64;
 
-/// Topics in one describe call to a broker. The reply fits a frame even if each has the most partitions.
+/// Most topics in one describe call to a broker. The reply fits in a frame even if every topic has the maximum number
+/// of partitions.
 pub(crate) const DESCRIBED_AT_ONCE: usize = 256;
 
 /// How long Metadata waits for leader epochs before it reports partitions as leaderless. Clients then ask again.
@@ -55,10 +56,10 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// `inflight_bytes` limits memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 
-/// TLS handshake and authentication must be done after this long.
+/// Time within which a client must complete the TLS handshake and log in.
 pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A refused login is answered after this long, so that guessing is slow.
+/// Delay before a refused login is answered, which slows down the guessing of credentials.
 pub(crate) const REFUSED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Most fetch sessions across all connections. A fetch without a session lists all its partitions each time.
@@ -78,11 +79,12 @@ pub(crate) const FETCH_SESSION_IDLE: Duration = Duration::from_secs(120);
 /// Most partitions in one fetch session. A larger fetch gets no session.
 pub(crate) const FETCH_SESSION_PARTITIONS_MAX: usize = 10_000;
 
-/// Longest wait of a fetch, which delays the responses behind it. Clients usually ask for half a second.
+/// Longest time that a fetch may wait for records. It is limited because a waiting fetch delays the responses behind
+/// it. Clients usually ask for half a second.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Longest wait of a fetch that spans brokers. Once one of them has records, the calls to the others are abandoned and
-/// linger there for this long.
+/// Longest wait of a fetch that spans brokers. Once one broker returns records, the calls to the others are abandoned,
+/// but those brokers keep waiting for up to this long.
 pub(crate) const SPLIT_FETCH_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Most bytes in one fetch response. It must fit one frame of the native protocol.
@@ -97,22 +99,24 @@ pub(crate) const BATCH_BYTES_CEILING: usize = 15 * 1024 * 1024;
 /// Largest SASL message.
 pub(crate) const SASL_BYTES_MAX: usize = 32 * 1024;
 
-/// Bytes of an offset's metadata (`offset.metadata.max.bytes` of Kafka).
+/// Largest metadata of a committed offset (Kafka's `offset.metadata.max.bytes`).
 pub(crate) const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 
-/// How long a transaction request waits for a busy id or a failover. A coordinator holds a call for a second less.
+/// How long a transaction request waits for a busy transactional id or a failover. It is one second longer than a
+/// coordinator keeps a call waiting.
 pub(crate) const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(6);
 
-/// The pause between two attempts to reach a coordinator within that time.
+/// The pause between attempts to reach a transaction coordinator.
 pub(crate) const TRANSACTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Most transactional ids whose stamp one connection remembers. A producer has one. A forgotten stamp costs a retry.
+/// Most transactional ids whose stamps one connection remembers (see `api/transactions/session.rs`). A producer uses
+/// only one id, and forgetting a stamp only causes a retry.
 pub(crate) const STAMPS_MAX: usize = 32;
 
 /// Most logins that are cached, so that clients with the same token share connections to brokers.
 pub(crate) const LOGINS_SHARED_MAX: usize = 8192;
 
-/// How long a listener that stops waits for accepted requests to be answered.
+/// How long a shutdown waits for accepted requests to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Longest throttle time that a client is given.

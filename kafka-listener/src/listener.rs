@@ -97,7 +97,7 @@ pub enum StartRefused {
     #[error("advertise: {0:?} is not host:port")]
     Advertise(String),
     /// The listener has no usable credential for the control plane.
-    #[error("the listener's credential for the control plane: {0}")]
+    #[error("cannot use the listener's credential for the control plane: {0}")]
     Credential(#[from] NoCredential),
     /// The anonymous token is invalid.
     #[error("the token for anonymous connections was refused: {0}")]
@@ -280,7 +280,7 @@ impl Shared {
     }
 }
 
-/// Unix milliseconds.
+/// The current time, in Unix milliseconds.
 pub(crate) fn now() -> TimeMs {
     TimeMs(felix_process::unix_ms())
 }
@@ -326,7 +326,8 @@ async fn accept(
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // The system is out of resources until other connections close.
+                    // The system is probably out of file descriptors or memory. Pause, so that other connections can
+                    // close.
                     tracing::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;

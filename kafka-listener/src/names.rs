@@ -17,7 +17,7 @@ pub(crate) struct Names {
     topics: Mutex<HashMap<TenantId, Built>>,
 }
 
-/// A tenant's topics, and the entry that they were built from.
+/// A tenant's catalogue entry, and the topics that were built from it.
 type Built = (Arc<TenantEntry>, Arc<Topics>);
 
 impl Names {
@@ -42,7 +42,7 @@ impl Names {
     }
 
     /// Whether at least half of a partition's replicas are down. Returns `false` while the control plane is
-    /// unreachable, because they may have recovered.
+    /// unreachable, because the catalogue is then stale and the replicas may have recovered.
     pub(crate) fn lacks_majority(&self, catalogue: &Catalogue, topic: &Topic, shard: u32) -> bool {
         let cluster = catalogue.cluster();
         let Some(assignment) = cluster.assignment(&topic.resource, ShardIndex(shard)) else {

@@ -1,4 +1,4 @@
-//! The operator's listener: `/live`, `/ready`, `/metrics`. Plain HTTP, no authentication.
+//! The HTTP endpoints for operators: `/live`, `/ready` and `/metrics`. They use neither TLS nor authentication.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listener::Shared;
 
-/// Serves the listener until `stop` is cancelled.
+/// Serves the endpoints until `stop` is cancelled.
 pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     shared: Arc<Shared>,

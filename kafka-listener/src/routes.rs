@@ -1,7 +1,8 @@
 //! Finds the broker that leads a partition or coordinates a group, and the listener that represents that broker.
 //!
 //! Each listener represents the broker that it runs beside. A broker without a listener is represented by whichever
-//! listener the client asked. This only saves a hop: every listener serves every partition and group.
+//! listener the client asked. This mapping is only an optimisation that saves a network hop: any listener can serve any
+//! partition or group.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub(crate) type Target = Option<BrokerId>;
 /// A listener as Kafka clients see it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Node {
-    /// Derived from the address, so that all listeners agree on it without configuration.
+    /// The Kafka node id. It is derived from the address, so that all listeners agree on it without configuration.
     pub(crate) id: i32,
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -34,7 +35,8 @@ impl Node {
             .chain_update(host)
             .chain_update(port.to_be_bytes());
         let [a, b, c, d, ..] = <[u8; 32]>::from(hash.finalize());
-        // Java clients count down from the largest number for their connections to coordinators.
+        // Keep ids below 2^30. Java clients identify a coordinator connection as `i32::MAX` minus the node id, which
+        // must not collide with a real id.
         let id = i32::from_be_bytes([a & 0x3f, b, c, d]).max(1);
         (!host.is_empty()).then(|| Self {
             id,

@@ -24,7 +24,7 @@ pub(crate) type TopicId = [u8; 16];
 pub(crate) struct Topic {
     /// The name that Kafka clients use.
     pub(crate) name: String,
-    /// Changes when a stream is deleted and created again.
+    /// The topic id. It changes when the stream is deleted and created again.
     pub(crate) id: TopicId,
     /// The number by which brokers identify the stream in group assignments.
     pub(crate) number: u64,
@@ -68,7 +68,8 @@ impl Topics {
                     format!("{namespace}.{name}")
                 };
                 let hidden = namespace.as_str() != DEFAULT_NAMESPACE && taken(&topic);
-                // Two streams can map to one name: `a` with `b.c`, and `a.b` with `c`. The shorter namespace wins.
+                // Two streams can map to one name: stream `b.c` in namespace `a`, and stream `c` in namespace `a.b`.
+                // The stream in the shorter namespace gets the name.
                 if hidden || topic.len() > TOPIC_BYTES_MAX || topics.by_name.contains_key(&topic) {
                     continue;
                 }

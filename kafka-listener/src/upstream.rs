@@ -18,7 +18,8 @@ use crate::config::Config;
 pub(crate) struct Upstream {
     brokers: Vec<String>,
     broker_ca: Option<Vec<u8>>,
-    /// Used instead of `broker_ca` when the client library can reload the file itself.
+    /// The path of the root certificates. Used instead of `broker_ca` when the client library can reload the file
+    /// itself.
     broker_ca_file: Option<PathBuf>,
     broker_name: Option<String>,
     /// The files of the client certificate chain and its key.
@@ -116,8 +117,8 @@ impl Upstream {
         connected
     }
 
-    /// Logs that the brokers refuse the listener's client certificate, because the Kafka protocol cannot report it.
-    /// Logs only once, until a connection succeeds again.
+    /// Logs an error if the brokers refuse the listener's client certificate, because the Kafka protocol has no way to
+    /// tell the client. Logs only once, until a connection succeeds again.
     fn log_certificate_error(&self, connected: &Result<Client, ConnectFailed>) {
         match connected {
             Ok(_) => self.logged.store(false, Ordering::Relaxed),
@@ -126,7 +127,7 @@ impl Upstream {
                     tracing::error!(
                         code = failed.code(),
                         %failed,
-                        "set client_cert and client_key of this listener"
+                        "the brokers require a valid client certificate; set client_cert and client_key of this listener"
                     );
                 }
             }
@@ -142,7 +143,8 @@ impl Upstream {
         given.source(&self.controlplane_url, &self.trust)
     }
 
-    /// Returns a control plane client that uses `token`, or `None` if the URL is unusable, which start-up rules out.
+    /// Returns a control plane client that uses `token`. Returns `None` only if the URL is unusable, and start-up has
+    /// already checked the URL.
     pub(crate) fn control(&self, token: TokenSource) -> Option<ControlPlane> {
         self.try_control(token).ok()
     }

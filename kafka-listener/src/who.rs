@@ -32,7 +32,7 @@ pub(crate) struct Who {
     /// A control plane client, if the credential gave a token for it.
     control: Option<ControlPlane>,
     raw: OnceCell<Raw>,
-    /// The tenant's keys and revocations when the login last passed its check.
+    /// The tenant's keys and revocations at the time the token was last verified.
     judged: Mutex<Option<TenantAuth>>,
     /// Cached stream handles.
     streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,
@@ -49,9 +49,9 @@ impl fmt::Debug for Who {
 
 /// The tokens that a credential was exchanged for.
 pub(crate) struct Tokens {
-    /// For brokers.
+    /// The token for brokers.
     pub(crate) broker: Arc<str>,
-    /// For the control plane, if there is one.
+    /// The token for the control plane, if the principal has one.
     pub(crate) control: Option<Arc<str>>,
 }
 

@@ -14,7 +14,8 @@ use crate::topics::DEFAULT_NAMESPACE;
 
 /// The filter value that matches everything.
 const ANY: i8 = 1;
-/// The pattern type that selects every ACL whose pattern matches the filter's name.
+/// The filter pattern type that selects every ACL that applies to the named resource, including wildcard and prefix
+/// ACLs.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;

@@ -91,7 +91,7 @@ pub(super) async fn create(
     spec.shards = topic.partitions.unwrap_or(PARTITIONS_DEFAULT);
     spec.replication_factor = topic.replicas.unwrap_or_else(|| replicas_default(ctx));
     if spec.replication_factor > 1 {
-        // Producers rely on `acks=all` to survive the loss of a broker.
+        // Use quorum consistency, because producers expect a write with `acks=all` to survive the loss of a broker.
         spec.consistency = Consistency::Quorum;
     }
     spec.routing = Some(Routing::Murmur2);
@@ -117,7 +117,7 @@ pub(super) async fn create(
     }
 }
 
-/// The replication factor of a topic whose creator names none.
+/// The replication factor for a new topic when the client gives none.
 pub(super) fn replicas_default(ctx: &Ctx) -> u32 {
     ctx.shared
         .names
@@ -182,7 +182,7 @@ pub(super) fn control(ctx: &Ctx) -> Result<&ControlPlane, Refused> {
     ctx.who.control().ok_or_else(|| {
         Refused::new(
             CLUSTER_AUTHORIZATION_FAILED,
-            "the token of this login is good for brokers only; log in with a service account's key or an identity \
+            "this login's token is valid for brokers only; log in with a service account's key or an identity \
              provider's token to change topics",
         )
     })

@@ -38,9 +38,11 @@ pub(crate) fn answer(call: &Call) -> Result<Answer, Unreadable> {
     Ok(Answer::of(out.freeze()))
 }
 
-/// Whether the client commits the leader epoch of its last record, but never checks it when it resumes.
+/// Whether the listener must rewind this client's committed offsets after a log truncation. That is so for clients that
+/// commit the leader epoch of their last record, but do not validate it when they resume.
 ///
-/// Java checks by itself. Sarama commits the epoch that it began with, so a rewind would repeat everything since.
+/// The Java client validates the epoch itself. Sarama commits the epoch in which it started consuming, so a rewind
+/// would repeat every record since that epoch ended.
 pub(crate) fn needs_rewind(call: &Call) -> bool {
     call.head.api.serves(call.head.version)
         && decode::<ApiVersionsRequest>(call).is_ok_and(|request| {

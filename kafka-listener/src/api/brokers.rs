@@ -1,6 +1,7 @@
-//! Sends calls to the right broker, and gives them up when the control plane declares that broker down.
+//! Sends calls to the right broker, and abandons a call when the control plane declares that broker down.
 //!
-//! Kafka answers a connection's requests in order, so a call that a broker holds would stall those for other partitions.
+//! Kafka answers a connection's requests in order, so a call that hangs on one broker would also stall the requests for
+//! other partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ impl Ctx {
             .await
     }
 
-    /// Runs a call until its broker is declared down. The connection would take much longer to notice.
+    /// Runs a call, and abandons it if its broker is declared down. Waiting for the connection to time out would take
+    /// much longer.
     pub(super) async fn while_live<T>(
         &self,
         broker: Target,
@@ -65,7 +67,8 @@ impl Ctx {
         self.while_live_unless(broker, |_| false, call).await
     }
 
-    /// Runs a call until its broker is declared down or its partition loses its majority.
+    /// Runs a call, and abandons it if its broker is declared down or at least half of its partition's replicas are
+    /// down.
     pub(super) async fn while_served<T>(
         &self,
         broker: Target,

@@ -26,7 +26,7 @@ use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, name};
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-/// Kafka's config sources: set for the topic, or a default.
+/// Kafka's codes for where a setting's value comes from: the topic's own configuration, or a default.
 const SET: i8 = 1;
 const DEFAULT: i8 = 5;
 
@@ -42,7 +42,7 @@ pub(super) async fn answer(
     let asked = once(request.resources, |one| {
         (one.resource_type, one.resource_name.clone())
     });
-    // A change may just have been made through another listener.
+    // Refresh the catalogue first, because another listener may just have changed a setting.
     ctx.shared.names.lookups.refresh().await;
     let results = asked.iter().map(|asked| {
         let result = DescribeConfigsResult::default()

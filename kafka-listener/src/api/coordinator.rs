@@ -17,7 +17,7 @@ use crate::wire::codes::{
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// Sent with an error code that no client retries.
+/// The error message for a cluster without transactions. It is sent with an error code that no client retries.
 const NO_TRANSACTIONS: &str =
     "transactions are not enabled yet; upgrade every broker and run `felixctl cluster finalize`";
 

@@ -57,7 +57,8 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, validate_only: bool) -> Result<
         .place(ctx.who.tenant(), name)
         .ok_or_else(bad_name)?;
     admin::control(ctx)?;
-    // Check existence first: Kafka Connect asks for its topics at every start, with settings that may be refused.
+    // Check whether the topic exists before validating its settings. Kafka Connect tries to create its topics at every
+    // start, with settings that Felix may refuse.
     if ctx.topics().named(name).is_some() {
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
@@ -70,7 +71,7 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, validate_only: bool) -> Result<
 
 fn wanted(ctx: &Ctx, topic: &CreatableTopic) -> Result<NewTopic, Refused> {
     if !topic.assignments.is_empty() {
-        let message = "Felix places replicas itself; leave the assignment out";
+        let message = "Felix places replicas itself; omit the replica assignment";
         return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
     }
     let partitions = match topic.num_partitions {

@@ -14,8 +14,8 @@ use super::{Ctx, Head, gather, metadata, transactions};
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 
-/// The broker knows the special timestamps -1 (latest) to -5. The value -6 asks for the first offset that is waiting
-/// for upload to tiered storage.
+/// The lowest special timestamp that brokers support; they know -1 (latest) to -5. Kafka also has -6, which asks for
+/// the first offset that is waiting for upload to tiered storage.
 const OLDEST_KNOWN: i64 = -5;
 const UPLOAD: i64 = -6;
 

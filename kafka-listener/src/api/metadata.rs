@@ -43,7 +43,7 @@ pub(super) async fn answer(
     head: Head,
     request: MetadataRequest,
 ) -> MetadataResponse {
-    // In version 0 an empty list means all; later it means none, and null means all.
+    // In version 0, an empty list means all topics. In later versions it means no topics, and null means all.
     let asked = request
         .topics
         .filter(|asked| head.version > 0 || !asked.is_empty());
@@ -270,9 +270,11 @@ fn partitions(
             Ok(shard) => {
                 partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))
             }
-            // The client's next request gets this error, which tells it more than a missing leader would.
+            // Report no error here. The client's next request gets the authorisation error, which is more informative
+            // than a missing leader.
             Err(CLUSTER_AUTHORIZATION_FAILED) => partition,
-            // A leader without an epoch would make consumers skip their check for truncation.
+            // The epoch is unknown, so report no leader. Given a leader without an epoch, consumers would skip their
+            // check for log truncation.
             Err(_) => partition
                 .with_error_code(LEADER_NOT_AVAILABLE)
                 .with_leader_id(BrokerId(-1)),

@@ -75,7 +75,8 @@ pub(crate) struct Ctx {
     gaps: produce::Gaps,
     /// Each transaction request locks this before anything else, so they run one at a time and in order.
     transactions: Arc<tokio::sync::Mutex<transactions::Session>>,
-    /// Whether the listener rewinds this client's committed offsets that lie in a lost tail. See `groups/lost_tail.rs`.
+    /// Whether the listener must rewind this client's committed offsets after a log truncation. See
+    /// `groups/lost_tail.rs`.
     pub(crate) needs_rewind: AtomicBool,
 }
 
@@ -102,7 +103,8 @@ pub(crate) enum Unreadable {
 }
 
 impl Ctx {
-    /// `before` is the context of the connection's previous login, whose transactions carry on.
+    /// Creates the context for a login. `before` is the context of the connection's previous login. If the tenant is
+    /// the same, the new context keeps its transaction state.
     pub(crate) fn new(
         shared: &Arc<Shared>,
         who: Arc<Who>,
@@ -121,7 +123,8 @@ impl Ctx {
         })
     }
 
-    /// Whether the brokers know the calls of transactions. A standalone broker is assumed to, and refuses them if not.
+    /// Whether the brokers support transactions. Always true for a standalone broker, which refuses the calls itself if
+    /// it does not support them.
     fn has_transactions(&self) -> bool {
         let catalogue = self.shared.names.catalogue();
         !catalogue
@@ -191,7 +194,7 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         Api::DescribeProducers => run(ctx, call, transactions::describe_producers),
         Api::DescribeTransactions => run(ctx, call, transactions::describe),
         Api::ListTransactions => run(ctx, call, transactions::list),
-        // The connection answers these itself.
+        // The `conn` module answers these requests, so they never arrive here.
         Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => Err(
             Unreadable::Undecodable("the connection must handle this request itself".into()),
         ),
@@ -339,7 +342,7 @@ where
     let mut pending = Pending::new(|_| 0, 1);
     let mut results = Vec::new();
     loop {
-        // Limit the number running, because every wake-up polls all of them.
+        // Limit how many futures run at once, because every wake-up polls all of them.
         let room = GATHERED_AT_ONCE.saturating_sub(pending.len());
         for work in work.by_ref().take(room) {
             pending.push(Box::pin(work), Weight::Light);

@@ -1,5 +1,5 @@
-//! Answers a repeated name in a request only once, as Kafka does. The response for one name can be a thousand times as
-//! long as the name.
+//! Removes repeated names from a request, as Kafka does. The response for one name can be a thousand times as long as
+//! the name, so repeats would let a small request cause a huge response.
 
 use std::collections::HashSet;
 use std::hash::Hash;

@@ -1,4 +1,5 @@
-//! CreatePartitions: adds shards to streams that have neither compaction nor commits.
+//! CreatePartitions: adds shards to a stream. A stream cannot gain shards if it is compacted or holds commits
+//! (records that change the state of an entity).
 
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ async fn grow(
     {
         return Err(Refused::new(
             INVALID_REPLICA_ASSIGNMENT,
-            "Felix places replicas itself; leave the assignment out",
+            "Felix places replicas itself; omit the replica assignment",
         ));
     }
     let invalid = |message: &str| Err(Refused::new(INVALID_PARTITIONS, message));

@@ -39,8 +39,8 @@ async fn init(
     if let Some(id) = &request.transactional_id {
         return transactions::init(ctx, head, id.as_str(), request).await;
     }
-    // The id in the request is ignored. Some clients always send 0, and producers that share an id have their
-    // batches dropped as each other's duplicates.
+    // Ignore the producer id in the request. Some clients always send 0, and if two producers shared an id, the broker
+    // would drop one's batches as duplicates of the other's.
     let ask = RawProducerId { id: None, epoch: 0 };
     let given = async { ctx.raw(None).await?.producer_id(ask).await };
     match given.await.map_err(|failed| failed.raw_error().number()) {
@@ -48,7 +48,7 @@ async fn init(
         Err(TOPIC_AUTHORIZATION_FAILED | CLUSTER_AUTHORIZATION_FAILED) => {
             Err(CLUSTER_AUTHORIZATION_FAILED)
         }
-        // Java producers up to 3.3.1 treat a timeout or a missing leader as fatal here.
+        // Use a code that clients retry. Java producers up to 3.3.1 treat a timeout or a missing leader as fatal here.
         Err(_) => Err(COORDINATOR_LOAD_IN_PROGRESS),
     }
 }

@@ -52,7 +52,8 @@ fn reassignment(
     index: u32,
 ) -> Option<OngoingPartitionReassignment> {
     let shard = routes.assignment(topic, index)?;
-    // A leader stays in the joining set until it has handed over.
+    // `joining` is the next replica set. A departing leader stays in it until it has handed over, so also check which
+    // replica the move replaces.
     let replaced = shard.moving.and_then(|moving| moving.replaces);
     let leaves =
         |id| replaced == Some(id) || !(shard.joining.is_empty() || shard.joining.contains(&id));

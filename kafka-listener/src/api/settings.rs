@@ -41,7 +41,8 @@ pub(super) struct Setting {
     pub(super) read_only: bool,
 }
 
-/// Settings that are stored and read back but have no effect, with the value that describes our behaviour.
+/// Settings that are stored and reported but have no effect. Each has the default value that best describes how Felix
+/// behaves.
 const WITHOUT_EFFECT: [(&str, &str, Type); 28] = [
     ("compression.type", "producer", Type::Text),
     ("unclean.leader.election.enable", "false", Type::Boolean),
@@ -130,7 +131,8 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
         .into_iter()
         .zip(texts(&actual).into_iter().zip(texts(&unset)))
     {
-        // The stream may have been changed through the HTTP API since a Kafka client wrote this.
+        // Use the text that a Kafka client wrote only if it still matches the stream, which may since have been changed
+        // through the HTTP API.
         let current = written(name).filter(|text| {
             let mut parsed = actual.clone();
             parse(&mut parsed, name, Some(text)).is_ok() && parsed == actual
@@ -190,7 +192,8 @@ fn acknowledging_replicas(stream: &StreamRecord) -> u32 {
     }
 }
 
-/// A topic's `max.message.bytes`: the stream's record limit, or Kafka's default where the stream has ours.
+/// A topic's `max.message.bytes`. This is the stream's record size limit, or Kafka's default if the stream uses Felix's
+/// default.
 pub(crate) fn batch_bytes_max(stream: &StreamRecord) -> usize {
     batch_limit(stream.max_record_bytes)
 }

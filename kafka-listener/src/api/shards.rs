@@ -73,7 +73,8 @@ pub(super) async fn can_grow(ctx: &Ctx, topic: &Topic) -> Result<bool, i16> {
             .next();
         let verdict = |index: &u32| {
             let stream = stream.as_ref()?;
-            // A broker sees commits only in the shards that it serves.
+            // A broker knows about entity commits only in the shards that it serves, so trust its answer only for
+            // those.
             let is_served = stream.shards.iter().nth(*index as usize)?.error == NONE;
             is_served.then(|| stream.is(DescribedStream::CAN_GROW))
         };
@@ -116,7 +117,8 @@ async fn ask(
         for (stream, partitions) in reply.streams.iter().zip(topics) {
             let shards: Vec<_> = stream.shards.iter().collect();
             all.extend(partitions.iter().map(|(topic, index)| {
-                // Clients never accept a lower epoch for a topic id, so ignore a deleted topic of the same name.
+                // Ignore a reply about a deleted topic of the same name. Its epoch could be higher than the new
+                // topic's, and clients never accept a lower epoch for the same topic id.
                 let is_same = stream.incarnation == topic.stream.incarnation.0;
                 let shard = shards
                     .get(*index as usize)

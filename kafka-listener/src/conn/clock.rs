@@ -76,7 +76,8 @@ impl Clock {
             return (LEFT_TIMEOUT, left + LEFT_TIMEOUT);
         }
         let idle = if awaited.answers {
-            // Every running request has its own deadline.
+            // A connection with running requests is not idle, and each request has its own deadline. So use a deadline
+            // that is never reached.
             let long = 2 * IDLE_TIMEOUT;
             (long, Instant::now() + long)
         } else {

@@ -37,7 +37,8 @@ pub(crate) struct Frames {
     /// The memory reserved for the request that is being read.
     held: Option<Taken>,
     waiting: Option<Waiting>,
-    /// When the current request started or got its memory. Later bytes do not extend its deadline.
+    /// When the current request began to arrive, or when its memory was reserved. Later bytes do not extend its
+    /// deadline.
     began: Instant,
     /// When the listener paused reading, if it has.
     paused: Option<Instant>,
@@ -149,7 +150,8 @@ impl Frames {
         let step = if whole <= AT_ONCE_BYTES {
             missing
         } else {
-            // At most double the buffer, so that a declared length alone allocates nothing.
+            // Grow the buffer to at most twice its size, so that a client cannot cause a large allocation just by
+            // declaring a length.
             missing.min(self.buffer.len().max(READ_AHEAD_BYTES))
         };
         let least = if self.buffer.is_empty() {

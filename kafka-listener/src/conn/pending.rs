@@ -98,8 +98,8 @@ impl<T> Pending<T> {
     }
 
     fn poll_all(&mut self, context: &mut Context<'_>) {
-        // Waiting work starts only here, so it needs no waker. Whatever unblocks it either happens in this pass, or
-        // removes a response from the front, which causes another pass.
+        // Work that has not started needs no waker, because only this loop starts it. It is unblocked either earlier in
+        // this pass, or when a response leaves the front of the queue, which causes another pass.
         let (mut is_first, mut heavy_before) = (true, false);
         for entry in &mut self.entries {
             let is_first = std::mem::replace(&mut is_first, false);

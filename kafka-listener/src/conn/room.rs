@@ -88,7 +88,8 @@ impl Room {
         })
     }
 
-    /// Waits for memory and reserves it. The tenant's budget comes first, so waiting for it blocks no other tenant.
+    /// Waits for memory and reserves it. Reserves from the tenant's budget first, so that a tenant at its limit holds
+    /// none of the shared budget while it waits.
     pub(crate) async fn take(self, bytes: usize) -> Option<Taken> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // Neither semaphore is ever closed, so this always returns `Some`.

@@ -140,7 +140,7 @@ pub(crate) fn authenticate_bare(
 }
 
 struct Step {
-    /// Absent after a version 0 handshake.
+    /// The request's header. `None` after a version 0 handshake, where SASL messages have no header.
     head: Option<Head>,
     peer: SocketAddr,
     before: Option<Arc<Who>>,
@@ -208,7 +208,7 @@ impl Step {
 
     fn welcome(&self, who: Arc<Who>) -> Answer {
         let life = who.principal.expires_at_ms.0.saturating_sub(now().0);
-        // 0 would mean for ever.
+        // Report a lifetime of at least 1 ms, because 0 means that the login never expires.
         let longest = LOGIN_LIFE_MAX.as_millis().try_into().unwrap_or(i64::MAX);
         let life = i64::try_from(life).unwrap_or(longest).clamp(1, longest);
         let mut body = SaslAuthenticateResponse::default().with_error_message(None);
@@ -243,7 +243,8 @@ impl Step {
     fn answer(&self, body: &SaslAuthenticateResponse, judged: SaslOutcome, close: bool) -> Answer {
         let mut answer = match &self.head {
             Some(head) => encode(head, body).unwrap_or_default(),
-            // A bare response has no error field: closing the connection is the refusal.
+            // After a version 0 handshake the response has no error field, so refuse the login by closing the
+            // connection.
             None if close => Answer::default(),
             None => {
                 let length = u32::try_from(body.auth_bytes.len())

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Credential, LoginRefused};
 
-/// Extensions that name the tenant; the second is what Kafka's cloud services call it.
+/// The SASL extensions that can name the tenant. `logicalCluster` is the name that hosted Kafka services use.
 const TENANT_EXTENSIONS: [&str; 2] = ["tenant", "logicalCluster"];
 
 /// Reads `n,[a=authzid],\x01auth=Bearer token\x01[key=value\x01]*\x01`.

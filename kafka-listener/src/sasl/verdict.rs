@@ -47,8 +47,8 @@ pub(super) async fn judge(
     }
 }
 
-/// If `secret` claims to be a Felix token, returns the tenant to verify it for. The tenant that the client named
-/// overrides the token's, so that another tenant's token is refused.
+/// If `secret` claims to be a Felix token, returns the tenant to verify it for. If the client named a tenant, that
+/// tenant is used instead of the one in the token, so that a token for another tenant is refused.
 fn felix_token(secret: &str, named: Option<&str>) -> Option<TenantId> {
     if secret.len() > TOKEN_BYTES_MAX || !issued_by_us(secret) {
         return None;
@@ -101,7 +101,8 @@ async fn exchanged(
     }
     let broker = exchange(shared, &tenant, secret, Audience::Broker).await;
     let broker = broker.map_err(|failed| refusal(&failed))?;
-    // This fails for a principal without control plane permissions, which needs no such token.
+    // Ignore a failure. The exchange fails for a principal without control plane permissions, and that principal needs
+    // no control plane token.
     let control = exchange(shared, &tenant, secret, Audience::ControlPlane).await;
     let principal = principal(shared, &tenant, &broker).await?;
     let tokens = Tokens {

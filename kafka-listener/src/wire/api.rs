@@ -36,7 +36,7 @@ macro_rules! apis {
                 match self { $(Self::$name => ($min, $max),)* }
             }
 
-            /// For logs and metrics.
+            /// The API's name, for logs and metrics.
             pub(crate) const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
@@ -49,7 +49,7 @@ macro_rules! apis {
     };
 }
 
-// An API without a flexible version has 99.
+// `flexible 99` means that the API has no flexible version.
 apis! {
     Produce = 0, 0..=13, flexible 9;
     Fetch = 1, 4..=17, flexible 12;
@@ -102,8 +102,9 @@ impl Api {
 }
 
 impl Api {
-    /// How large the API's responses can be. JoinGroup and SyncGroup count as light despite their size: members wait
-    /// for each other in them, and two members may share a connection.
+    /// How large the API's responses can be. JoinGroup and SyncGroup count as light despite their size, because heavy
+    /// requests run one at a time. These requests wait for the group's other members, so two members that share a
+    /// connection would block each other.
     pub(crate) const fn weight(self) -> Weight {
         match self {
             Self::Fetch

@@ -137,7 +137,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Refuses a count above the remaining bytes, since each element takes at least one, or above the request's limit.
+    /// Refuses an element count that exceeds the request's limit or the number of remaining bytes. Each element takes
+    /// at least one byte.
     fn elements(&mut self, count: u64) -> Result<(), Malformed> {
         let most = self
             .rest
@@ -217,8 +218,8 @@ mod tests {
                 } else {
                     &[0x7f, 0xff, 0xff, 0xff]
                 };
-                // Produce and Fetch are decoded by hand. The other two have versions with no body, which ignore these
-                // bytes.
+                // Produce and Fetch are decoded by hand, so `check` accepts any bytes for them. ApiVersions and
+                // ListGroups have versions without a body, which ignore these bytes.
                 let no_body = matches!(
                     api,
                     Api::Produce | Api::Fetch | Api::ApiVersions | Api::ListGroups

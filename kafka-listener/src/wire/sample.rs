@@ -23,7 +23,8 @@ impl std::fmt::Debug for Draw<'_> {
     }
 }
 
-/// Boundary values for integer fields. Apart from the extremes, they are short when used as timeouts.
+/// Boundary values for integer fields. All but the extremes are small, so that a request that uses one as a timeout
+/// finishes quickly.
 const NUMBERS: [i64; 9] = [0, 0, 1, 1, -1, 2, 100, i64::MIN, i64::MAX];
 
 /// The most elements in one array.
@@ -150,8 +151,8 @@ impl Maker<'_, '_> {
             }
             Fixed(bytes) => {
                 let number = self.pick(&NUMBERS).unwrap_or_default();
-                // Truncate small numbers from the front. For `i64::MIN` and `i64::MAX`, keep the leading bytes, which
-                // are the extremes of the narrower type.
+                // Narrow the number to the field's width. For a small number, keep the low bytes. For `i64::MIN` and
+                // `i64::MAX`, keep the high bytes, which are the extremes of the narrower type.
                 let bits = number.to_be_bytes();
                 let small = (-100..=100).contains(&number);
                 let part = if small { 8 - bytes..8 } else { 0..*bytes };

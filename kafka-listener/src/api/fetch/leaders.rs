@@ -50,7 +50,8 @@ pub(super) async fn fetch(
         [share] => return share.fetch(ctx, request, wait).await,
         _ => {}
     }
-    // A quiet broker must not hold back another's records, so the first round does not wait.
+    // Ask every broker without waiting first, so that a broker with no new records cannot delay the records of the
+    // others.
     let mut replies = join_all(calls(Duration::ZERO)).await;
     let has_news = replies.iter().flatten().any(Fetched::has_news);
     if !has_news && !wait.is_zero() {
@@ -136,7 +137,8 @@ impl Share<'_> {
     }
 }
 
-/// Fetches with Kafka's view of transactions, unless the broker is too old to have any.
+/// Fetches with the broker call that also lists aborted transactions. Falls back to a plain fetch if the broker does
+/// not support transactions.
 async fn call(ctx: &Ctx, raw: Raw, fetch: KafkaFetch) -> Result<KafkaFetched, CallFailed> {
     if ctx.has_transactions() {
         match raw.kafka_fetch(fetch.clone()).await {

@@ -248,7 +248,7 @@ fn put_partition(
         // No preferred read replica.
         writer.i32(-1);
     }
-    // Never send null: librdkafka treats it as corruption.
+    // Never send null for the records, because librdkafka treats that as corruption.
     writer.blob_length(got.records.len());
     for piece in got.records.clone() {
         if piece.len() < SMALL_BYTES {
@@ -370,7 +370,7 @@ mod tests {
             0,
             &[Fetched::empty(place("t", 0), NONE, 5)],
         ));
-        // preferred replica -1, then length 0
+        // The response ends with a preferred replica of -1 and a records length of 0.
         assert!(whole.ends_with(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]));
     }
 }

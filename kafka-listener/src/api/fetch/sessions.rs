@@ -50,7 +50,7 @@ struct CachedPartition {
     wanted: Wanted,
     /// The high watermark, last stable offset and log start offset that the client last received.
     last_sent: Option<(i64, i64, i64)>,
-    /// Sorts the partitions for fetching. A partition that returned records moves to the back.
+    /// The partition's place in the fetch order. A partition that returned records moves to the back.
     turn: u64,
 }
 
@@ -183,8 +183,8 @@ impl FetchSessions {
                         turn: 0,
                     });
                 }
-                // The session cannot hold this partition. Fail rather than drop it: the client then sends a full
-                // request.
+                // The session cannot hold this partition. Return an error instead of silently dropping the partition,
+                // so that the client sends a full request.
                 Entry::Vacant(_) => return Err(FETCH_SESSION_ID_NOT_FOUND),
             }
         }

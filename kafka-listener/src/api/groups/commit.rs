@@ -37,7 +37,8 @@ pub(in super::super) async fn answer(
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Returns an error code or 0 for each partition, and the offsets that may go to the coordinator.
+/// Validates a commit. Returns an error code (or 0) for each partition, and the valid offsets to send to the
+/// coordinator.
 pub(in super::super) async fn check_offsets(
     ctx: &Ctx,
     asked: &[OffsetCommitRequestTopic],

@@ -30,7 +30,7 @@ use crate::wire::codes::{
 };
 
 /// The error message for a subscription by regular expression.
-const NO_PATTERNS: &str = "subscribe by name: patterns are resolved by classic groups only";
+const NO_PATTERNS: &str = "only classic groups support topic patterns; subscribe by name";
 
 pub(in super::super) async fn heartbeat(
     ctx: Arc<Ctx>,
@@ -56,7 +56,7 @@ pub(in super::super) async fn heartbeat(
     };
     let group = ask.group.clone();
     match call(&ctx, &group, ask, Duration::ZERO).await {
-        // The group became classic after this member's session ended.
+        // This member's session ended, and the group has since switched to the classic protocol.
         Ok(held) if held.error == GROUP_ID_NOT_FOUND && request.member_epoch != 0 => {
             refused(UNKNOWN_MEMBER_ID, None)
         }
@@ -189,11 +189,11 @@ async fn answer(
         partitions = shares(&ctx.topics(), assigned);
     }
     let Some(partitions) = partitions else {
-        // Clients treat an unexpected code as fatal. After this one they send a full heartbeat and receive their
-        // assignment again.
+        // Use `COORDINATOR_NOT_AVAILABLE`, because clients treat unexpected codes as fatal. It makes the client send a
+        // full heartbeat and receive its assignment again.
         return refused(
             COORDINATOR_NOT_AVAILABLE,
-            Some("a topic is not known here yet"),
+            Some("this listener does not know one of the assigned topics yet"),
         );
     };
     response.with_assignment(Some(

@@ -48,7 +48,8 @@ pub(in super::super) async fn answer(
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
-/// Whether a consumer's subscription or assignment names a hidden topic. Bytes in an unknown format name no topic.
+/// Whether a consumer's subscription or assignment names a hidden topic. Data that cannot be parsed counts as naming no
+/// topic.
 fn names_any(member: &KafkaMember, is_hidden: &dyn Fn(&str) -> bool) -> bool {
     let reads = topics_of(&member.metadata, |_| Ok(()));
     let has = topics_of(&member.assignment, |reader| {

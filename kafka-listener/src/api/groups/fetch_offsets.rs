@@ -1,4 +1,4 @@
-//! OffsetFetch: returns a group's committed offsets. A partition without one gets -1.
+//! OffsetFetch: returns a group's committed offsets. A partition with no committed offset gets -1.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -60,7 +60,8 @@ pub(in super::super) async fn answer(
                 if is_first {
                     return of_group(&ctx, stable, group).await;
                 }
-                // Refuse a repeated group: a few request bytes can ask for all of its offsets.
+                // Refuse a repeated group. Each repeat takes only a few bytes of the request, but could add all of the
+                // group's offsets to the response.
                 OffsetFetchResponseGroup::default()
                     .with_group_id(group.group_id)
                     .with_error_code(INVALID_REQUEST)
@@ -90,7 +91,7 @@ pub(in super::super) async fn answer(
                 .collect(),
         ),
         Err((error, asked)) if head.version < 2 => {
-            // These versions have no top-level error, so every partition carries it.
+            // These versions have no top-level error, so report the error on every partition.
             let failed = asked.into_iter().map(|asked| failed(asked, error));
             let topics = failed.map(|found| old_form(&head, found));
             OffsetFetchResponse::default().with_topics(topics.collect())
@@ -155,7 +156,8 @@ async fn look_up(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<
         (Ok(committed), None) => Ok(every(ctx, &topics, &committed)),
         (Ok(committed), Some(asked)) => {
             let mut found = pick(&topics, asked, &committed);
-            // A leader that does not answer must not keep the member from its other partitions.
+            // Limit the wait, so that one unresponsive leader does not stop the member from reading its other
+            // partitions.
             let _ =
                 tokio::time::timeout(DESCRIBE_TIMEOUT, validate(ctx, &topics, &mut found)).await;
             Ok(found)
@@ -164,7 +166,7 @@ async fn look_up(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<
     }
 }
 
-/// Moves offsets that lie in a lost tail back to the cut.
+/// Rewinds each committed offset that lies in a truncated part of the log to the truncation point.
 async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
     for found in found {
         if let Some(topic) = topics.named(found.topic.as_str()) {

@@ -71,7 +71,7 @@ fn refused(head: &Head, request: &JoinGroupRequest, error: i16) -> JoinGroupResp
         .with_member_id(request.member_id.clone())
 }
 
-/// The name may be null from version 7 on.
+/// The protocol name for the response. It may be null only from version 7 on.
 fn protocol(head: &Head, name: Option<StrBytes>) -> Option<StrBytes> {
     name.or_else(|| (head.version < 7).then(|| text("")))
 }

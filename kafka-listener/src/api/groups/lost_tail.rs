@@ -1,4 +1,5 @@
-//! Keeps a group from skipping records after an unreplicated partition has lost its tail and reused those offsets.
+//! Keeps a group from skipping records after an unreplicated partition has lost its newest records (its tail) and
+//! reused their offsets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,8 +11,8 @@ use super::super::{Ctx, leader_epoch, shards};
 use crate::topics::Topic;
 use crate::wire::codes::{FENCED_LEADER_EPOCH, NONE};
 
-/// Marks an epoch that the listener recorded on a client's behalf. An epoch plus this value does not fit an `i32`, so
-/// every release reports it as "no epoch".
+/// Added to a leader epoch to mark that the listener recorded it, not the client. The sum does not fit an `i32`, so
+/// every version of the listener reports it to clients as "no epoch".
 const NOTED: i64 = i64::MIN / 2;
 
 /// Adds the current leader epoch to commits that have none.
@@ -27,14 +28,16 @@ pub(super) async fn note_epochs(ctx: &Ctx, topic: &Arc<Topic>, commits: &mut [Of
     });
     let described = shards::describe_partitions(ctx, partitions.collect()).await;
     for (commit, shard) in bare.into_iter().zip(described) {
-        // An offset that was never in the log says nothing about a loss.
+        // Skip an offset beyond the high watermark. It was never in the log, so it must not be mistaken later for a
+        // sign of truncation.
         if let Some(shard) = shard.ok().filter(|it| commit.offset <= it.high_watermark) {
             commit.generation = NOTED.saturating_add_unsigned(shard.generation);
         }
     }
 }
 
-/// Moves committed offsets that lie in a lost tail back to the cut, unless the client does that by itself.
+/// Rewinds each committed offset that lies in a lost tail to the point where the log was truncated. Skips the offsets
+/// that the client validates itself.
 pub(super) async fn rewind_to_cut(
     ctx: &Ctx,
     topic: &Topic,
@@ -50,7 +53,7 @@ pub(super) async fn rewind_to_cut(
         let Some(epoch) = noted.or(own).filter(|epoch| *epoch >= 0) else {
             continue;
         };
-        // Two questions: where the commit's epoch ends, and whether that epoch is over.
+        // Ask the leader twice: where the commit's epoch ends, and whether a newer epoch has replaced it.
         asked.extend([-1, epoch].map(|current| {
             OffsetForLeaderPartition::default()
                 .with_partition(*partition)
@@ -62,9 +65,9 @@ pub(super) async fn rewind_to_cut(
     let ends = leader_epoch::look_up(ctx, topic, &asked).await;
     for (position, [cut, probe]) in positions.into_iter().zip(ends.as_chunks::<2>().0) {
         if cut.error != NONE {
-            tracing::warn!(topic = %topic.name, partition = position.shard, error = cut.error, "the leader did not say whether a committed offset lies in a lost tail; the consumer resumes there");
+            tracing::warn!(topic = %topic.name, partition = position.shard, error = cut.error, "cannot check a committed offset for log truncation; the consumer resumes at that offset");
         } else if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
-            tracing::warn!(topic = %topic.name, partition = position.shard, committed = position.offset, cut = cut.end, "a committed offset lies in a lost tail; the consumer resumes at the cut");
+            tracing::warn!(topic = %topic.name, partition = position.shard, committed = position.offset, cut = cut.end, "a committed offset lies past the point where the log was truncated; the consumer resumes at that point");
             position.offset = cut.end;
             // If the client committed no epoch, return none. Otherwise it might keep committing that epoch for ever.
             position.generation = if position.generation < 0 {

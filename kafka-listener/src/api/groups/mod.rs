@@ -117,7 +117,7 @@ fn to_text(text: &StrBytes) -> Text {
 
 /// Converts a string from a broker's reply for a Kafka response.
 fn to_kafka(text: &Text) -> StrBytes {
-    // Copied: the reply shares a larger frame's memory.
+    // Copy the string, because a slice would keep the reply's whole frame in memory.
     StrBytes::from_string(text.as_str().to_owned())
 }
 

@@ -11,7 +11,8 @@ use super::super::{Ctx, Head};
 use super::{call, to_kafka, to_text};
 use crate::wire::codes::INVALID_REQUEST;
 
-/// Only an upper bound: the coordinator applies the group's own timeout to a leader that sends no assignment.
+/// How long to wait for the coordinator's reply. This is only an upper bound: if the group's leader sends no
+/// assignment, the coordinator replies after the group's own timeout.
 const WAIT: Duration = Duration::from_secs(30 * 60);
 
 pub(in super::super) async fn answer(

@@ -1,10 +1,11 @@
-//! Keeps a producer's batches free of gaps while a partition changes its leader.
+//! Keeps a producer's sequence numbers free of gaps while a partition changes its leader.
 //!
 //! A batch that the old leader redirects takes longer to arrive, so later batches wait for its response.
 //!
-//! During a failover a batch can fail with an unknown outcome and still be appended, while the batch behind it reaches the
-//! new leader first and is out of order. librdkafka takes that as proof that the earlier batch was not appended. It sends it
-//! again under a new epoch, which stores it twice. A retriable error makes it send both again under their old sequences.
+//! During a failover, batch A can fail with an unknown outcome and still be appended. The next batch, B, may reach the
+//! new leader first and be refused as out of order. librdkafka takes that as proof that A was not appended, and resends
+//! A under a new producer epoch, so A is stored twice. The listener therefore gives B a retriable error instead, which
+//! makes librdkafka resend both batches with their old sequence numbers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +18,11 @@ use crate::wire::codes::{
     OUT_OF_ORDER_SEQUENCE_NUMBER, REQUEST_TIMED_OUT,
 };
 
-/// An idempotent producer has at most five batches of a partition in flight. A gap that outlasts them is real.
+/// How many batches can be in flight behind a failed one. An idempotent producer has at most five in flight for each
+/// partition, so any further out-of-order error is a real gap.
 const BATCHES_BEHIND: u8 = 4;
 
-/// A topic's number and a partition.
+/// Identifies a partition by its topic's `number` and its index.
 pub(super) type PartitionId = (u64, i32);
 
 /// The produce requests of one connection.
@@ -30,13 +32,13 @@ pub(crate) struct Gaps {
     in_flight: RwLock<()>,
     /// The revision of the catalogue that routed the requests in flight.
     routed_by: AtomicU64,
-    /// How many more out-of-order refusals an earlier failure explains.
+    /// For each partition, how many more out-of-order errors to attribute to an earlier failure and make retriable.
     explained: Mutex<HashMap<PartitionId, u8>>,
 }
 
 impl Gaps {
-    /// Registers a request, after waiting for requests that were routed by another catalogue revision. Call it in
-    /// request order.
+    /// Registers a request. If the requests in flight were routed with another catalogue revision, waits for them
+    /// first. Call this in request order.
     pub(super) async fn begin(&self, revision: u64) -> RwLockReadGuard<'_, ()> {
         if self.routed_by.swap(revision, Ordering::Relaxed) != revision {
             drop(self.in_flight.write().await);
@@ -67,7 +69,7 @@ impl Gaps {
         if gaps.is_empty() {
             return;
         }
-        // An earlier request may not have failed yet.
+        // Wait for the other requests in flight, because an earlier one may not have recorded its failure yet.
         drop(self.in_flight.write().await);
         for (partition, error) in gaps {
             if let Some(left @ 1..) = self.explained.lock().get_mut(&partition) {

@@ -34,7 +34,8 @@ use crate::wire::codes::{
 };
 use crate::wire::write::Writer;
 
-/// The oldest version that is accepted. Older versions are announced only so that clients compress, and are refused.
+/// The oldest version that is accepted. Older versions are refused. They are announced only because librdkafka would
+/// otherwise stop compressing.
 const SERVED_FROM: i16 = 3;
 
 /// First version that may carry zstd.
@@ -76,9 +77,9 @@ struct Underway {
 
 /// How to append a batch.
 enum Mode {
-    /// With `early`, the broker answers before it has committed the batch.
+    /// Append outside a transaction. With `early`, the broker answers before it has committed the batch.
     Plain { early: bool },
-    /// In the open transaction of this id.
+    /// Append in the open transaction of this transactional id.
     Transactional(Text),
 }
 
@@ -353,7 +354,8 @@ fn refusal(failed: &CallFailed) -> Done {
     tracing::debug!(code = name(error), %failed, "a batch was refused");
     Done {
         throttle_ms: failed.throttled_ms().unwrap_or(0),
-        // After `UNKNOWN_SERVER_ERROR`, a producer may duplicate a batch that is already in the log.
+        // Send a retriable error instead of `UNKNOWN_SERVER_ERROR` (-1), after which a producer may duplicate a batch
+        // that is already in the log.
         ..Done::refused(if error < 0 {
             KAFKA_STORAGE_ERROR
         } else {
@@ -362,7 +364,7 @@ fn refusal(failed: &CallFailed) -> Done {
     }
 }
 
-/// Gives each batch that had no open transaction the code that Kafka would.
+/// For each batch that was refused because it had no open transaction, sets the error code that Kafka would return.
 fn explain_refusals(holder: &transactions::Holder, request: &Request, done: &mut [Done]) {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     for (partition, done) in partitions.zip(done) {

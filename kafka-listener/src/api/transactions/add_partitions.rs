@@ -74,7 +74,8 @@ async fn add(ctx: &Ctx, request: &AddPartitionsToTxnRequest) -> Result<Vec<i16>,
         id: id.clone(),
         producer: request.v3_and_below_producer_id.0.cast_unsigned(),
         epoch: request.v3_and_below_producer_epoch,
-        // A late copy changes no outcome, because it carries neither records nor offsets.
+        // Skip the stamp check (see `session.rs`). This request carries neither records nor offsets, so a delayed
+        // duplicate cannot change any outcome.
         checks_stamp: false,
         stamp: None,
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,

@@ -1,7 +1,7 @@
 //! Maps the brokers' errors to the codes that transactional producers expect.
 //!
-//! Every passing fault becomes `COORDINATOR_LOAD_IN_PROGRESS`, the one code that all clients retry. After a fencing
-//! error or `INVALID_TXN_STATE`, Flink would drop the transaction's records.
+//! Every transient failure becomes `COORDINATOR_LOAD_IN_PROGRESS`, the one code that all clients retry. It must never
+//! become a fencing error or `INVALID_TXN_STATE`, because Flink would then drop the transaction's records.
 
 use felix_client::CallFailed;
 use felix_client::raw::transactions::TransactionError;
@@ -17,7 +17,7 @@ use crate::wire::codes::{
 
 const STALE_STAMP: i16 = TransactionError::StaleStamp.number();
 
-/// Whether the broker is too old for a call of transactions, or its cluster has not enabled them.
+/// Whether a call failed because the broker is too old for transactions, or its cluster has not enabled them.
 pub(in crate::api) fn is_not_enabled(failed: &CallFailed) -> bool {
     failed.code() == "feature_not_enabled"
 }
@@ -40,12 +40,12 @@ pub(super) fn of_failure(failed: &CallFailed) -> i16 {
         return TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
     }
     if matches!(failed, CallFailed::Protocol { .. }) {
-        // A name is too long for a call.
+        // The call could not be encoded, because a name in the request is too long.
         return INVALID_REQUEST;
     }
     match (reason(failed), failed.code()) {
         (Some(error), _) => of_reply(error.number()),
-        // The client logs in again, or the broker's catalogue catches up.
+        // A retry can succeed once the client has logged in again, or the broker's catalogue has caught up.
         (None, "unauthenticated" | "revoked" | "not_found") => COORDINATOR_LOAD_IN_PROGRESS,
         (None, _) => of_reply(failed.raw_error().number()),
     }
@@ -68,7 +68,7 @@ pub(super) fn of_reply(error: i16) -> i16 {
     }
 }
 
-/// Replaces `PRODUCER_FENCED` in the request versions that do not know it.
+/// Replaces `PRODUCER_FENCED` with an older code in request versions that predate it.
 pub(super) fn for_version(head: &Head, error: i16) -> i16 {
     let knows_fenced = match (head.api, head.version) {
         (Api::InitProducerId, version) => version >= 4,

@@ -47,7 +47,7 @@ pub(in crate::api) async fn answer(
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// The same offsets as OffsetCommit carries them.
+/// Converts one topic's offsets to the form that OffsetCommit uses.
 fn plain_form(topic: &TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.iter().map(|partition| {
         OffsetCommitRequestPartition::default()
@@ -80,7 +80,8 @@ async fn commit(
         instance: instance.map(|instance| instance.as_str().into()),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
-    // An attempt gives its tag back only with a known outcome. Otherwise it may still arrive in the next transaction.
+    // Reuse the tag only after an attempt whose outcome is known. Any other attempt may still arrive during the next
+    // transaction, and must not share a tag with that transaction's offsets.
     let attempt = || {
         let tag = session.tag.take().or_else(|| getrandom::u64().ok());
         async move {
@@ -121,7 +122,7 @@ async fn send(ctx: &Ctx, ask: TransactionOffsets) -> Result<Vec<i16>, i16> {
 
 fn expected_code(head: &Head, error: i16) -> i16 {
     match error {
-        // These would be fatal to a Java producer, which only has to abort.
+        // A Java producer treats these codes as fatal. `ILLEGAL_GENERATION` only makes it abort the transaction.
         STALE_MEMBER_EPOCH | FENCED_MEMBER_EPOCH | GROUP_ID_NOT_FOUND => ILLEGAL_GENERATION,
         _ => for_version(head, error),
     }

@@ -40,7 +40,8 @@ pub(super) async fn look_up(ctx: &Ctx, id: &str) -> Result<TransactionListing, i
     listing.ok_or(TRANSACTIONAL_ID_NOT_FOUND)
 }
 
-/// Kafka's name for the state. Unlike the brokers, Kafka forgets a transaction that InitProducerId aborted.
+/// Kafka's name for the state. A transaction that InitProducerId aborted is shown as `Empty`, because Kafka forgets
+/// such a transaction, although Felix's brokers remember it.
 pub(super) fn state_name(listing: &TransactionListing) -> &str {
     match listing.started_ms {
         ..0 => "Empty",

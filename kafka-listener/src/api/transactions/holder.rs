@@ -1,4 +1,5 @@
-//! Finds out why a write had no open transaction. A shard cannot tell, so like Kafka the listener asks the coordinator.
+//! Finds out why a write had no open transaction. The shard does not know the reason, so the listener asks the
+//! transaction coordinator, as Kafka does.
 
 use felix_client::raw::transactions::TransactionListing;
 
@@ -9,7 +10,7 @@ use crate::wire::codes::{
     TRANSACTIONAL_ID_NOT_FOUND,
 };
 
-/// The producer that holds a transactional id, or why it is not known.
+/// The producer that holds a transactional id, or the error code from looking it up.
 pub(in crate::api) struct Holder(Result<TransactionListing, i16>);
 
 impl Holder {
@@ -17,7 +18,7 @@ impl Holder {
         Self(Box::pin(look_up(ctx, id)).await)
     }
 
-    /// The code for a write of this producer that a shard refused with `INVALID_PRODUCER_EPOCH`.
+    /// The error code to give this producer after a shard refused its write with `INVALID_PRODUCER_EPOCH`.
     pub(in crate::api) fn refusal(&self, producer: i64, epoch: i16) -> i16 {
         match &self.0 {
             Err(TRANSACTIONAL_ID_NOT_FOUND) => INVALID_PRODUCER_ID_MAPPING,

@@ -1,4 +1,5 @@
-//! ListTransactions: lists the ids of the coordinators that this listener represents. Clients ask every listener.
+//! ListTransactions: lists the transactional ids on the coordinators that this listener represents. Clients ask every
+//! listener.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::api::once::once;
 use crate::api::{Ctx, Head, text};
 use crate::listener::now;
 
-/// Kafka's states of a transaction that is open or still sends its markers.
+/// Kafka's states for a transaction that is open, or whose commit or abort markers are still being written.
 const UNFINISHED: [&str; 4] = [
     "Ongoing",
     "PrepareCommit",

@@ -54,7 +54,7 @@ fn shard_of(ctx: &Ctx, id: &Text) -> ShardIndex {
     transaction_shard(ctx.who.tenant().as_str(), id.as_str())
 }
 
-/// Sends a call to a transaction coordinator, and waits out a failover.
+/// Sends a call to a transaction coordinator, and retries during a failover.
 async fn call<A: Asks + Clone + Sync>(
     ctx: &Ctx,
     shard: ShardIndex,
@@ -68,18 +68,20 @@ async fn call<A: Asks + Clone + Sync>(
 }
 
 async fn call_at<A: Asks>(ctx: &Ctx, broker: Target, ask: A) -> Result<A::Reply, i16> {
-    // A call to a broker that is down would be abandoned at once, and might still arrive late.
+    // Do not call a broker that is declared down. The call would be abandoned at once, but could still reach the broker
+    // later.
     if !ctx.routes().is_live(broker) {
         return Err(COORDINATOR_LOAD_IN_PROGRESS);
     }
     let called = Box::pin(async { ctx.raw(broker).await?.group(ask, Duration::ZERO).await });
     ctx.while_live(broker, called).await.map_err(|failed| {
-        tracing::debug!(%failed, "a call of a transaction failed");
+        tracing::debug!(%failed, "a transaction call to a broker failed");
         codes::of_failure(&failed)
     })
 }
 
-/// Repeats an attempt after passing faults, because kafkajs does not retry every transaction request.
+/// Retries `attempt` after transient failures. The listener does this itself because kafkajs does not retry every
+/// transaction request.
 async fn with_retries<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, i16>
 where
     F: Future<Output = Result<T, i16>>,

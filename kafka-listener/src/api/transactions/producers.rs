@@ -72,7 +72,8 @@ fn state(listing: &ProducerListing) -> ProducerState {
         .with_producer_id(ProducerId(listing.producer.cast_signed()))
         .with_producer_epoch(listing.epoch.into())
         .with_last_sequence(listing.last_sequence.try_into().unwrap_or(-1))
-        // `kafka-transactions find-hanging` takes this for the age of an open transaction.
+        // Report the transaction's start time, because `kafka-transactions find-hanging` computes an open transaction's
+        // age from this field.
         .with_last_timestamp(listing.started_ms)
         .with_coordinator_epoch(-1)
         .with_current_txn_start_offset(listing.open_offset.map_or(-1, u64::cast_signed))

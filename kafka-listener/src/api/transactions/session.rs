@@ -1,7 +1,9 @@
-//! Keeps a request that was stranded on a closed connection from changing its producer's next transaction.
+//! Keeps a delayed request from a closed connection from changing its producer's next transaction.
 //!
-//! Kafka's requests name no transaction (KAFKA-17754). So each connection remembers the stamps that coordinators gave
-//! it, and a request that needs the current stamp is refused once. A live client retries; a closed connection cannot.
+//! Kafka's requests do not say which transaction they belong to (KAFKA-17754). Coordinators therefore keep a *stamp*
+//! for each transactional id, which changes whenever a transaction opens or is decided. Each connection remembers the
+//! last stamp that it received. A request with an outdated stamp is refused, and the refusal carries the current stamp.
+//! A live client then retries successfully, but a closed connection cannot retry.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,7 +20,8 @@ use crate::limits::{STAMPS_MAX, THROTTLE_MAX};
 pub(in crate::api) struct Session {
     /// The last stamp of each id, with the most recently used at the back.
     stamps: VecDeque<(Text, Stamp)>,
-    /// The random number under which this connection commits offsets. `None` after a call with an unknown outcome.
+    /// The random number that identifies this connection's offset commits. Reset to `None` after a call with an unknown
+    /// outcome, so that the next call picks a new number.
     pub(super) tag: Option<u64>,
     /// When the quotas allow the next transaction.
     throttled_until: Option<Instant>,
@@ -30,7 +33,8 @@ impl Session {
         Some(stamp.clone())
     }
 
-    /// The pause that the connection still owes. It is taken between transactions, so that it delays no reader.
+    /// The remaining throttle time. It is applied only between transactions, because pausing inside one would delay its
+    /// readers.
     pub(super) fn throttle_ms(&self) -> i32 {
         let left = |until: Instant| until.saturating_duration_since(Instant::now());
         let left = self.throttled_until.map(left).unwrap_or_default();

@@ -23,7 +23,7 @@ pub(in crate::api) async fn init(
 ) -> Result<(i64, i16, i32), i16> {
     let mut session = ctx.transactions.lock().await;
     let id = check_id(ctx, id)?;
-    // Some clients send 0 when they have no producer id. Brokers never give that one out.
+    // Some clients send 0 when they have no producer id. Brokers never assign the id 0.
     let producer = Some(request.producer_id.0).filter(|id| !matches!(id, -1 | 0));
     let ask = TransactionInit {
         id: id.clone(),
@@ -84,7 +84,7 @@ pub(in crate::api) async fn end(
         session.call(&ctx, id, ask).await
     };
     let error = ended.await.err().unwrap_or(NONE);
-    // After an error the transaction may still be open, and a pause would keep its readers waiting.
+    // Do not throttle after an error. The transaction may still be open, and a pause would keep its readers waiting.
     let throttle_ms = if error == NONE {
         session.throttle_ms()
     } else {
