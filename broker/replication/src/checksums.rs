@@ -17,27 +17,28 @@ use crate::limits::{APPEND_BYTES, COMPARE_EVERY, FRAME_BYTES_MAX, SILENCE};
 use crate::options::LogId;
 use crate::peers::{Inbox, Tunnel};
 
-/// Asks for the page at an offset of a log, as it is in a generation.
+/// A request for one page of checksums: the log, the leader's generation, and the offset at which the page starts.
 pub(crate) type Request = (LogId, (Generation, Offset));
 
 /// A replica's answer for one page of its log.
 pub(crate) enum Checksums {
-    /// The replica does not lead or follow in that generation, or cannot read the page now, or the caller does not hold
-    /// the log.
+    /// There is no answer. Either the replica is not leading or following in the requested generation, or it cannot
+    /// read the page now, or the requesting broker is not a replica of the log.
     Unknown,
     /// The page is damaged, and could not be repaired yet.
     Damaged,
-    /// The offset of the next page, and the batches of this one.
+    /// The offset at which the next page starts, and the checksums of this page's batches.
     Page(Offset, Batches),
 }
 
-/// The generation and CRC of each batch that compaction has left whole, by its first offset.
+/// The generation and CRC of each batch that compaction has not changed, keyed by the batch's first offset.
 pub(crate) type Batches = BTreeMap<Offset, (Generation, u32)>;
 
 /// Reads a page of this broker's replica.
 ///
-/// While a replica serves or follows in a generation, its log is a prefix of that generation's. Generations only rise,
-/// so a check before and after the read rules out records that a later leader cuts or writes.
+/// While a replica leads or follows in a generation, its log is a prefix of that generation's log. The generation is
+/// checked before and after the read. Generations only rise, so if both checks pass, no later leader has truncated or
+/// written the log in between.
 pub(crate) async fn read(replica: &Mailbox, generation: Generation, from: Offset) -> Checksums {
     if !is_current(replica, generation).await {
         return Checksums::Unknown;
@@ -47,7 +48,7 @@ pub(crate) async fn read(replica: &Mailbox, generation: Generation, from: Offset
     };
     let checksums = match blocking(move || read_page(&log, from)).await {
         Ok(page) => page,
-        // The reader of a log that was replaced meanwhile may see damage where there is none.
+        // If the log was replaced meanwhile, the old reader may report false damage. Check with a fresh reader.
         Err(ReadRefused::Damaged(_)) => match replica.ask(Command::Reader).await {
             Some((log, _)) if log.damage().is_some() => Checksums::Damaged,
             Some(_) | None => Checksums::Unknown,
@@ -67,7 +68,8 @@ async fn is_current(replica: &Mailbox, generation: Generation) -> bool {
     })
 }
 
-/// The reader checks each batch against its CRC, so the CRC stands for the content.
+/// Lists the checksums of the page that starts at `from`. The reader verifies each batch against its CRC, so comparing
+/// CRCs is enough to compare contents.
 fn read_page(log: &LogReader, from: Offset) -> Result<Checksums, ReadRefused> {
     let from = from.max(log.start());
     let page = log.read(from, APPEND_BYTES, Offset::MAX)?;
@@ -76,7 +78,7 @@ fn read_page(log: &LogReader, from: Offset) -> Result<Checksums, ReadRefused> {
         .batches
         .iter()
         .filter_map(|batch| BatchHeader::parse(batch).ok())
-        // Replicas compact at different times.
+        // Skip batches that compaction has changed, because replicas compact at different times.
         .filter(|header| header.records() == header.offsets() && !is_stub(header))
         .map(|header| {
             let generation = header.generation().unwrap_or_default();

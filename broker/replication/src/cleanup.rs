@@ -18,7 +18,7 @@ use crate::store::Store;
 
 type Outcome = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-/// The cleanup of one log.
+/// Runs the background retention and compaction jobs of one log.
 #[derive(Default)]
 pub(crate) struct Cleanup {
     jobs: Arc<Jobs>,
@@ -28,16 +28,17 @@ pub(crate) struct Cleanup {
 #[derive(Default)]
 struct Jobs {
     is_cancelled: AtomicBool,
-    /// Held for reading by each job that may change the log.
+    /// Each job that may change the log holds a read lock on this, so that `cancel` can wait for it.
     running: RwLock<()>,
-    /// The newest list of survivors that waits for its turn.
+    /// The leader's newest list of the records that survived compaction, until a job applies it.
     survivors: Mutex<Option<Bytes>>,
     /// The highest start offset that the leader has sent.
     start: Mutex<Offset>,
 }
 
 impl Cleanup {
-    /// Ends all jobs. A broker that replayed the log during one could see a value and miss its deletion.
+    /// Cancels all jobs and waits for them to stop. If the broker replayed the log while a job was running, it could
+    /// read a value and then miss the tombstone that deleted it.
     pub(crate) async fn cancel(&mut self) {
         let jobs = std::mem::take(&mut self.jobs);
         jobs.is_cancelled.store(true, Ordering::SeqCst);
@@ -50,13 +51,13 @@ impl Cleanup {
         }
     }
 
-    /// Removes the records below the leader's start.
+    /// Removes the records below the leader's start offset.
     pub(crate) fn trim(&self, store: &Store, start: Offset) {
         *self.jobs.start.lock() = start;
         self.spawn(store, disk_jobs, move |jobs, _, log| jobs.trim(log, start));
     }
 
-    /// Records when the log grew, which retention by age needs after a take-over.
+    /// Records the log's append times. If this follower becomes the leader, it needs them for retention by age.
     pub(crate) fn date(&mut self, store: &Store) {
         if self.dated.is_none_or(|dated| dated.elapsed() >= DATING) {
             self.dated = Some(Instant::now());
@@ -98,7 +99,8 @@ impl Jobs {
         let Some(_running) = self.enter().filter(|_| is_needed) else {
             return Ok(());
         };
-        // The copy of a segment is a new file, so its records would look new.
+        // Record the append times first. They come from modification times, and trimming copies a segment into a new
+        // file, which would make its records look new.
         date(log)?;
         // Roll whenever the leader drops a segment, so that segments stay about as small as the leader's.
         let rolled = log.roll();
@@ -136,7 +138,8 @@ impl Jobs {
             log.roll()?;
         }
         log.flush()?;
-        // A take-over must not wait while other logs are compacted first.
+        // Release the lock while waiting for other logs' compactions. This broker must be able to cancel the job and
+        // take over as leader without waiting for them.
         drop(running);
         let mut running = None;
         log.compact_to(survivors, &mut |_| {

@@ -1,4 +1,5 @@
-//! Encodes messages between brokers, and promises on disk. `docs/internals/replication.md` describes the formats.
+//! Encodes the messages between brokers and the entries of the promises file. `docs/internals/replication.md` describes
+//! the formats.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_engine::replica::{
@@ -14,7 +15,8 @@ use crate::promises::Change;
 /// An empty frame, which keeps a connection alive.
 pub(crate) const PING_FRAME: [u8; 4] = [0; 4];
 
-/// The length field of a frame that holds a revision. Every message is longer.
+/// The length field of a frame that holds a catalogue revision. Every message frame is longer, so the length alone
+/// identifies a revision frame.
 const REVISION_HEAD: [u8; 4] = 8_u32.to_be_bytes();
 
 /// How a frame with a [`DiskState`] begins: its length, and an empty log id.
@@ -24,17 +26,18 @@ const DISK_FRAME_BYTES: usize = 33;
 /// The disk state that one broker sends to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
-    /// The sender's [`Progress`].
+    /// The sender's [`Progress`] counter, which rises as its logs change. Peers use it to detect a restored disk.
     pub progress: u64,
-    /// The receiver's progress, as the sender remembers it.
+    /// The receiver's progress counter, as the sender remembers it.
     pub remembered: u64,
-    /// The receiver's last `remembered`, which the sender has compared with its own progress.
+    /// Echoes the last `remembered` value from the receiver, to confirm that the sender has compared it with its own
+    /// progress counter.
     pub checked: u64,
-    /// Whether the sender's disk takes no new records.
+    /// Whether the sender's disk is too full to accept new records.
     pub is_full: bool,
 }
 
-/// The bytes are not a frame.
+/// A peer sent bytes that are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a peer sent a malformed replication frame; check that all brokers run compatible versions"
@@ -74,13 +77,13 @@ pub fn decode_revision(input: &mut BytesMut) -> Option<u64> {
     }
 }
 
-/// Appends a frame with the state of the disks.
+/// Appends a frame that holds a [`DiskState`].
 pub fn encode_disk_state(state: DiskState, out: &mut Vec<u8>) {
     out.put_slice(&DISK_HEAD);
     state.put(out);
 }
 
-/// Takes a whole frame with the state of the disks off the front of `input`. Call it after [`decode_revision`].
+/// Takes a [`DiskState`] frame off the front of `input`, if all of it is there. Call it after [`decode_revision`].
 pub fn decode_disk_state(input: &mut BytesMut) -> Option<DiskState> {
     if !input.starts_with(&DISK_HEAD) || input.len() < DISK_FRAME_BYTES {
         return None;
@@ -140,7 +143,7 @@ macro_rules! integers {
     )*};
 }
 
-/// A struct is its fields in the order given.
+/// Implements `Field` for structs. A struct is encoded as its fields, in the order given.
 macro_rules! structs {
     ($($name:ident { $($field:tt),* })*) => {$(
         impl Field for $name {
@@ -155,7 +158,7 @@ macro_rules! structs {
     )*};
 }
 
-/// An enum is a tag byte, then the variant's fields.
+/// Implements `Field` for enums. An enum is encoded as a tag byte, followed by the variant's fields.
 macro_rules! variants {
     ($name:ty: $($tag:literal => $variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?,)*) => {
         impl Field for $name {
@@ -287,7 +290,7 @@ impl Field for History {
     }
 }
 
-/// A list is a count, then its items.
+/// Implements `Field` for lists. A list is encoded as a count, followed by its items.
 macro_rules! lists {
     ($($item:ty),*) => {$(
         impl Field for Vec<$item> {

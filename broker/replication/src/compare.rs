@@ -1,4 +1,4 @@
-//! Compares the logs that this broker leads with their followers, in the background.
+//! Compares each log that this broker leads with its followers' copies, in the background.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -19,16 +19,16 @@ use crate::tls::CHECKSUMS;
 pub enum Compared {
     /// This many more batches were found equal on all replicas.
     Equal(usize),
-    /// The replicas of a log differ. It is reported once, until it is resolved.
+    /// The replicas of a log differ. This is not reported again for the log until the difference is resolved.
     Diverged {
         /// The log.
         log: LogId,
         /// The first batch that differs, or the start of the page that is damaged.
         offset: Offset,
-        /// Those that differ from this broker. Empty if this broker's own log is damaged.
+        /// The followers whose copies differ from this broker's. Empty if this broker's own log is damaged.
         followers: Vec<MemberId>,
     },
-    /// A log that had diverged is equal at that offset, or is no longer led by this broker.
+    /// A log that had diverged now matches at the offset where it differed, or this broker no longer leads it.
     Resolved(LogId),
 }
 
@@ -37,7 +37,7 @@ struct Progress {
     next: Offset,
     /// When the comparison started from the oldest record.
     began: Instant,
-    /// The log's end when there was last nothing left to compare.
+    /// The log's end offset when the comparison last caught up with it.
     done_at: Option<Offset>,
     diverged_at: Option<Offset>,
 }
@@ -53,12 +53,13 @@ impl Default for Progress {
     }
 }
 
-/// One visit to every log that has something to compare.
+/// One round of comparisons, which visits every log that has something to compare.
 struct Round<'a> {
     context: &'a Context,
     every: Duration,
     report: &'a (dyn Fn(Compared) + Sync),
-    /// `None` for a peer that has failed in this round. A broker of an older release refuses the connection.
+    /// The connection to each peer. `None` for a peer that has failed in this round, for example because it runs an
+    /// older release that refuses the connection.
     connections: BTreeMap<MemberId, Option<Tunnel>>,
 }
 
@@ -132,7 +133,8 @@ impl Round<'_> {
             if std::mem::take(progress).diverged_at.is_some() {
                 (self.report)(Compared::Resolved(LogId::clone(&due.log)));
             }
-            // A take-over appends a start record, which makes the log due again.
+            // Mark the log as done. If this broker later takes over as leader, it appends a start record. That moves
+            // the log's end, so the log is visited again.
             progress.done_at = Some(due.end);
             return false;
         }
@@ -153,7 +155,7 @@ impl Round<'_> {
         true
     }
 
-    /// Notes and reports a verdict. Returns whether the comparison has moved on.
+    /// Records and reports a verdict. Returns whether the comparison advanced to the next page.
     fn advance(&self, log: LogId, progress: &mut Progress, verdict: Verdict) -> bool {
         match verdict {
             Verdict::Equal(next, batches) if next > progress.next => {
@@ -165,7 +167,7 @@ impl Round<'_> {
                 true
             }
             Verdict::Diverged(offset, followers) => {
-                // Every round tries this page again.
+                // Keep the log due, so that every round compares this page again.
                 progress.done_at = None;
                 if progress.diverged_at.replace(offset).is_none() {
                     (self.report)(Compared::Diverged {
@@ -190,8 +192,8 @@ impl Round<'_> {
                 Checksums::Page(next, batches) => pages.push((follower, next, batches)),
             }
         }
-        // Read the local page last. A leader that cannot repair its damage gives up its copy, so it must first know
-        // that followers can take over.
+        // Read the local page last. If the read finds damage that cannot be repaired, the leader discards its copy. It
+        // must therefore first know that the followers' pages are intact, so that one of them can take over.
         match checksums::read(&due.replica, status.generation, from).await {
             Checksums::Unknown => Verdict::Unknown,
             Checksums::Damaged => Verdict::Diverged(from, Vec::new()),
@@ -214,7 +216,8 @@ impl Round<'_> {
     }
 }
 
-/// Compares the batches that both sides have. Lag, retention and compaction explain any that one side lacks.
+/// Compares the batches that both the leader and a follower have. A batch that only one side has is not a difference,
+/// because lag, retention or compaction can explain it.
 fn judge(next: Offset, own: &Batches, pages: &[(MemberId, Offset, Batches)]) -> Verdict {
     let mut equal = 0;
     for (base, checksum) in own {

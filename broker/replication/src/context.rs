@@ -24,19 +24,20 @@ use crate::watch;
 /// A request to the task of one log. Dropping a reply channel refuses the request.
 pub(crate) enum Command {
     Input(Input),
-    /// A completion from the journal, with the `Store::opening` that it belongs to.
+    /// A completion from the journal, tagged with `Store::opening`, so that it is ignored if the log was closed since.
     Journal(u64, Input),
     Assign(Box<Assign>),
     Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),
-    /// `Write`, `Confirm` and `Release` carry the serial of their [`Leader`].
+    /// `Write`, `Confirm` and `Release` carry the serial number of the [`Leader`] handle that sent them.
     Write(u64, Bytes),
     Confirm(u64, oneshot::Sender<()>),
     Release(u64),
     Status(oneshot::Sender<Status>),
     Reader(oneshot::Sender<(LogReader, Offset)>),
-    /// The leader's copy, in this opening of the log, has passed the check that lets this generation shrink the set.
+    /// The leader has checked its whole log and found it intact, so the replica set may shrink. Carries the
+    /// `Store::opening` and the generation for which the check ran.
     Intact(u64, Generation),
-    /// The log has changed since the last sweep.
+    /// The periodic sweep found that the log's start, end or compacted part has changed.
     Sweep,
     Stop,
 }
@@ -49,7 +50,8 @@ pub(crate) struct Assign {
     pub(crate) input: fn(Assignment) -> Input,
 }
 
-/// The queue of one log's task. The broker's write budget and the peers' windows bound it.
+/// The command queue of one log's task. The channel is unbounded, but the broker's limit on writes in flight and the
+/// peers' flow control windows limit its length.
 #[derive(Clone, Debug)]
 pub(crate) struct Mailbox(pub(crate) mpsc::UnboundedSender<Command>);
 
@@ -79,9 +81,9 @@ pub(crate) struct Context {
     pub(crate) events: mpsc::UnboundedSender<(LogId, Event)>,
     pub(crate) runtime: Handle,
     pub(crate) disk_jobs: Semaphore,
-    /// Held by the one follower that compacts.
+    /// A single permit, so that only one follower replica on this broker compacts at a time.
     pub(crate) compaction: Semaphore,
-    /// Held by the one leader that reads its log before the set shrinks.
+    /// A single permit, so that only one log at a time is checked in full before its replica set shrinks.
     pub(crate) scrub: Semaphore,
     pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
     /// See [`crate::Replicas::take_shortfalls`].
@@ -92,7 +94,8 @@ pub(crate) struct Context {
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) mailbox: Mailbox,
-    /// Kept outside the task, so that metrics neither wake it nor wait for its disk.
+    /// The replica's health. It is kept outside the task, so that reading metrics neither wakes the task nor waits for
+    /// its disk operations.
     pub(crate) health: Arc<Mutex<Health>>,
     pub(crate) repairs: Arc<Repairs>,
 }
@@ -103,7 +106,7 @@ pub(crate) struct Watched {
     pub(crate) reader: LogReader,
     pub(crate) mailbox: Mailbox,
     pub(crate) seen: (Extent, Offset),
-    /// Its end at the last call of [`crate::Replicas::take_changed`].
+    /// The log's end at the last call of [`crate::Replicas::take_changed`].
     pub(crate) reported: Offset,
     pub(crate) idle_sweeps: u64,
 }
@@ -138,7 +141,8 @@ impl Context {
     }
 }
 
-/// Notices the broker's retention and compaction with one timer for all logs. Idle logs are not woken.
+/// Polls all open logs on one timer, and tells a log's task when the log has grown or the broker has applied retention
+/// or compaction to it. The tasks of idle logs are not woken.
 async fn sweep(context: Weak<Context>) {
     loop {
         tokio::time::sleep(SWEEP).await;
@@ -174,7 +178,7 @@ pub(crate) fn wall_clock() -> TimeMs {
     )
 }
 
-/// Runs disk work off the runtime. Never returns if the runtime shuts down first.
+/// Runs disk work on a blocking thread. Never returns if the runtime shuts down first.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,

@@ -15,17 +15,17 @@ use crate::context::{Command, Mailbox};
 #[error("this broker does not lead the log; look up its leader and try again")]
 pub struct NotLeading;
 
-/// The right to write to a log under one generation. Dropping it releases it.
+/// The right to write to a log under one generation. Dropping the handle releases that right.
 #[derive(Debug)]
 pub struct Leader {
     /// The generation that every batch must carry.
     pub generation: Generation,
-    /// The log's oldest offset when this was handed out.
+    /// The log's oldest offset when this handle was created.
     pub start: Offset,
-    /// The log's end when this was handed out. Everything below it is committed, and the first write begins here.
+    /// The log's end when this handle was created. Everything below it is committed, and the first write begins here.
     pub end: Offset,
-    /// For reads, retention, rolling and compaction, all below the committed mark. Followers repeat retention and
-    /// compaction by themselves. Never write to it or close it.
+    /// The local log. Use it only for reads, retention, rolling and compaction, and only below the committed offset.
+    /// Followers repeat retention and compaction automatically. Never write to it or close it.
     pub log: LogHandle,
     pub(crate) serial: u64,
     pub(crate) mailbox: Mailbox,
@@ -33,8 +33,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Queues a batch that continues the log and ends at `end` (exclusive). Never blocks and never calls the completions.
-    /// The caller bounds how much is uncommitted.
+    /// Queues a batch that continues the log and ends at `end` (exclusive). This call never blocks and never invokes a
+    /// completion callback itself. The caller must limit how much is uncommitted.
     pub fn write(&self, batch: Bytes, end: Offset) {
         debug_assert!(
             felix_model::BatchHeader::parse(&batch).is_ok_and(|header| header.next_offset() == end)
@@ -43,25 +43,26 @@ impl Leader {
     }
 
     /// Confirms with a majority that no newer leader had started when this was called. For a linearizable read, read
-    /// the value, confirm, and then answer. Concurrent calls share a round.
+    /// the value, confirm, and then answer. Concurrent calls share one round of messages.
     ///
     /// # Errors
-    /// When this leader is deposed or released first, at the latest after the commit deadline.
+    /// Fails if this leader is deposed or released before a majority answers. It is deposed at the latest when the
+    /// commit deadline passes.
     pub async fn confirm(&self) -> Result<(), NotLeading> {
         let (reply, answer) = oneshot::channel();
         self.mailbox.post(Command::Confirm(self.serial, reply));
         answer.await.map_err(|_| NotLeading)
     }
 
-    /// Whether this leader stepped down because no majority answered in time. It is set before the waiting writes and
-    /// reads fail.
+    /// Whether this leader stepped down because no majority answered in time. The flag is set before the waiting writes
+    /// and reads fail.
     #[must_use]
     pub fn timed_out(&self) -> bool {
         self.timed_out.load(Ordering::Acquire)
     }
 
-    /// Gives the handle up; the broker still leads. Earlier writes are still replicated and later ones are dropped. A
-    /// completion that is already under way may still arrive.
+    /// Releases the handle, but the broker remains the leader. Earlier writes are still replicated and later ones are
+    /// dropped. A completion that is already under way may still arrive.
     pub fn release(&self) {
         self.mailbox.post(Command::Release(self.serial));
     }

@@ -1,9 +1,10 @@
 //! Replicates logs between brokers.
 //!
-//! This crate drives [`felix_engine::replica`]. It runs one task per log, keeps the broker's promises on disk, and
-//! carries the messages of all logs over one mutually authenticated connection to each peer.
+//! This crate drives [`felix_engine::replica`]. It runs one task per log, and carries the messages of all logs over one
+//! mutually authenticated connection to each peer. It also stores each replica's promise: the durable record of the
+//! newest generation (leader epoch) and leader that the replica has accepted.
 //!
-//! It does not contain the protocol's rules, choose leaders or interpret records.
+//! This crate does not contain the protocol's rules, choose leaders or interpret records.
 //!
 //! Begin with [`Replicas`] and [`Leader`], then `task.rs`. `docs/internals/replication.md` has the protocol and its
 //! formats.

@@ -11,28 +11,29 @@ pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
 /// From this version on, brokers tell each other the state of their disks.
 pub(crate) const PROTOCOL_WITH_DISKS: u8 = 3;
 
-/// The usual [`crate::Options::commit_deadline`]: longer than a busy disk takes to flush, shorter than clients wait.
+/// The default [`crate::Options::commit_deadline`]. It is longer than a busy disk takes to flush, and shorter than
+/// clients wait.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Unacknowledged bytes per log and follower: 400 MB/s at a round trip of 10 ms.
+/// The maximum number of unacknowledged bytes per log and follower. It allows 400 MB/s at a round trip of 10 ms.
 pub(crate) const WINDOW_BYTES: usize = 4 * MIB;
 /// The size limit of one append. Other logs wait behind it on the connection.
 pub(crate) const APPEND_BYTES: usize = MIB / 2;
-/// The largest batch, with room for the frame's own fields.
+/// The size limit of a frame: the largest batch, plus room for the frame's own fields.
 pub(crate) const FRAME_BYTES_MAX: usize = felix_model::limits::BATCH_BYTES_MAX + MIB;
 /// With this much queued for a peer, further messages are dropped and their logs retry.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 * MIB;
-/// With this much queued for a peer, catch-up waits, so that live writes go first.
+/// With this much queued for a peer, catch-up reads pause, so that live writes go first.
 pub(crate) const QUEUE_BYTES_BUSY: usize = MIB;
-/// Logs that read from disk for one peer at a time.
+/// The maximum number of concurrent disk reads on behalf of one peer.
 pub(crate) const READS_PER_PEER: usize = 4;
-/// Logs that are opened, closed or truncated at a time.
+/// The maximum number of logs that are opened, closed or truncated at a time.
 pub(crate) const DISK_JOBS: usize = 16;
-/// Commands that a log's task takes before it acts on them.
+/// The maximum number of commands that a log's task takes from its queue before it carries out their effects.
 pub(crate) const COMMANDS_PER_TURN: usize = 256;
-/// Connections that have not proved their identity yet.
+/// The maximum number of inbound connections that have not proved their identity yet.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
-/// The promise log is rewritten when it has grown by its own size plus this.
+/// The promises file is rewritten when it reaches twice its size after the last rewrite, plus this many bytes.
 pub(crate) const PROMISES_SLACK_BYTES: u64 = 64 * 1024;
 
 /// Each end of a connection sends something this often.
@@ -41,11 +42,11 @@ pub(crate) const PING: Duration = Duration::from_millis(500);
 pub(crate) const SUSPECT: Duration = Duration::from_millis(1_500);
 /// A connection that is silent for this long is replaced.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
-/// The wait before dialling again, or retrying the disk.
+/// The wait before dialling a peer again, or retrying a failed disk operation.
 pub(crate) const RETRY: Duration = Duration::from_millis(250);
-/// The shortest time between two saves of a broker's progress.
+/// The shortest time between two saves of a broker's progress counter.
 pub(crate) const PROGRESS_EVERY: Duration = Duration::from_millis(250);
-/// How long a peer may search a segment for a batch that is damaged here.
+/// How long to wait for a peer to find an intact copy of a damaged batch. The peer may have to scan a whole segment.
 pub(crate) const SALVAGE_WAIT: Duration = Duration::from_secs(10);
 /// The first and the longest pause before a failed repair is retried.
 pub(crate) const MEND_AGAIN: (Duration, Duration) =
@@ -55,18 +56,19 @@ pub(crate) const WATCH_FILES: Duration = Duration::from_secs(10);
 
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
-/// A log that is unchanged for this many sweeps is then checked only once per this many, which keeps idle logs cheap.
+/// A log that is unchanged for this many sweeps counts as idle. To save work, an idle log is checked only once in this
+/// many sweeps.
 pub(crate) const IDLE_SWEEPS: u64 = 10;
-/// How often a follower notes the time at which its log has grown.
+/// How often a follower records its log's append times, which retention by age uses.
 pub(crate) const DATING: Duration = Duration::from_secs(5);
 /// The wait before a follower tries again to free disk space.
 pub(crate) const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 
 /// The usual pause between two rounds of [`crate::Replicas::compare`].
 pub const COMPARE_EVERY: Duration = Duration::from_secs(300);
-/// Pages compared per [`COMPARE_EVERY`]: ten a second, which is about 5 MiB/s.
+/// The number of pages compared per [`COMPARE_EVERY`]. That is ten a second, or about 5 MiB/s.
 pub(crate) const COMPARE_PAGES_PER_ROUND: u32 = 3_000;
 /// Pages of one log that are compared before the other logs have their turn.
 pub(crate) const COMPARE_PAGES_PER_LOG: usize = 128;
-/// After this many pauses, which is a day, a log is compared from its oldest record again.
+/// After this many [`COMPARE_EVERY`] intervals (one day), a log is compared again from its oldest record.
 pub(crate) const COMPARE_AGAIN_ROUNDS: u32 = 288;

@@ -12,7 +12,7 @@ use crate::codec::DiskState;
 use crate::limits::READS_PER_PEER;
 use crate::options::Peer;
 
-/// Both connections with one peer.
+/// The state of the inbound and outbound connections with one peer.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) id: MemberId,
@@ -20,13 +20,14 @@ pub(crate) struct Link {
     /// Frames to send. None while there is no connection.
     pub(crate) queue: Mutex<Option<Vec<u8>>>,
     pub(crate) heard: Mutex<Instant>,
-    /// The revision that it last announced, and when.
+    /// The catalogue revision that the peer last announced, and when it arrived.
     pub(crate) announced: Mutex<Option<(u64, Instant)>>,
-    /// The last disk state that it sent.
+    /// The last disk state that the peer sent.
     pub(crate) disk: Mutex<DiskState>,
     pub(crate) filled: Notify,
     pub(crate) drained: Notify,
-    /// The peer has dialled, so it is worth dialling back at once.
+    /// Notified when the peer connects to this broker. The peer is then known to be up, so this broker dials it at
+    /// once.
     pub(crate) seen: Notify,
     /// Ends the inbound connection when a newer one replaces it.
     pub(crate) inbound: Mutex<Option<DropGuard>>,

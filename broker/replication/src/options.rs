@@ -10,17 +10,18 @@ use felix_engine::replica::MemberId;
 use felix_journal::{Disk, DiskError, Journal, LogOptions, SyncMode};
 use felix_model::{Generation, Offset};
 
-/// Names a log: the same on every broker, never reused, and shorter than 64 KiB.
+/// Identifies a log. An id is the same on every broker, is never reused, and is shorter than 64 KiB.
 pub type LogId = Arc<str>;
 
 /// The settings of one broker.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Holds its key and its promises. Must be on the same disk as the logs. Created when missing.
+    /// The directory for the broker's TLS key and promises file. It must be on the same disk as the logs, and is
+    /// created if it is missing.
     pub dir: PathBuf,
     /// The TCP address on which peers connect.
     pub listen: SocketAddr,
-    /// Writes the logs.
+    /// The journal that writes the logs.
     pub journal: Arc<Journal>,
     /// The journal's disk.
     pub disk: Arc<dyn Disk>,
@@ -36,18 +37,19 @@ pub struct Options {
 pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
     /// Durably removes the snapshots of the log in `dir` that cover an offset at or above `from`. Removing more is safe.
     ///
-    /// Called on a thread that may block, before a follower's log is truncated to `from`. Before it is replaced or
-    /// compacted, `from` is zero. After a power cut, `from` is the end that is left.
+    /// Called on a thread that may block, before a follower's log is truncated to `from`. It is also called before the
+    /// log is replaced or compacted, with `from` zero. After a power cut, it is called with `from` at the end of the
+    /// records that survived.
     ///
     /// # Errors
     /// A disk error. The log is then left as it is.
     fn discard(&self, dir: &Path, from: Offset) -> Result<(), DiskError>;
 }
 
-/// The replica sets of a log as this broker last learned them.
+/// A log's current and joining replica sets, as this broker last learned them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sets {
-    /// The generation in which it learned them.
+    /// The generation in which this broker learned the sets.
     pub generation: Generation,
     /// The leader of that generation.
     pub leader: MemberId,
@@ -58,23 +60,24 @@ pub struct Sets {
 }
 
 impl Sets {
-    /// Whether both name the same members.
+    /// Whether `self` and `other` have the same members in each set.
     #[must_use]
     pub fn same_members(&self, other: &Self) -> bool {
         self.replicas == other.replicas && self.joining == other.joining
     }
 
-    /// Whether `other` is out of date, as it is after the control plane was restored from a backup.
+    /// Whether `other` is out of date compared with `self`. That happens after the control plane is restored from a
+    /// backup.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
         if other.generation == self.generation {
-            // Within a generation the only change is that the joining set is seated.
+            // Within one generation, the only valid change is that the joining set becomes the replica set.
             return other.replicas != self.replicas && other.replicas != self.joining;
         }
         other.generation < self.generation && !self.same_members(other)
     }
 
-    /// Whether a broker is a member of either set.
+    /// Whether a broker is in the replica set or the joining set.
     #[must_use]
     pub fn contains(&self, member: MemberId) -> bool {
         self.replicas.contains(&member) || self.joining.contains(&member)
@@ -86,18 +89,18 @@ impl Sets {
 pub struct Peer {
     /// `host:port`.
     pub address: String,
-    /// Its [`crate::Replicas::fingerprint`].
+    /// The peer's [`crate::Replicas::fingerprint`].
     pub fingerprint: String,
 }
 
 /// The location and settings of this broker's copy of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
-    /// The log's directory. It is replaced as a whole when the log is copied anew.
+    /// The log's directory. The whole directory is replaced when the log is copied again from a peer.
     pub dir: PathBuf,
     /// Takes effect when the log is next opened.
     pub options: LogOptions,
-    /// A replica holds a record once it is flushed (`OnCommit`) or written (otherwise). A change reopens the log, and its
-    /// leader asks for a new generation.
+    /// When a record counts as stored on this replica: once it is flushed with `OnCommit`, and otherwise once it is
+    /// written. Changing the mode reopens the log, and makes a leader ask for a new generation.
     pub sync: SyncMode,
 }

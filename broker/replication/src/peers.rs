@@ -1,4 +1,5 @@
-//! Connects to the other brokers. Each broker sends on the connection that it dialled; only pings come back on it.
+//! Connects to the other brokers. Each broker sends messages only on the connection that it dialled, and receives only
+//! pings on that connection.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -35,22 +36,23 @@ use crate::tls::{self, Identity};
 /// An authenticated connection between two brokers, for the broker's own use.
 pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
-/// Receives messages and requests from peers. It must not block. A peer reaches only the logs that it is assigned.
+/// Receives messages and requests from peers. Its methods must not block. A peer can reach only the logs whose
+/// assignment lists that peer.
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
     fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox>;
     fn repairs(&self, from: MemberId, log: &str) -> Option<Arc<Repairs>>;
     fn connected(&self, peer: MemberId);
-    /// This broker's disk turned out to be an older copy.
+    /// Reports that this broker's disk turned out to be restored from an older copy.
     fn restored(&self);
 }
 
-/// Bytes that a broker has exchanged with its peers, without TLS and forwarded requests.
+/// Bytes that a broker has exchanged with its peers, not counting TLS overhead or forwarded requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Sent.
+    /// Bytes sent.
     pub sent: u64,
-    /// Received.
+    /// Bytes received.
     pub received: u64,
 }
 
@@ -58,14 +60,15 @@ pub struct Traffic {
 #[derive(Debug)]
 pub(crate) struct Peers {
     identity: Identity,
-    /// The newest version that it offers.
+    /// The newest protocol version that this broker offers.
     protocol: u8,
     revision: AtomicU64,
     is_full: AtomicBool,
-    /// Whether any link's [`DiskState`] says full. Every write checks this, so it takes no lock.
+    /// Whether any peer has reported a full disk. Every write checks this, so it is an atomic and needs no lock.
     is_any_full: AtomicBool,
     promises: Arc<Promises>,
-    /// Held until the replicas know of a restore, so that another peer's fence cannot reach them first.
+    /// Held from detecting a restored disk until the replicas have been told. Otherwise a replica could answer another
+    /// peer's `Fence` (a new leader's first message) before it knows that it may have lost records.
     checking: Mutex<()>,
     sent: AtomicU64,
     received: AtomicU64,
@@ -169,7 +172,7 @@ impl Peers {
         }
     }
 
-    /// Tells all peers at once of a change to the revision or the disk.
+    /// Tells all peers at once that this broker's catalogue revision or disk state has changed.
     pub(crate) fn send_announcements(&self) {
         self.links
             .lock()
@@ -185,7 +188,8 @@ impl Peers {
         self.is_any_full.load(Ordering::SeqCst)
     }
 
-    /// Compares this broker's progress with a value that another one remembers.
+    /// Compares this broker's progress counter with the value that a peer or the control plane remembers. Tells the
+    /// replicas if that shows that the disk was restored.
     pub(crate) fn check_progress(&self, remembered: u64) {
         let _turn = self.checking.lock();
         if self.promises.check_progress(remembered) {
@@ -193,7 +197,7 @@ impl Peers {
         }
     }
 
-    /// `None` until the cluster allows this frame.
+    /// The disk state to send to a peer. `None` until every broker of the cluster supports that frame.
     fn disk_state(&self, link: &Link) -> Option<DiskState> {
         let (progress, remembered) = self.promises.progress_with(link.id);
         (progress > 0).then(|| DiskState {
@@ -212,7 +216,8 @@ impl Peers {
             let is_any_full = links.values().any(|link| link.disk.lock().is_full);
             self.is_any_full.store(is_any_full, Ordering::SeqCst);
         }
-        // Until the peer has checked the remembered value, that value is the evidence of a restore.
+        // Keep the remembered value until the peer confirms that it has checked it. If the peer's disk was restored,
+        // that value is the evidence.
         if state.checked == self.promises.progress_with(link.id).1 {
             self.promises.note_peer(link.id, state.progress);
         }
@@ -230,7 +235,7 @@ impl Peers {
         }
     }
 
-    /// Opens a separate connection to a peer, for another protocol than replication.
+    /// Opens a separate connection to a peer, for a protocol other than replication.
     pub(crate) async fn open(&self, to: MemberId, protocol: &[u8]) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
         self.connect(&link, vec![protocol.to_vec()]).await
@@ -308,7 +313,7 @@ impl Peers {
         }
     }
 
-    /// Everything that is queued during one write goes out in the next.
+    /// Writes the queued frames to a peer. Everything that is queued during one write goes out together in the next.
     async fn write_queue(
         &self,
         link: &Link,
@@ -318,7 +323,8 @@ impl Peers {
         let mut frames = PING_FRAME.to_vec();
         let mut sent_state = None;
         loop {
-            // The first write has no messages, so a restored peer learns of its loss before it answers a fence.
+            // The first write carries the disk state but no messages. A peer whose disk was restored therefore learns
+            // of it before it can answer a `Fence` from a new leader.
             if version >= PROTOCOL_WITH_DISKS
                 && let Some(state) = self.disk_state(link)
                 && sent_state.replace(state) != Some(state)
@@ -406,7 +412,8 @@ impl Peers {
         link: &Link,
         mut input: impl AsyncRead + Unpin,
     ) -> io::Result<Infallible> {
-        // Until its first ping, the peer would drop its answers.
+        // Wait for the peer's first ping before reporting the connection. Until then the peer has no send queue, so it
+        // would drop its replies to our messages.
         timeout(SILENCE, input.read_u32()).await??;
         self.inbox.connected(link.id);
         self.read_frames(link, input).await

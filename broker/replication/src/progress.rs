@@ -1,4 +1,4 @@
-//! Saves a broker's progress and committed marks while its logs change, and tells its peers.
+//! Saves a broker's progress counter and committed offsets while its logs change, and sends the counter to its peers.
 
 use std::sync::Arc;
 
@@ -6,7 +6,8 @@ use crate::limits::PROGRESS_EVERY;
 use crate::peers::Peers;
 use crate::promises::Promises;
 
-/// Saves the first change after a quiet time at once, and later ones together. An idle broker writes nothing.
+/// Saves the first change after an idle period at once, and batches the changes that follow. An idle broker writes
+/// nothing.
 pub(crate) async fn keep_saving(promises: Arc<Promises>, peers: Arc<Peers>) {
     loop {
         promises.noted().await;

@@ -1,4 +1,8 @@
-//! Keeps the promises of all logs in one file, with the broker's progress and what it remembers of its peers.
+//! Keeps the promises of all logs in one file. A promise records the newest generation and leader that a replica has
+//! accepted, and whether the replica may have lost records.
+//!
+//! The file also holds this broker's progress counter, and the last counter seen from each peer. The counters rise as
+//! logs change, and reveal a disk that was restored from an older copy.
 
 mod format;
 pub(crate) mod stamp;
@@ -23,29 +27,29 @@ use crate::codec::get;
 use crate::options::{LogId, Sets};
 
 const FILE: &str = "promises";
-/// On a system without a boot id, every crash counts as a power cut.
+/// Stands in for the boot id on a system that has none. There, every crash counts as a power cut.
 const UNKNOWN_BOOT: u128 = u128::MAX;
 
-/// The contents of the file at start.
+/// The contents of the promises file at startup.
 pub(crate) struct Stored {
     head: Option<format::Head>,
     table: Table,
 }
 
 impl Stored {
-    /// `None` if the file is missing, or damaged beyond repair. Blocking.
+    /// Reads the promises file. Returns `None` if it is missing or damaged beyond repair. Blocking.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, DiskError> {
         let path = dir.join(FILE);
         let Some(bytes) = durable::read(disk, &path)? else {
             return Ok(None);
         };
         let Some(contents) = format::parse(&bytes.into()) else {
-            tracing::error!(path = %path.display(), "the promises are damaged beyond repair; this broker joins as a new member and copies its logs from its peers");
+            tracing::error!(path = %path.display(), "the promises file is damaged beyond repair; this broker joins as a new member and copies its logs from its peers");
             durable::rename(disk, &path, &path.with_added_extension("damaged"))?;
             return Ok(None);
         };
         if contents.was_damaged {
-            tracing::warn!(path = %path.display(), "the promises were damaged, and are repaired from their second copy");
+            tracing::warn!(path = %path.display(), "the promises file was damaged; repairing it from the second copy of its entries");
         }
         let (head, mut table) = (contents.head, Table::default());
         for mut body in contents.bodies {
@@ -57,26 +61,27 @@ impl Stored {
     }
 }
 
-/// The promise log of a broker.
+/// A broker's open promises file.
 #[derive(Debug)]
 pub(crate) struct Promises {
     state: Arc<Mutex<State>>,
-    /// Each log has at most one request waiting.
+    /// Write requests. The channel is unbounded, but each log has at most one request waiting.
     requests: mpsc::UnboundedSender<Request>,
     notes: Mutex<Notes>,
     noted: Notify,
 }
 
-/// Facts that are saved a moment later, and that no answer waits for.
+/// Updates that are saved in the background a moment later. No reply to a peer waits for them.
 #[derive(Debug, Default)]
 struct Notes {
-    /// How far each log is held, and how far it is committed.
+    /// The stored end and the committed end of each log.
     marks: HashMap<LogId, (Offset, Offset)>,
     peers: HashMap<MemberId, u64>,
 }
 
 impl Promises {
-    /// Notes what may have been forgotten since the file was written, and rewrites it. Blocking.
+    /// Opens the promises file and rewrites it. After a reboot or a restore, it first marks the promises of the logs
+    /// that may have lost records. Blocking.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -121,25 +126,26 @@ impl Promises {
         self.state.lock().table.sets.get(log).cloned()
     }
 
-    /// The log's committed mark as it was last saved.
+    /// The log's committed end, as last saved in the promises file.
     pub(crate) fn committed(&self, log: &str) -> Offset {
         let table = &self.state.lock().table;
         table.committed.get(log).copied().unwrap_or_default()
     }
 
-    /// How far the log was held when that was last saved.
+    /// The end of the records that this replica had stored, as last saved in the promises file.
     pub(crate) fn held(&self, log: &str) -> Offset {
         let table = &self.state.lock().table;
         table.held.get(log).copied().unwrap_or_default()
     }
 
-    /// Call it before a log is cut, which would otherwise look like a restore.
+    /// Lowers the log's saved end. Call it before truncating the log. Otherwise the log would end below its saved end,
+    /// which looks like a restore.
     pub(crate) async fn lower_held(&self, log: &LogId, end: Offset) {
         if let Some((held, _)) = self.notes.lock().marks.get_mut(log) {
             *held = end.min(*held);
         }
         if self.held(log) > end {
-            // The writer logs a failure. It only makes the replica more cautious than necessary.
+            // Ignore a failure, which the writer logs. At worst the replica later assumes that it lost records.
             let _ = self.save(log, Change::Held(end)).await;
         }
     }
@@ -161,14 +167,15 @@ impl Promises {
         self.state.lock().table.progress.value
     }
 
-    /// This broker's progress, and that of a peer as it is remembered.
+    /// Returns this broker's progress counter, and the last counter that it remembers from `peer`.
     pub(crate) fn progress_with(&self, peer: MemberId) -> (u64, u64) {
         let table = &self.state.lock().table;
         let remembered = table.peers.get(&peer).copied();
         (table.progress.value, remembered.unwrap_or(0))
     }
 
-    /// Returns true, and marks every promise, if `remembered` shows that this disk is an older copy.
+    /// Checks whether `remembered` shows that this disk was restored from an older copy. If so, marks in every promise
+    /// that records may be lost. Returns `true` only for a newly detected restore.
     pub(crate) fn check_progress(&self, remembered: u64) -> bool {
         let mut state = self.state.lock();
         if !state.table.progress.has_lost(remembered) {
@@ -189,7 +196,7 @@ impl Promises {
         self.state.lock().went_back
     }
 
-    /// Notes that a log has changed, and how far it is held and committed.
+    /// Notes a log's new stored end and committed end, to be saved in the background.
     pub(crate) fn note_marks(&self, log: &LogId, marks: (Offset, Offset)) {
         let earlier = self.notes.lock().marks.insert(Arc::clone(log), marks);
         if earlier.is_none() {
@@ -215,7 +222,7 @@ impl Promises {
     pub(crate) async fn save_notes(&self) {
         let Notes { marks, peers } = std::mem::take(&mut *self.notes.lock());
         let marks = marks.into_iter().flat_map(|(log, (held, committed))| {
-            // A closed log holds nothing.
+            // A closed log reports a stored end of zero, which must not overwrite the saved one.
             let held = (held > Offset::ZERO).then(|| (Arc::clone(&log), Change::Held(held)));
             held.into_iter()
                 .chain([(log, Change::Committed(committed))])
@@ -229,7 +236,8 @@ impl Promises {
         if self.progress() == 0 {
             entries.clear();
         }
-        // The writer logs a failure. Retry, because a pending loss is saved only when the file is rewritten.
+        // The writer logs a failure. Retry, because a detected restore may still be unsaved, and only a successful
+        // rewrite of the file saves it.
         if self.write(entries).await.is_err() {
             self.noted.notify_one();
         }
@@ -246,7 +254,7 @@ impl Promises {
 
 fn warn_of_restore() {
     tracing::warn!(
-        "the data directory was copied or restored; its replicas catch up before they count"
+        "the data directory was copied or restored; its replicas must catch up before they count towards electing a leader"
     );
 }
 

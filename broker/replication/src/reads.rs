@@ -15,10 +15,10 @@ use crate::store::Store;
 
 type Pinned = OnceLock<Result<Prefix, DiskError>>;
 
-/// The reads of one log.
+/// The reads of one log on behalf of peers.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// The copy that each member is being sent.
+    /// The copy of the log's compacted prefix that is being sent to each member.
     copies: BTreeMap<MemberId, Arc<Pinned>>,
 }
 
@@ -46,14 +46,14 @@ impl Reads {
                 Read::Survivors => Survivors::list(&log).map(Loaded::Survivors),
             });
             let loaded = loaded.await.unwrap_or_else(|error| {
-                tracing::error!(log = &*id, broker = to.0, %error, "a log cannot be read for a peer");
+                tracing::error!(log = &*id, broker = to.0, %error, "cannot read a log to send it to a peer");
                 Loaded::Failed
             });
             mailbox.post(Command::Input(Input::Loaded(to, ticket, loaded)));
         });
     }
 
-    /// Closes the files of copies that have ended.
+    /// Closes the files of the copies that are no longer being sent.
     pub(crate) fn release_copies(&mut self, replica: &Replica) {
         self.copies
             .retain(|member, _| replica.is_copying_to(*member));
@@ -90,7 +90,8 @@ fn read_chunk(
     index: u32,
 ) -> Result<Loaded, ReadRefused> {
     if index == 0 {
-        // The files are sent as they are, and the receiver refuses a damaged copy.
+        // Check the files first, which also reports damage for repair. They are sent unchanged, and the receiver would
+        // refuse a damaged copy.
         log.check_compacted(Offset::ZERO..Offset::MAX)?;
     }
     let prefix = pinned

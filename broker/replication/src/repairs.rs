@@ -1,4 +1,4 @@
-//! Repairs a replica's damaged batches from its peers, and decides when the whole copy must be given up instead.
+//! Repairs a replica's damaged batches from its peers, and decides when the whole copy must be discarded instead.
 //!
 //! A repaired replica has lost nothing, so its state machine is never told of the damage.
 
@@ -28,7 +28,7 @@ pub(crate) struct Repairs {
     me: MemberId,
     dir: PathBuf,
     pub(crate) assignment: Mutex<Assignment>,
-    /// Describes the damage that waits for a peer with an intact copy.
+    /// A description of the damage, while its repair is waiting for a peer with an intact copy.
     pub(crate) waiting: Mutex<Option<String>>,
 }
 
@@ -50,7 +50,8 @@ impl Repairs {
         })
     }
 
-    /// Reads for a peer whose log has the history `theirs`, as far as the two logs are equal. Blocking.
+    /// Reads intact batches for a peer whose log has the generation history `theirs`. Returns only batches from before
+    /// the point where the two logs diverge. Blocking.
     pub(crate) fn salvage(&self, from: Offset, theirs: &History) -> Salvaged {
         let (Some(context), ours) = (self.context.upgrade(), self.history()) else {
             return Salvaged::Unreadable;
@@ -66,7 +67,7 @@ impl Repairs {
         }
         let (disk, generations) = (context.options.disk.as_ref(), Generations(ours.0));
         match replica::salvage(disk, &self.dir, &generations, from, APPEND_BYTES) {
-            // The log may have been cut and written again meanwhile.
+            // The history changed during the read, so the log may have been truncated and rewritten.
             _ if self.history().0 != generations.0 => Salvaged::Unreadable,
             Ok(Salvaged::Batches(mut batches)) => {
                 let is_shared = |header: BatchHeader| header.next_offset() <= fork;
@@ -75,14 +76,14 @@ impl Repairs {
             }
             Ok(other) => other,
             Err(error) => {
-                tracing::warn!(log = &*self.id, %error, "a log cannot be read for a damaged peer");
+                tracing::warn!(log = &*self.id, %error, "cannot read a log to repair a peer's damaged copy");
                 Salvaged::Unreadable
             }
         }
     }
 
-    /// Deletes the damaged copy. After an accepted loss it is set aside instead, because it may hold the lost records.
-    /// Blocking.
+    /// Deletes the damaged copy of the log. If an operator has accepted a loss of records, the copy may still hold
+    /// them, so it is moved to the `set-aside` directory instead. Blocking.
     fn remove_damaged_copy(&self, context: &Context) -> Result<(), DiskError> {
         let disk = context.options.disk.as_ref();
         let copy = replica::damaged_copy(&self.dir);
@@ -130,11 +131,12 @@ impl Repairs {
     }
 }
 
-/// Fetches intact batches from peers, for one opening of a log or for the closed log.
+/// Fetches intact batches from peers to repair a log. Each time the log is opened it gets a new mender, and a closed
+/// log is repaired with a temporary one.
 #[derive(Debug)]
 pub(crate) struct Mender {
     repairs: Arc<Repairs>,
-    /// The log's task, and the number of this opening. `None` for a closed log.
+    /// The log's task, and the `Store::opening` that this mender belongs to. `None` for a closed log.
     open: Option<(Mailbox, u64)>,
     is_running: AtomicBool,
 }
@@ -148,7 +150,7 @@ impl Mender {
         }
     }
 
-    /// Removes the files of a copy that was given up, once the log that replaces it has caught up or needs their room.
+    /// Removes the files of a discarded copy, once the log that replaces it has caught up or needs the disk space.
     pub(crate) async fn remove_damaged_copy(mender: Weak<Self>) {
         while let Some(repairs) = mender.upgrade().map(|this| Arc::clone(&this.repairs))
             && let Some(context) = repairs.context.upgrade()
@@ -160,7 +162,7 @@ impl Mender {
             if has_caught_up || needs_room {
                 let remove = move || repairs.remove_damaged_copy(&context);
                 if let Err(error) = blocking(remove).await {
-                    tracing::warn!(%error, "a damaged copy stays until its log is next opened");
+                    tracing::warn!(%error, "cannot remove a damaged copy; it stays until its log is next opened");
                 }
                 return;
             }
@@ -169,7 +171,7 @@ impl Mender {
         }
     }
 
-    /// Retries until the log is repaired, given up or closed. Closing it drops the mender.
+    /// Retries the repair until the log is repaired, discarded or closed. Closing the log drops the mender.
     async fn run(mender: Weak<Self>, log: LogReader) {
         let (mut pause, pause_max) = MEND_AGAIN;
         loop {
@@ -190,7 +192,11 @@ impl Mender {
                     return;
                 }
                 (Err(NotMended::Gone), Some((task, opening))) => {
-                    tracing::error!(log = id, damage, "a damaged replica is copied again");
+                    tracing::error!(
+                        log = id,
+                        damage,
+                        "cannot repair a damaged replica; copying the whole log again from its peers"
+                    );
                     return task.post(Command::Journal(*opening, Input::Failed(Fault::Damaged)));
                 }
                 (Err(why), _) => {
@@ -212,11 +218,12 @@ impl Source for Mender {
         Generations(self.repairs.history().0)
     }
 
-    /// A copy that is given up loses its vote. That happens only when no peer can ever supply the batch, or when the
-    /// leader no longer has it and can send a whole copy instead.
+    /// Returning `Gone` discards this copy, and the replica then has no vote until it is copied again. So this happens
+    /// in only two cases: no peer can ever supply the batch, or the leader no longer has the batch and can send a whole
+    /// copy instead.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
         let (me, assignment) = (self.repairs.me, self.repairs.assignment.lock().clone());
-        // Never give up the only full copy. It keeps serving its intact records.
+        // If this broker is the only replica, never discard its open log, which can still serve its intact records.
         let mut may_come = self.open.is_some() && assignment.replicas == [me];
         let (mut is_gone_from_leader, mut is_last_copy) = (false, self.repairs.is_committed(from));
         let mut has_peer_behind = false;
@@ -231,7 +238,7 @@ impl Source for Mender {
                 Salvaged::Unreadable => may_come = true,
             }
         }
-        // No peer has the committed records after the damaged one.
+        // Keep this copy if the peers are behind, because it alone has the committed records after the damage.
         may_come |= has_peer_behind && is_last_copy;
         Err(if may_come && !is_gone_from_leader {
             NotMended::Unavailable

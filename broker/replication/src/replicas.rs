@@ -30,7 +30,7 @@ use crate::tls::{self, Identity};
 /// Why replication did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartFailed {
-    /// The key or the promises cannot be read or written.
+    /// The TLS key or the promises file cannot be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The address cannot be used.
@@ -48,7 +48,8 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Loads or creates the key and the promises, and listens for peers. The events of one log arrive in order.
+    /// Loads or creates the TLS key and the promises file, and listens for peers. Each log's events are sent to
+    /// `events` in order.
     pub async fn start(
         options: Options,
         events: mpsc::UnboundedSender<(LogId, Event)>,
@@ -79,25 +80,26 @@ impl Replicas {
         })
     }
 
-    /// The address it listens on.
+    /// The address on which this broker listens for peers.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The SHA-256 of its certificate in lower-case hex. It lasts as long as the directory.
+    /// The SHA-256 of this broker's certificate, in lower-case hex. The certificate is stored in [`Options::dir`], so
+    /// the fingerprint survives restarts.
     #[must_use]
     pub fn fingerprint(&self) -> &str {
         &self.fingerprint
     }
 
-    /// Replaces the list of brokers that it talks to. An entry for this broker is ignored. Idempotent; never blocks.
+    /// Replaces the list of peers. An entry for this broker itself is ignored. Idempotent; never blocks.
     pub fn set_peers(&self, mut peers: BTreeMap<MemberId, Peer>) {
         peers.retain(|_, peer| peer.fingerprint != self.fingerprint);
         self.context.peers.set(peers);
     }
 
-    /// Whether the connection to a peer is open and the peer was heard in the last 1.5 seconds.
+    /// Whether the connection to a peer is open and the peer has sent something in the last 1.5 seconds.
     #[must_use]
     pub fn is_connected(&self, peer: MemberId) -> bool {
         self.context.peers.is_connected(peer)
@@ -108,68 +110,69 @@ impl Replicas {
         self.context.peers.announce(revision);
     }
 
-    /// The revision that a peer last announced, and when that was heard.
+    /// The catalogue revision that a peer last announced, and when the announcement arrived.
     #[must_use]
     pub fn announced(&self, peer: MemberId) -> Option<(u64, Instant)> {
         self.context.peers.announced(peer)
     }
 
-    /// Starts to store and exchange what earlier releases cannot read: progress, committed marks and the state of the disk.
-    /// Call it once every broker of the cluster can. It lasts through restarts.
+    /// Starts to store and exchange the progress counter, committed offsets and disk state. Earlier releases cannot
+    /// read these, so call it only once every broker of the cluster supports them. The setting survives restarts.
     pub fn enable_progress(&self) {
         self.context.promises.start_progress();
     }
 
-    /// A number that rises as this broker's disk changes, or zero. Peers and the control plane remember it to recognise
-    /// a restored disk.
+    /// This broker's progress counter, which rises as its logs change. Zero until [`Replicas::enable_progress`] takes
+    /// effect. Peers and the control plane remember the counter, so that they can detect a restored disk.
     #[must_use]
     pub fn progress(&self) -> u64 {
         self.context.promises.progress()
     }
 
-    /// The last progress that a peer has told this broker, or zero.
+    /// The last progress counter that a peer sent to this broker, or zero if it has sent none.
     #[must_use]
     pub fn remembered(&self, peer: MemberId) -> u64 {
         self.context.promises.progress_with(peer).1
     }
 
-    /// Takes the last [`Replicas::progress`] that the control plane remembers. If the disk has lost that state, its replicas
-    /// must catch up before they count.
+    /// Checks this broker's disk against the last [`Replicas::progress`] that the control plane remembers. If the disk
+    /// was restored to an earlier state, its replicas must catch up before they count towards electing a leader.
     pub fn check_progress(&self, remembered: u64) {
         self.context.peers.check_progress(remembered);
     }
 
-    /// Whether a peer or the control plane has shown, since this broker started, that its disk is an older copy.
+    /// Whether a peer or the control plane has revealed, since startup, that this broker's disk was restored from an
+    /// older copy.
     #[must_use]
     pub fn went_back(&self) -> bool {
         self.context.promises.went_back()
     }
 
-    /// Raises [`Replicas::progress`] for a change of the logs that are not replicated.
+    /// Advances [`Replicas::progress`] after a change to a log that is not replicated.
     pub fn note_single_copies(&self) {
-        // Marks are stored only for logs with a promise, so this note only advances the progress.
+        // Offsets are stored only for logs with a promise. This id has none, so the note only advances the counter.
         let (log, marks) = (LogId::from("single-copies"), (Offset::ZERO, Offset::ZERO));
         self.context.promises.note_marks(&log, marks);
     }
 
-    /// Returns the losses that this broker's take-overs have found since the last call.
+    /// Returns the record losses that this broker has found while taking over as leader, since the last call.
     #[must_use]
     pub fn take_shortfalls(&self) -> Vec<(LogId, Shortfall)> {
         std::mem::take(&mut self.context.shortfalls.lock())
     }
 
-    /// Tells all peers whether this broker's disk takes new records.
+    /// Tells all peers whether this broker's disk is too full to accept new records.
     pub fn announce_full(&self, is_full: bool) {
         self.context.peers.announce_full(is_full);
     }
 
-    /// Whether [`Replicas::is_full`] may hold for any peer. It takes no lock.
+    /// Whether [`Replicas::is_full`] may be true for any peer. It takes no lock.
     #[must_use]
     pub fn is_any_full(&self) -> bool {
         self.context.peers.is_any_full()
     }
 
-    /// Whether a peer last said that its disk takes no new records.
+    /// Whether a peer last reported that its disk is too full to accept new records.
     #[must_use]
     pub fn is_full(&self, peer: MemberId) -> bool {
         self.context.peers.is_full(peer)
@@ -185,13 +188,13 @@ impl Replicas {
         entries.iter().map(|entry| dir.join(&entry.name)).collect()
     }
 
-    /// Bytes on the replication connections since the start.
+    /// The bytes sent and received on the replication connections since startup.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.context.peers.traffic()
     }
 
-    /// How many messages and requests were refused because their sender is not assigned the log.
+    /// How many messages and requests were refused because the log's assignment does not list their sender.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.logs.refused.load(Ordering::Relaxed)
@@ -200,20 +203,21 @@ impl Replicas {
     /// Opens a new connection to a peer, which receives it from [`Replicas::accept_tunnel`].
     ///
     /// # Errors
-    /// When the peer is unknown or unreachable. If it does not know this broker, the first read fails.
+    /// Fails if the peer is unknown or unreachable. If the peer does not know this broker, the call succeeds but the
+    /// first read fails.
     pub async fn tunnel(&self, to: MemberId) -> std::io::Result<Tunnel> {
         self.context.peers.open(to, tls::TUNNEL).await
     }
 
-    /// The next tunnel that a peer has opened; none after [`Replicas::stop`].
+    /// Waits for the next tunnel that a peer opens. Returns `None` after [`Replicas::stop`].
     pub async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
         self.context.peers.accept_tunnel().await
     }
 
     /// Starts or updates this broker's replica of a log. It can be repeated and never blocks. Older generations are ignored.
     ///
-    /// Call it on every member of both sets. `me` must be new whenever the fingerprint is.
-    /// If the log is still open as a single copy, the replica waits for it to close.
+    /// Call it on every member of the replica set and the joining set. Whenever this broker's fingerprint changes, `me`
+    /// must be a new member id. If the log is still open as an unreplicated log, the replica waits for it to close.
     pub fn assign(&self, log: &LogId, me: MemberId, storage: Storage, assignment: Assignment) {
         let input = Input::Assign;
         self.update(
@@ -227,8 +231,8 @@ impl Replicas {
         );
     }
 
-    /// Like [`Replicas::assign`], when the previous leader is alive. It may finish its writes, and calls this afterwards.
-    /// The next leader waits for that, up to half the commit deadline.
+    /// Like [`Replicas::assign`], for a planned handover from a leader that is still alive. The old leader may finish
+    /// its writes before it calls this method. The new leader waits for that call, for up to half the commit deadline.
     pub fn hand_over(&self, log: &LogId, me: MemberId, storage: Storage, assignment: Assignment) {
         let input = Input::HandOver;
         self.update(
@@ -242,7 +246,8 @@ impl Replicas {
         );
     }
 
-    /// Gives a running replica the assignment that follows [`Event::Seated`]. Unlike [`Replicas::assign`], it starts none.
+    /// Gives a running replica the assignment that completes a change of the replica set, after [`Event::Seated`].
+    /// Unlike [`Replicas::assign`], it does nothing if the replica is not running.
     pub fn seat(&self, log: &LogId, assignment: Assignment) {
         if let Some(running) = self.logs.read().get(log) {
             running.repairs.assignment.lock().clone_from(&assignment);
@@ -266,32 +271,34 @@ impl Replicas {
         }
     }
 
-    /// The sets that [`Replicas::remember`] last stored for a log.
+    /// The replica sets that [`Replicas::remember`] last stored for a log.
     #[must_use]
     pub fn sets(&self, log: &LogId) -> Option<Sets> {
         self.context.promises.sets(log)
     }
 
-    /// Stores a log's sets until the log is deleted.
+    /// Stores a log's replica sets until the log is deleted.
     pub async fn remember(&self, log: &LogId, sets: Sets) -> Result<(), DiskError> {
         self.context.promises.save(log, Change::Learned(sets)).await
     }
 
-    /// The state of this broker's replica and of its followers, if it has one. It wakes no task.
+    /// The health of this broker's replica and of its followers. `None` if the broker has no replica of the log. Does
+    /// not wake the log's task.
     #[must_use]
     pub fn health(&self, log: &LogId) -> Option<Health> {
         let logs = self.logs.read();
         logs.get(log).map(|running| running.health.lock().clone())
     }
 
-    /// Hands out the right to write, between [`Event::Leading`] and [`Event::Deposed`]. An earlier [`Leader`] of the log
-    /// is failed unless it was released, and its writes are committed before this returns.
+    /// Returns a handle for writing to the log. Call it between [`Event::Leading`] and [`Event::Deposed`]. An earlier
+    /// [`Leader`] handle that was not released receives a failure, but its writes are committed before this returns.
     ///
-    /// `completions` is called from a runtime task, one call at a time and with no lock held. `written` and then `flushed`
-    /// report what a majority that includes this broker holds. `failed(committed, Poisoned)` is the last call.
+    /// `completions` is called from a runtime task, one call at a time and with no lock held. `written` and then
+    /// `flushed` report each offset once a majority, including this broker, has stored the records below it. The last
+    /// call is `failed(committed, Poisoned)`.
     ///
     /// # Errors
-    /// At once when this broker does not lead the log.
+    /// Fails at once if this broker does not lead the log.
     pub async fn lead(
         &self,
         log: &LogId,
@@ -307,13 +314,14 @@ impl Replicas {
         self.logs.mailbox(log)?.ask(Command::Status).await
     }
 
-    /// A reader of this broker's replica, and the offset below which it is known to be committed. Discard the reader
-    /// and its results when [`crate::Snapshots::discard`] is called or its `cleaned_to` changes.
+    /// Returns a reader of this broker's replica, and the offset below which the log is known to be committed. Discard
+    /// the reader and its results when [`crate::Snapshots::discard`] is called or the reader's `cleaned_to` changes.
     pub async fn reader(&self, log: &LogId) -> Option<(LogReader, Offset)> {
         self.logs.mailbox(log)?.ask(Command::Reader).await
     }
 
-    /// The logs that were opened or written since the last call, a few seconds late. It wakes no idle log.
+    /// Returns the logs that were opened or written since the last call. A change may take a few seconds to show up.
+    /// Does not wake idle logs.
     #[must_use]
     pub fn take_changed(&self) -> Vec<LogId> {
         let mut changed = Vec::new();
@@ -325,21 +333,23 @@ impl Replicas {
         changed
     }
 
-    /// Compares the logs that this broker leads with their followers, and never returns. `every` is normally
-    /// [`crate::COMPARE_EVERY`]; the pace of reading scales with it. `report` must not block.
+    /// Compares each log that this broker leads with its followers' copies, and never returns. `every` is the pause
+    /// between rounds, normally [`crate::COMPARE_EVERY`]. A shorter pause also makes it read faster. `report` must not
+    /// block.
     pub async fn compare(&self, every: Duration, report: impl Fn(Compared) + Sync) {
         Box::pin(compare::run(&self.context, every, &report)).await;
     }
 
-    /// Describes damage in this broker's replica that waits for a peer with an intact copy. It wakes no task.
+    /// Describes any damage in this broker's replica whose repair is waiting for a peer with an intact copy. Does not
+    /// wake the log's task.
     #[must_use]
     pub fn damage(&self, log: &LogId) -> Option<String> {
         let logs = self.logs.read();
         logs.get(log)?.repairs.waiting.lock().clone()
     }
 
-    /// Gives up this broker's copy. The replica stops leading until it has copied the log from its peers. Damage that a read
-    /// finds needs no call.
+    /// Discards this broker's copy of the log. The replica stops leading until it has copied the log from its peers.
+    /// There is no need to call this for damage that a read finds, which is handled automatically.
     pub fn repair(&self, log: &LogId) {
         self.logs
             .post(log, Command::Input(Input::Failed(Fault::Damaged)));
@@ -360,7 +370,7 @@ impl Replicas {
         if self.context.promises.contains(log) {
             let mut promise = self.context.promises.get(log);
             promise.forgotten = Forgotten::Anything;
-            // Otherwise the next replica finds out when it opens the log.
+            // If saving fails, the next replica finds the files missing when it opens the log.
             let _ = self
                 .context
                 .promises
@@ -369,24 +379,24 @@ impl Replicas {
         }
     }
 
-    /// Like [`Replicas::remove`], for a log that was deleted on all brokers: the promise goes too.
+    /// Like [`Replicas::remove`], for a log that was deleted on all brokers. Also deletes the log's promise.
     pub async fn delete(&self, log: &LogId) {
         self.remove(log).await;
         let promises = &self.context.promises;
         if promises.contains(log) || promises.sets(log).is_some() {
-            // A promise that stays only takes space.
+            // Ignore a failure, because a leftover promise only wastes space.
             let _ = promises.save(log, Change::DropAll).await;
         }
     }
 
-    /// Ends the replication of a log whose set is this broker alone. It must succeed before the broker writes to the log
-    /// by itself, also after a restart. Costs nothing for a log that is not replicated.
+    /// Stops replicating a log whose only replica is on this broker. This must succeed before the broker writes to the
+    /// log directly, and again after a restart. It costs nothing for a log that is not replicated.
     pub async fn make_single(&self, log: &LogId) -> Result<(), DiskError> {
         self.remove(log).await;
         if !self.context.promises.contains(log) {
             return Ok(());
         }
-        // Its history would not describe what is written from now on.
+        // Drop the promise, because its generation history would not cover the records written from now on.
         self.context.promises.save(log, Change::DropPromise).await
     }
 
@@ -419,7 +429,8 @@ fn open_directory(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Promises, Identity
     durable::create_dirs(disk.as_ref(), dir)?;
     let stored = Stored::read(disk.as_ref(), dir)?;
     if stored.is_none() {
-        // A broker that has lost its promises must not be taken for the member that made them.
+        // Delete the TLS key, so that this broker joins as a new member. Peers must not mistake it for the member that
+        // made the lost promises.
         durable::unlink(disk.as_ref(), &dir.join(tls::FILE))?;
     }
     let identity = Identity::open(disk.as_ref(), dir)?;
@@ -444,8 +455,8 @@ impl Logs {
         self.read().get(log).map(|running| running.mailbox.clone())
     }
 
-    /// Calls `serve` if the log's newest assignment lists `peer`. A newcomer that is refused for being early repeats
-    /// its messages.
+    /// Calls `serve` if the log's newest assignment lists `peer`. A new replica may be refused because this broker does
+    /// not have the assignment yet. That is harmless, because the replica repeats its messages.
     fn for_holder<T>(
         &self,
         peer: MemberId,

@@ -18,10 +18,10 @@ use crate::limits::{SALVAGE_WAIT, SILENCE};
 use crate::options::LogId;
 use crate::peers::{Inbox, Tunnel};
 
-/// Asks for the batches from an offset on, of a log that has this history.
+/// A request for intact batches: the log, the offset to start at, and the generation history of the requester's copy.
 pub(crate) type Request = (LogId, (Offset, History));
 
-/// Sends one request on a connection that is being opened.
+/// Waits for `connecting` to open a connection, sends one request on it, and returns the answer.
 pub(crate) async fn ask(
     connecting: impl Future<Output = io::Result<Tunnel>>,
     request: &Request,

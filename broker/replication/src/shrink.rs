@@ -1,4 +1,5 @@
-//! Checks a leader's whole log before its set shrinks, while the departing copies can still repair any damage.
+//! Checks a leader's whole log before its replica set shrinks, while the departing replicas can still repair any
+//! damage.
 
 use std::ops::ControlFlow;
 
@@ -10,8 +11,9 @@ use crate::context::{Command, blocking};
 use crate::limits::CLEANUP_RETRY;
 use crate::store::Store;
 
-/// Whether a connected member leaves the set and none joins it. A newcomer's copy was checked when it was sent, and a
-/// member that is down cannot help with a repair.
+/// Whether the log must be checked: a connected member is leaving the replica set, and no member is joining. If one
+/// joins, the log was already checked as it was copied to that member. If the leaving members are down, they cannot
+/// help with a repair.
 pub(crate) fn needs_check(store: &Store) -> bool {
     let assignment = store.repairs.assignment.lock().clone();
     let (replicas, next) = (&assignment.replicas, &assignment.joining);
@@ -21,10 +23,11 @@ pub(crate) fn needs_check(store: &Store) -> bool {
         && leaving.any(|id| store.context.peers.is_connected(*id))
 }
 
-/// Posts [`Command::Intact`] once every batch has passed its checks. It stops if the change of the set is abandoned.
+/// Checks the log in the background, and posts [`Command::Intact`] once every batch has passed. Stops if the change of
+/// the replica set is abandoned.
 pub(crate) fn check(store: &Store, generation: Generation) {
     let mut store = store.clone();
-    // The handle would keep the log open.
+    // Keep only a reader, because the log handle would keep the log open.
     let Some(reader) = store.log.take().map(|log| log.reader()) else {
         return;
     };
@@ -68,7 +71,8 @@ fn scrub(log: &LogReader, is_wanted: impl Fn() -> bool) -> Result<(), String> {
         }
     };
     log.scrub_until(go_on).map_err(|error| error.to_string())?;
-    // An open file can be read after it was removed.
+    // Also check that no segment was deleted. The scrub can miss that, because a deleted file stays readable while
+    // open.
     match log.missing_segment() {
         Some(file) => Err(format!("{} is missing", file.display())),
         None => Ok(()),

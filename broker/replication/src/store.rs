@@ -29,7 +29,8 @@ pub(crate) struct Store {
     pub(crate) mailbox: Mailbox,
     pub(crate) storage: Storage,
     pub(crate) log: Option<LogHandle>,
-    /// Rises when the log is closed, so that late completions can be ignored.
+    /// Counts how often the log was closed. Completions carry this number, so that those from before a close are
+    /// ignored.
     pub(crate) opening: u64,
     pub(crate) repairs: Arc<Repairs>,
 }
@@ -85,8 +86,8 @@ impl Store {
         }
     }
 
-    /// Repairs one segment of the closed log. While a repair may still succeed, the replica gets only
-    /// [`Fault::Refused`].
+    /// Repairs one segment of the closed log. If the repair fails but may succeed later, returns [`Fault::Refused`]
+    /// instead of `failure`, so that the replica keeps its copy.
     fn mend(&self, op: &DiskOp, failure: Failure) -> Result<(), Failure> {
         let promise = self.context.promises.get(&self.id);
         let suspect = match op {
@@ -178,8 +179,8 @@ impl Store {
         Ok(Input::Opened(opened))
     }
 
-    /// Fails if the oldest segments were removed by hand and the peers still have them. As a leader, this replica would
-    /// make them remove theirs.
+    /// Fails if the oldest segments were removed by hand and the peers still have them. Otherwise this replica could
+    /// become the leader, and its higher start offset would make the peers delete those records too.
     fn check_start(&self) -> Result<(), Failure> {
         let disk = self.context.options.disk.as_ref();
         let has_peers = self.repairs.assignment.lock().replicas.len() > 1;
@@ -195,10 +196,12 @@ impl Store {
         }
     }
 
-    /// Fails if the rest of a copy would take over half of what a full disk has left. A log that is larger than the
-    /// copy is then emptied, because nothing else would ever free it.
+    /// Checks that there is room for a copy of the log that a peer is sending. Fails if the disk counts as full and the
+    /// rest of the copy would take more than half of the free space. In that case it also empties the existing log if
+    /// that is larger than the copy, because nothing else would ever free its space.
     ///
-    /// That loses nothing: a copy is sent only once records beyond this log's end were committed without it.
+    /// Emptying the log loses nothing. A peer sends a copy only after records beyond this log's end were committed
+    /// without this replica.
     fn check_room(&mut self, chunk: &Chunk) -> Result<(), Failure> {
         let context = Arc::clone(&self.context);
         let (options, parts) = (&context.options, chunk.count.saturating_sub(1));
@@ -218,7 +221,8 @@ impl Store {
         Err(Failure(Fault::Missing, why.to_owned()))
     }
 
-    /// Keeps the records from `end` on. If they cannot all be read, it keeps the whole log, which is then copied anew.
+    /// Saves the records from `end` on in the `set-aside` directory. If they cannot all be read, moves the whole log
+    /// there, and the log is then copied again from a peer.
     fn set_aside(&self, end: Offset) -> Result<(), Failure> {
         let (Options { disk, dir, .. }, log) = (&self.context.options, &self.storage.dir);
         let generation = self.context.promises.get(&self.id).generation;
@@ -257,7 +261,7 @@ impl Store {
         let began = std::time::Instant::now();
         let (log, recovered) = loop {
             match journal.open_log(dir, *options, *sync, Arc::clone(&reporter) as _) {
-                // The broker is still closing what was a single copy.
+                // The log was not replicated until now, and the broker is still closing it.
                 Err(OpenRefused::InUse { .. }) if began.elapsed() < SILENCE => {
                     std::thread::sleep(RETRY / 10)
                 }
@@ -276,7 +280,8 @@ impl Store {
         watch::mark_first(&self.context, &reader);
         *self.repairs.waiting.lock() = None;
         if self.context.promises.get(&self.id).forgotten != Forgotten::Nothing {
-            // Other records may take the offsets of those that were lost.
+            // The log may have lost records, and new records may reuse their offsets. Discard the snapshots that cover
+            // them.
             snapshots.discard(dir, end)?;
         }
         let extent = extent(&reader);

@@ -35,18 +35,18 @@ struct Task {
     reads: Reads,
     cleanup: Cleanup,
     commands: mpsc::UnboundedReceiver<Command>,
-    /// Commands that arrived while a promise could not be saved. They go before the queue.
+    /// Commands that arrived while a promise could not be saved. They are handled before the queued commands.
     deferred: Vec<Command>,
     started: Instant,
     /// Callers of `lead` that wait for earlier writes to be committed.
     waiting: VecDeque<(Arc<dyn Completions>, oneshot::Sender<Leader>)>,
     writer: Option<Writer>,
-    /// The serial of the newest [`Leader`].
+    /// The serial number of the newest [`Leader`] handle.
     serial: u64,
-    /// Keeps a failure that repeats from being logged again.
+    /// The last failure that was logged, so that a repeated failure is logged only once.
     last_failure: String,
     health: Arc<Mutex<Health>>,
-    /// How far the log was held and committed when that was last noted as progress.
+    /// The log's stored end and committed end, as last passed to `Promises::note_marks`.
     noted: (Offset, Offset),
 }
 
@@ -54,7 +54,7 @@ struct Task {
 struct Writer {
     completions: Arc<dyn Completions>,
     committed: Offset,
-    /// Each read with the round that it waits for.
+    /// The waiting reads, each with the confirmation round that it needs.
     reads: VecDeque<(u64, oneshot::Sender<()>)>,
     /// See [`Leader::timed_out`].
     timed_out: Arc<AtomicBool>,
@@ -115,7 +115,8 @@ pub(crate) fn spawn(
 impl Task {
     async fn run(mut self: Box<Self>) {
         let mut next = ControlFlow::Continue(());
-        // Effects are carried out even after the last command: one of them may save that records were lost.
+        // Carry out the effects even after the stop command, because one of them may save the fact that records were
+        // lost.
         while self.carry_out().await.is_continue() && next.is_continue() {
             next = self.take_commands().await;
         }
@@ -129,7 +130,8 @@ impl Task {
             promise.lose_unflushed();
         }
         if std::mem::take(&mut promise.is_dirty) {
-            // If this fails the promise stays dirty, which is the cautious state.
+            // If saving fails, the promise stays marked dirty. That is safe: after a reboot the replica assumes that it
+            // lost unflushed records.
             let _ = self
                 .store
                 .context
@@ -231,7 +233,8 @@ impl Task {
         let mut must_poll = true;
         while std::mem::take(&mut must_poll) {
             let effects = self.replica.poll(self.now(), wall_clock());
-            // Set this first, because `Deposed` fails the writer before the event with the cause arrives.
+            // Set `timed_out` before carrying out the effects. `Deposed` fails the writer, and it comes before the
+            // event that names the cause.
             if let Some(writer) = &self.writer
                 && effects.iter().any(reports_no_majority)
             {
@@ -313,8 +316,8 @@ impl Task {
                     sleep(RETRY).await;
                     saving = begin();
                 }
-                // Writes wait behind a leader's dirty mark, so they must fail. The broker itself decides when to give
-                // up a slow take-over.
+                // A leader's writes wait until its promise is saved as dirty, so a slow save must fail them. With no
+                // writer, keep waiting: the broker decides when to abandon a slow takeover.
                 Err(_) if self.writer.is_some() || patience == RETRY => patience = RETRY,
                 Err(_) if context.peers.is_stopped() => return ControlFlow::Break(()),
                 Err(_) => continue,

@@ -26,21 +26,21 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 /// The name of the file with the certificate and its key.
 pub(crate) const FILE: &str = "identity.pem";
 const NAME: &str = "felix-broker";
-/// The protocols on the peer port, as ALPN names. That of replication ends with its version.
+/// The ALPN names of the protocols on the peer port. The replication protocol's name is this prefix plus its version.
 const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
-/// The ALPN names on the peer port, other than those of replication.
+/// The ALPN names of the other protocols on the peer port, besides replication.
 pub const SERVICES: [&[u8]; 3] = [TUNNEL, CHECKSUMS, SALVAGE];
 
-/// The names of all versions of replication up to `newest`, the preferred one first.
+/// The ALPN names of all replication protocol versions up to `newest`, with the preferred version first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
     let name = |version| format!("{REPLICATION}{version}").into_bytes();
     (1..=newest).rev().map(name).collect()
 }
 
-/// The version of replication that a connection has agreed on.
+/// The replication protocol version that a connection has negotiated.
 pub(crate) fn replication_version(connection: &rustls::CommonState) -> Option<u8> {
     let name = str::from_utf8(connection.alpn_protocol()?).ok()?;
     name.strip_prefix(REPLICATION)?.parse().ok()
@@ -55,7 +55,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads the file in `dir`, or creates it. Blocking.
+    /// Reads the certificate and key from `dir`, or creates them. Blocking.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, DiskError> {
         let path = dir.join(FILE);
         let unusable = |error: &dyn std::error::Error| {
@@ -70,7 +70,7 @@ impl Identity {
         let pem = if let Some(pem) = spare::read(disk, &path, is_damaged)? {
             pem
         } else {
-            // A simulated disk has no such directory.
+            // With a simulated disk, the directory does not exist on the real file system.
             if dir.exists() {
                 std::fs::set_permissions(dir, Permissions::from_mode(0o700))
                     .map_err(|error| DiskError::new("protect", dir, &error))?;
@@ -82,7 +82,7 @@ impl Identity {
             pem.into_bytes()
         };
         let identity = Self::parse(&pem).map_err(|error| unusable(error.as_ref()))?;
-        // A new modification time would announce a restore.
+        // Preserve the file's modification time, because a change to it signals that the directory was restored.
         let modified = || path.metadata().and_then(|file| file.modified()).ok();
         let before = modified();
         spare::refresh(disk, &path, &pem);

@@ -1,4 +1,5 @@
-//! Notices files that were removed or cut under an open log. Without this, an idle copy would count as current for ever.
+//! Detects files that were removed or truncated while their log is open. Without this check, an idle replica that lost
+//! files would count as up to date forever.
 
 use std::sync::{Arc, Weak};
 
@@ -8,7 +9,8 @@ use felix_journal::LogReader;
 use crate::context::{Command, Context, Watched, blocking};
 use crate::limits::WATCH_FILES;
 
-/// Makes each replica that lacks a segment reopen its log, which finds out what it has lost.
+/// Periodically checks all open logs. A replica that lacks a segment reopens its log, and so finds out what it has
+/// lost.
 pub(crate) async fn run(context: Weak<Context>) {
     loop {
         tokio::time::sleep(WATCH_FILES).await;
@@ -25,7 +27,7 @@ fn check_all(context: &Context) {
     let logs: Vec<_> = context.open_logs.lock().iter().map(parts).collect();
     for (id, reader, task) in logs {
         if let Some(file) = reader.missing_segment() {
-            tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk or cut; the replica is compared with its peers");
+            tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk or cut short; reopening the replica to compare it with its peers");
             task.post(Command::Input(Input::Failed(Fault::Refused)));
         } else {
             mark_first(context, &reader);
@@ -33,12 +35,12 @@ fn check_all(context: &Context) {
     }
 }
 
-/// Marks the log's oldest segment, but only after `cluster finalize`: an earlier release would remove segments without
-/// moving the marker.
+/// Records which segment is the log's oldest, so that its loss can be detected. Does nothing before `cluster finalize`,
+/// because an earlier release would remove segments without updating the marker file.
 pub(crate) fn mark_first(context: &Context, log: &LogReader) {
     if context.promises.progress() > 0
         && let Err(error) = log.mark_first()
     {
-        tracing::warn!(%error, "the oldest segment is not marked, so its loss would look like retention");
+        tracing::warn!(%error, "cannot record which segment is the oldest, so its loss would look like retention");
     }
 }

@@ -12,12 +12,12 @@ const MAGIC: u32 = u32::from_be_bytes(*b"FXP1");
 const EMPTY_BLOCK_BYTES: usize = 12;
 const HEAD_BLOCK_BYTES: usize = EMPTY_BLOCK_BYTES + 32;
 
-/// The boot id, and the stamp by which a copy of the file is recognised.
+/// The head of the file: the boot id, and the stamp that reveals whether the file was copied.
 pub(super) type Head = (u128, u128);
 
 /// The decoded contents of a file.
 pub(super) struct Contents {
-    /// `None` if it is damaged.
+    /// The file's head, or `None` if the head is damaged.
     pub(super) head: Option<Head>,
     /// The encoded entries of each block, oldest first.
     pub(super) bodies: Vec<Bytes>,
@@ -25,7 +25,8 @@ pub(super) struct Contents {
     pub(super) was_damaged: bool,
 }
 
-/// The start of a file: its head, then an empty block, which says that the later ones are written twice.
+/// Encodes the start of a file: the head, and then an empty block. The empty block signals that all later blocks are
+/// written twice.
 pub(super) fn head(head: Head) -> Vec<u8> {
     let mut body = Vec::new();
     head.put(&mut body);
@@ -51,7 +52,7 @@ fn body_at(file: &Bytes, at: usize) -> Option<Bytes> {
     (magic == MAGIC && sum == checksum(&body)).then_some(body)
 }
 
-/// `None` if damage has destroyed entries.
+/// Decodes a promises file. Returns `None` if damage has destroyed any entries.
 pub(super) fn parse(file: &Bytes) -> Option<Contents> {
     let mut first = body_at(file, 0);
     let marker = body_at(file, HEAD_BLOCK_BYTES).filter(Bytes::is_empty);
@@ -86,7 +87,8 @@ pub(super) fn parse(file: &Bytes) -> Option<Contents> {
         contents.was_damaged |= skipped > 0;
         contents.bodies.push(body);
     }
-    // A file is created whole, with at least one block after the empty one.
+    // A file is created atomically, with at least one block after the empty block. If there is none, the file is
+    // damaged.
     (!is_doubled || contents.bodies.len() > usize::from(contents.head.is_some()))
         .then_some(contents)
 }

@@ -1,8 +1,8 @@
 //! Recognises a data directory that was copied file by file, even if no other broker remembers its later state.
 //!
-//! The promises file stores its own creation time, which a copy cannot preserve. It also stores when the broker's key
-//! was modified, so that an operator can announce a restore by touching the key file. Changing modes, owners or labels
-//! affects neither time.
+//! The promises file stores a stamp of two times. One is the file's own creation time, which a copy cannot preserve.
+//! The other is the modification time of the broker's key file, so that an operator can announce a restore by touching
+//! that file. Changing modes, owners or labels affects neither time.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -23,22 +23,23 @@ pub(super) fn of(file: &Path) -> u128 {
         | u128::from(file.metadata().map_or(0, created))
 }
 
-/// The stamp that earlier releases expect: the change time of the key.
+/// The stamp that earlier releases expect: the key file's inode change time (`ctime`).
 pub(super) fn legacy(file: &Path) -> u128 {
     key(file).map_or(0, |key| {
         (key.ctime() as u128) << 64 | key.ctime_nsec() as u128
     })
 }
 
-/// Whether `file` is the one that `stored` was written to.
+/// Whether `file` still has the stamp `stored`, which means that it is the original and not a copy.
 pub(super) fn matches(file: &Path, stored: u128) -> bool {
     stored == of(file) || stored == legacy(file)
 }
 
-/// When files were copied into a log's directory, if that was after its last write and has not been accepted.
+/// Detects a log whose files were restored from a copy, and returns the time of the copy. The sign is a file that was
+/// created after the log's last write. Returns `None` for a copy that [`accept_copy`] has accepted.
 ///
-/// The stamp alone is not enough: `rsync` skips the promises file if it has not changed since the backup, and that file
-/// lags slightly behind the logs.
+/// The stamp alone is not enough. The promises file lags slightly behind the logs, so it may be unchanged since the
+/// backup although a log has changed. `rsync` then restores the log but skips the promises file.
 pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
     let entries = dir.read_dir().ok()?.flatten();
     let files = entries.filter_map(|entry| entry.metadata().ok().filter(Metadata::is_file));
@@ -51,13 +52,13 @@ pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
     created.filter(|_| created > modified && created != accepted)
 }
 
-/// Keeps a copy from counting as a restore again, once the log's promise says so. It sets the directory's time, because
-/// retention goes by the times of the files.
+/// Marks a restored log as handled, so that it does not count as restored again. Call it once the log's promise records
+/// the restore. The mark is the directory's modification time, because retention relies on the files' times.
 pub(crate) fn accept_copy(dir: &Path) {
     if let Some(at) = copied_at(dir)
         && let Err(error) = File::open(dir).and_then(|dir| dir.set_modified(at))
     {
-        tracing::warn!(directory = %dir.display(), %error, "a restored log will have to catch up again after the next start");
+        tracing::warn!(directory = %dir.display(), %error, "cannot mark a restored log as handled; it will have to catch up again after the next start");
     }
 }
 

@@ -8,10 +8,10 @@ use felix_model::Offset;
 use crate::codec::Field;
 use crate::options::{LogId, Sets};
 
-/// A change, and its log. The id is empty for a change that concerns the whole broker.
+/// A change, and the log that it applies to. The id is empty for a change that concerns the whole broker.
 pub(super) type Entry = (LogId, Change);
 
-/// The content of an entry. The last four variants are written only once the broker's progress has been started.
+/// The content of an entry. The last four variants are written only once the broker's progress counter has started.
 #[derive(Debug)]
 pub(crate) enum Change {
     DropPromise,
@@ -32,7 +32,7 @@ pub(super) struct Table {
     pub(super) held: BTreeMap<LogId, Offset>,
     pub(super) progress: Progress,
     pub(super) peers: BTreeMap<MemberId, u64>,
-    /// The promise of a log that has none in the file.
+    /// The default promise, for a log that has none in the file.
     pub(super) blank: Promise,
 }
 
@@ -61,14 +61,14 @@ impl Table {
         }
     }
 
-    /// Notes that every log may have lost its newest records, also those that the table does not know.
+    /// Notes that every log may have lost its newest records, including logs that are not in the table.
     pub(super) fn mark_restored(&mut self) {
         for promise in self.promises.values_mut().chain([&mut self.blank]) {
             promise.forgotten = promise.forgotten.max(Forgotten::Suffix);
         }
     }
 
-    /// The entries that rebuild it.
+    /// Encodes the table as the entries that would rebuild it.
     pub(super) fn encode(self) -> Vec<u8> {
         let mut body = Vec::new();
         let mut put = |entry: Entry| entry.put(&mut body);

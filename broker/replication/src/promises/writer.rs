@@ -21,13 +21,14 @@ pub(super) type Request = (Vec<Entry>, oneshot::Sender<Result<(), DiskError>>);
 /// The state that the writer shares with its callers.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// Only flushed promises and progress.
+    /// The file's contents. Promises and this broker's progress counter appear here only after they are flushed.
     pub(super) table: Table,
-    /// The next write starts the progress counter.
+    /// Whether the next write starts the progress counter.
     pub(super) starts_progress: bool,
-    /// A progress value that this disk has lost. Cleared once the file records the loss.
+    /// A progress value that this broker once reached but its disk does not have, which proves a restore. Cleared once
+    /// the file records the loss.
     pub(super) lost: Option<u64>,
-    /// Such a loss was found since the broker started.
+    /// Whether a peer or the control plane has revealed a restored disk since the broker started.
     pub(super) went_back: bool,
 }
 
@@ -74,7 +75,7 @@ impl Writer {
             let result;
             (result, self) = blocking(move || (self.append(entries), self)).await;
             if was_working && let Err(error) = &result {
-                tracing::error!(%error, "promises cannot be saved; this broker joins no new generation until its disk works");
+                tracing::error!(%error, "cannot write the promises file; this broker cannot lead or follow a new leader until its disk works");
             }
             for reply in replies {
                 let _ = reply.send(result.clone());
@@ -87,7 +88,7 @@ impl Writer {
             let state = self.state.lock();
             (state.starts_progress, state.lost.is_some())
         };
-        // These promises were made before their replicas learned of the restore.
+        // These promises were made before their replicas learned of the restore, so mark the possible loss here.
         for (_, change) in entries.iter_mut().filter(|_| is_restored) {
             if let Change::Promised(promise) = change {
                 promise.forgotten = promise.forgotten.max(Forgotten::Suffix);
@@ -99,7 +100,8 @@ impl Writer {
             Some(_) | None => self.rewrite()?,
         };
         let mut progress = self.state.lock().table.progress.clone();
-        // Saving a peer's progress does not advance our own, or two idle brokers would keep each other writing.
+        // Saving a peer's progress counter does not advance ours. Otherwise two idle brokers would keep saving each
+        // other's counters forever.
         if progress.value > 0 && entries.iter().any(|(log, _)| !log.is_empty()) {
             progress.advance();
             entries.push((LogId::default(), Change::Progressed(progress)));
@@ -119,7 +121,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Replaces the file by one that holds each fact once. A loss and the marks that it causes are saved together.
+    /// Replaces the file with one that has no obsolete entries. If a restore was detected, the new file records it
+    /// together with the promises that it marks.
     fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let (mut table, starts_progress, lost) = {
             let state = self.state.lock();
