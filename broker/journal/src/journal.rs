@@ -84,9 +84,9 @@ pub trait Completions: Send + Sync + 'static {
     /// Reports that everything below `end` is synced, and so survives power loss.
     fn flushed(&self, end: Offset);
 
-    /// Reports that nothing at or above `from` was written or, if the log is poisoned, will become durable. Batches
-    /// that the caller queued before this call are dropped without a further report. The next batch must begin at
-    /// `from`.
+    /// Reports that nothing at or above `from` was written. If the log is poisoned, it means that nothing at or above
+    /// `from` will become durable. Batches that the caller queued before this call are dropped without a further
+    /// report. The next batch must begin at `from`.
     fn failed(&self, from: Offset, why: WriteFailure);
 }
 

@@ -210,7 +210,7 @@ impl Log {
             let error = DiskError::new("write", &path, &error);
             tracing::error!(%error, position, "write failed");
             if let Err(undo) = self.undo(file.as_ref(), &path, position, error.is_full()) {
-                tracing::error!(error = %undo, "failed write cannot be undone");
+                tracing::error!(error = %undo, "cannot undo a failed write; the log takes no more writes");
                 self.shared.poison();
             }
             self.reserved = self.reserved.map(|_| position);

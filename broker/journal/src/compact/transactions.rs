@@ -36,9 +36,7 @@ pub struct Emptied {
 }
 
 impl Emptied {
-    /// Appends the encoded set to `to`: `since u64
-    ///
-    /// each run: start u64, end u64`.
+    /// Appends the encoded set to `to`: `since u64 | each run: start u64, end u64`.
     pub fn put(&self, to: &mut Vec<u8>) {
         to.put_u64(self.since.0);
         for (start, end) in &self.runs {

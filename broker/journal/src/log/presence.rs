@@ -65,8 +65,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Renames the `first.<base>` file, if it exists, after the segment that follows `segment`. Call this before
-    /// `segment` is removed.
+    /// Renames the `first.<base>` file, if it exists, so that it names the next segment. Call this before `segment` is
+    /// removed.
     pub(super) fn unmark(&self, segment: &Segment) -> Result<(), DiskError> {
         let from = marker(&self.dir, segment.base);
         let to = marker(&self.dir, segment.next().min(self.start()));

@@ -1,6 +1,6 @@
 //! Removes the oldest records of a log to keep it within its bounds of size and age.
 //!
-//! A new segment starts at an eighth of each bound, so removing whole segments usually suffices. When it does not, for
+//! A segment is closed at an eighth of each bound, so removing whole segments usually suffices. When it does not, for
 //! example after a bound was lowered, `trim` cuts the front off the oldest segment. Segments are removed oldest first,
 //! with a directory sync after each, so that a power cut never leaves a hole.
 
