@@ -72,8 +72,8 @@ impl App {
         Self { member, ..self }
     }
 
-    /// Sets the configured default `sync` on the streams and caches that a command creates. It skips existing ones, so
-    /// that a repeated create request does not conflict with their settings.
+    /// Fills in the configured default `sync` mode for new streams and caches that specify none. Those that already
+    /// exist are skipped, because a repeated create request would conflict if their `sync` differs from the default.
     pub(crate) fn with_default_sync(&self, mut command: Command) -> Command {
         if let Command::CreateResources {
             tenant_id,

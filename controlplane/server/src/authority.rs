@@ -1,11 +1,12 @@
 //! Holds the catalogue and makes every change to it.
 //!
-//! The writer thread takes the queued commands, decides them in order and appends their events with one flush. Only
-//! then does it publish the new state and reply, so no reader sees a change that a power cut could undo.
+//! The writer thread checks the queued commands against the catalogue in order, and appends the resulting events with
+//! one flush. Only then does it publish the new state and reply, so no reader sees a change that a power cut could
+//! undo.
 //!
-//! Other processes may write the same ledger, and the writer applies their records as they arrive. If an append loses a
-//! race, the writer applies the winner's records and decides the commands again. A second thread runs slow ledger
-//! queries, so that reads do not wait for a flush.
+//! Other processes may write to the same ledger, and the writer applies their records as they arrive. If another
+//! process appends first, the writer applies that process's records and checks the commands again. A second thread runs
+//! slow ledger queries, so that reads do not wait for a flush.
 
 use std::sync::{Arc, Weak};
 
@@ -38,10 +39,10 @@ use writer::{Job, Writer};
 /// Why a command failed or was not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteFailed {
-    /// The catalogue refused it. Nothing changed.
+    /// The catalogue refused the command. Nothing changed.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The queue is full, or the command lost every race with other writers. Nothing changed.
+    /// The queue is full, or another instance wrote first on every attempt. Nothing changed.
     #[error("too many writes at once; try again")]
     Busy,
     /// The disk is full. Nothing changed.
@@ -80,7 +81,7 @@ pub enum StartFailed {
         /// The revision stored in the record.
         found: Revision,
     },
-    /// The ledger lacks a record below its newest revision.
+    /// A record is missing from the ledger, although later records exist.
     #[error("ledger record {revision} is missing")]
     Missing {
         /// The missing revision.
@@ -231,7 +232,7 @@ impl Authority {
     }
 
     /// Reads the entries after a revision, oldest first, without private keys. Returns up to about `bytes_max` bytes,
-    /// and at least one entry if there is any. It can read back to the first revision.
+    /// but always at least one entry if any exists. All revisions since the first are available.
     ///
     /// # Errors
     /// [`ReadFailed`] when the ledger, or an entry, cannot be read.
@@ -273,8 +274,8 @@ impl Authority {
         self.submit_with(command, Vec::new(), None).await
     }
 
-    /// As [`Authority::submit`], but also passes the brokers' free disk space, for a command that may place replicas of
-    /// existing shards.
+    /// As [`Authority::submit`], for a command that may move or add replicas of existing shards. `observed` supplies
+    /// the brokers' free disk space for that choice.
     pub(crate) async fn submit_observing(
         &self,
         command: Command,

@@ -53,10 +53,10 @@ pub struct Config {
     pub raft_tls_key: Option<PathBuf>,
     /// The CA certificates that sign the members' certificates (PEM).
     pub raft_tls_ca: Option<PathBuf>,
-    /// `new` forms a cluster from `raft_peers`, once, when all members are empty and have the same settings. `existing`
-    /// waits to be added to a cluster.
+    /// How a member with an empty directory starts. `new` forms a cluster from `raft_peers`, but only if all members
+    /// are empty and have the same settings. `existing` waits to be added to a cluster.
     pub raft_initial_cluster_state: RaftState,
-    /// The cluster that this control plane belongs to. It refuses another cluster's data directory.
+    /// The id of the cluster. The control plane refuses a data directory that belongs to another cluster.
     pub cluster_id: ClusterId,
     /// The address of the API.
     pub bind: SocketAddr,
@@ -110,19 +110,21 @@ pub struct Config {
     /// Extra CA certificates (PEM) for identity providers, in addition to the system's. Set it if a private CA signed
     /// your provider's certificate.
     pub oidc_ca: Option<PathBuf>,
-    /// Allows delegation of tokens that name no actor. Gateways up to 0.3.0 need it.
+    /// Allows delegating a token that names no actor, which is the service that may act with it. Gateways up to 0.3.0
+    /// need this.
     pub delegate_unbound_tokens: bool,
     /// How long to keep serving at shutdown while reporting not ready, in ms. Raise it if load balancers are slow to
     /// notice.
     #[serde(deserialize_with = "millis")]
     pub shutdown_predrain_ms: u64,
-    /// How many moves may copy a shard at once. Raise it to drain faster, lower it if moves slow clients down.
+    /// How many shard moves may copy data at the same time. Raise it to drain brokers faster, or lower it if moves slow
+    /// clients down.
     pub shard_moves_max_concurrent: usize,
     /// How long a broker may be down before spare brokers rebuild its replicas, in ms; 0 for never.
     #[serde(deserialize_with = "millis")]
     pub shard_restore_after_ms: u64,
-    /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
-    /// Rooms follow their template.
+    /// The `sync` mode for streams and caches that are created without one: `on_commit`, `periodic` or `none`. Rooms
+    /// use their template's mode.
     pub durable_fsync_mode: SyncMode,
     /// The log format: `text`, `json`, or `auto`, which is text on a terminal.
     pub log_format: LogFormat,
@@ -281,7 +283,7 @@ pub enum ConfigRefused {
     Contradiction(String),
 }
 
-/// Variables with our prefix that configure clients of a control plane, and are ignored here.
+/// Environment variables that start with `FELIX_CONTROLPLANE_` but configure its clients. The server ignores them.
 const FOREIGN: &[&str] = &[
     "url",
     "ca",
@@ -291,7 +293,7 @@ const FOREIGN: &[&str] = &[
     "config",
 ];
 
-/// Keys that can also be set through the original Felix's variable, which has only the prefix `FELIX_`.
+/// Keys that are also read from the environment with the shorter prefix `FELIX_`, as in the original Felix.
 const KNOWN: &[&str] = &[
     "bootstrap_enabled",
     "bootstrap_bind_addr",
@@ -329,8 +331,8 @@ impl Config {
         Self::load_with(file, Figment::from(Serialized::globals(flags)))
     }
 
-    /// Lists the variables that a control plane reads. It refuses to start with an unknown variable that has its
-    /// prefix.
+    /// Lists the environment variables that a control plane reads. An unknown `FELIX_CONTROLPLANE_` variable stops the
+    /// process from starting.
     pub fn variables() -> Vec<String> {
         let short = KNOWN
             .iter()
@@ -418,7 +420,8 @@ impl Config {
             .map_err(|error| ConfigRefused::Contradiction(format!("oidc_ca {error}")))
     }
 
-    /// Returns the addresses allowed for identity providers. An API on loopback may use a provider on loopback.
+    /// Returns the rules that restrict the addresses of identity providers. Loopback is allowed if private addresses
+    /// are, or if the API itself listens on loopback.
     #[must_use]
     pub const fn oidc_addresses(&self) -> AddressRules {
         AddressRules {

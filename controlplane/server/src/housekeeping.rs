@@ -1,4 +1,4 @@
-//! Runs the periodic background tasks: writing the audit and expiring sessions.
+//! Runs the periodic background tasks, which write the audit log and delete expired sessions.
 
 use felix_meta::Command;
 use felix_model::TenantId;
@@ -86,7 +86,8 @@ mod tests {
                 what: "refused",
                 reason,
             });
-            // Busy-waiting stops the paused clock from advancing, so only `AUDIT_NEW_PAUSE` passes.
+            // Tokio advances a paused clock whenever the runtime is idle. Busy-waiting prevents that, so the clock
+            // advances by `AUDIT_NEW_PAUSE` and no more.
             tokio::task::yield_now().await;
             tokio::time::advance(AUDIT_NEW_PAUSE).await;
             let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);

@@ -10,7 +10,7 @@ use crate::authority::Authority;
 use crate::http::{self, Refusal};
 use crate::server::CallRefused;
 
-/// Administers the installation without a token. The control plane cannot shut down until this is dropped.
+/// A handle that administers the installation without a token. The control plane cannot shut down until it is dropped.
 #[derive(Clone, Debug)]
 pub struct Installation(pub(crate) App);
 
@@ -53,7 +53,8 @@ impl Installation {
         }
     }
 
-    /// Makes a credential for a broker, as `POST /v1/nodes/{node_id}/credential` does for a caller of `tenant`.
+    /// Creates a credential for a broker, as if a caller from `tenant` had called
+    /// `POST /v1/nodes/{node_id}/credential`.
     pub async fn node_credential(
         &self,
         tenant: &TenantId,

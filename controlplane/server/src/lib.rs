@@ -1,7 +1,8 @@
-//! The control plane, which alone writes the catalogue and serves it over HTTP.
+//! The control plane. It is the only writer of the catalogue (the cluster's metadata), and serves it over HTTP.
 //!
 //! It has three layers. [`ControlPlane`] serves the API, the bootstrap listener and the probes with axum. [`Authority`]
-//! decides commands one at a time and publishes only durable state. The [`ledger`] stores the events.
+//! checks and applies commands one at a time, and publishes only durable state. The [`ledger`] stores the resulting
+//! events.
 //!
 //! The catalogue's rules are in `felix-meta`, and the meaning of tokens is in `felix-auth`. Stream data never passes
 //! through this process.

@@ -8,23 +8,25 @@ pub use felix_process::http::{
 };
 pub use felix_process::tls::RELOAD_INTERVAL as CERTIFICATES_PAUSE;
 
-/// The most commands queued for the ledger. More get `busy`, because they cost memory and their callers would time out.
+/// The most commands queued for the ledger. Further commands are refused with `busy`, because they would cost memory
+/// and their callers would time out anyway.
 pub const COMMANDS_WAITING_MAX: usize = 1024;
 
-/// The most commands in one flush. Beyond this, the flush's cost per command is negligible.
+/// The most commands in one flush. At this size, the cost of the flush per command is already negligible.
 pub const COMMANDS_PER_FLUSH: usize = 256;
 
 /// The most bytes of records in one flush, which bounds the size of a ledger batch.
 pub const FLUSH_BYTES: usize = 4 * 1024 * 1024;
 
-/// How many times commands are retried after another instance wrote first. One instance wins each race, so only many
-/// processes that write nonstop reach this limit.
+/// How many times commands are retried after another instance wrote first. Every race has a winner, so this limit is
+/// reached only if many processes write continuously.
 pub const RACES_MAX: usize = 32;
 
 /// The pause before retrying after a failure to read other instances' records.
 pub const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 
-/// The most queries queued for the ledger. Requests for the newest state share one reply, so the queue drains quickly.
+/// The most queries queued for the ledger. All queued requests for the newest revision are answered by one query, so
+/// the queue drains quickly.
 pub const READS_WAITING_MAX: usize = 4096;
 
 /// How long a read waits for the newest state. Longer than an election, shorter than a client's timeout.
@@ -36,7 +38,8 @@ pub const REPLAY_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes of records that are compressed together. Reading one archived record unpacks them all.
 pub const ARCHIVE_CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Records that a trim leaves in PostgreSQL's table, for instances that are behind and appends whose answer was lost.
+/// How many records a trim leaves in PostgreSQL's main table. Lagging instances need them, and so does the retry of an
+/// append whose reply was lost.
 pub const POSTGRES_RECORDS_KEPT: u64 = 2_000;
 
 /// Entries between snapshots. The ledger is trimmed after each snapshot, so startup replays at most this many.
@@ -63,7 +66,8 @@ pub const CHANGES_WAIT_MAX: Duration = Duration::from_secs(25);
 /// The largest request body, in bytes. It fits a batch of 256 streams with long names.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The largest body from a caller without a valid Felix token, in bytes. A provider's token has up to 16 KiB.
+/// The largest body from a caller without a valid Felix token, in bytes. It leaves room for an identity provider's
+/// token, which has up to 16 KiB.
 pub const STRANGERS_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// The default and the maximum number of items in a page.
@@ -100,7 +104,8 @@ pub const POSTGRES_WRITE_TIME: Duration = Duration::from_secs(6);
 /// How long to wait for a query's reply.
 pub const POSTGRES_READ_TIME: Duration = Duration::from_secs(5);
 
-/// How long to retry an append whose reply was lost. A failover takes seconds, and a caller waits half a minute.
+/// How long to retry an append whose reply was lost. It is longer than a typical failover, but shorter than the 30 s
+/// that a caller waits.
 pub const POSTGRES_SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// The first and the longest pause before retrying a server.
@@ -119,8 +124,8 @@ pub const POSTGRES_PAGE_RECORDS: i64 = 10_000;
 /// The most distinct audit events per tenant in one flush interval. Further events are merged.
 pub const AUDIT_NOTES_PER_TENANT_MAX: usize = 64;
 
-/// The most distinct audit events in one flush interval across all tenants. In a flood, each costs two records of about
-/// 200 bytes.
+/// The most distinct audit events in one flush interval across all tenants. If an event repeats, it costs two records
+/// of about 200 bytes: one for the first occurrence and one for the count.
 pub const AUDIT_NOTES_MAX: usize = 512;
 
 /// How long a new audit event is buffered, so that several share one ledger flush. A crash can lose the logins and
@@ -136,8 +141,8 @@ pub const AUDIT_PAUSE_CROWDED: Duration = Duration::from_secs(60);
 /// The most audit lines that one request examines, including those that its filter drops.
 pub const AUDIT_LINES_LOOKED_AT: usize = 10_000;
 
-/// Roughly the most ledger entries that one audit request reads. Each is decoded, and other ledger queries wait behind
-/// it.
+/// Roughly the most ledger entries that one audit request reads. Each entry must be decoded, and other ledger queries
+/// wait in the meantime.
 pub const AUDIT_ENTRIES_READ: usize = 20_000;
 
 /// Audit lines up to this many revisions apart are fetched in one ledger read. Others are read one by one.
@@ -179,14 +184,15 @@ pub const SESSION_SECONDS: u64 = 30 * 24 * 3600;
 /// The default maximum age of a sign-in through an identity provider, in seconds: a working day.
 pub const SIGN_IN_SECONDS: u64 = 12 * 3600;
 
-/// Failed authentications that one source address gets before it is throttled. A fleet behind one address may reconnect
-/// with stale credentials all at once.
+/// How many failed authentications one source address may have before it is throttled. The number is high, because many
+/// clients behind one address may reconnect with stale credentials at once.
 pub const AUTH_FAILURES_AT_ONCE: f64 = 200.0;
 
 /// Failures per second that a throttled source is allowed.
 pub const AUTH_FAILURES_PER_SECOND: f64 = 10.0;
 
-/// The most delayed requests per source. Further ones are refused, because each holds a connection.
+/// The most requests that the throttle delays per source address. Further requests are refused, because each delayed
+/// request holds a connection.
 pub const AUTH_WAITING_MAX: u32 = 32;
 
 /// The most source addresses that the throttle tracks separately. All others share one failure budget.
@@ -204,40 +210,43 @@ pub const DISK_ROUND: Duration = Duration::from_secs(2);
 /// How often instances share the brokers' reports.
 pub const REPORT_ROUND: Duration = Duration::from_millis(250);
 
-/// The age at which a broker's report is discarded. Brokers send one every few seconds at least.
+/// The age at which a broker's report is discarded. Brokers send a report at least every few seconds.
 pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// How long a listing of shards waits, if asked to, for leaders that have just been assigned.
+/// How long a request that lists shards with `settle` waits for newly assigned leaders to take over.
 pub const SETTLING_WAIT: Duration = Duration::from_secs(3);
 
-/// How long the check whether a broker can be stopped waits for new reports.
+/// How long a `can-stop` request waits for new reports from the brokers.
 pub const FRESH_REPORTS_WAIT: Duration = Duration::from_secs(7);
 
 /// How long a broker may send no heartbeat before it is marked down: five heartbeat intervals.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-/// The shorter heartbeat timeout for a broker whose connection has closed. A live broker reconnects well within it.
+/// The shorter heartbeat timeout for a broker whose connection has closed. A live broker reconnects much sooner than
+/// this.
 pub const SILENCE_AFTER_CLOSE: Duration = Duration::from_millis(500);
 
 /// If no broker sends a heartbeat for this long, the control plane itself is probably at fault. When heartbeats resume,
 /// every broker's timeout starts again.
 pub const SILENCE_OF_ALL: Duration = Duration::from_millis(700);
 
-/// If no broker sends a heartbeat for this long, all are marked down anyway. The wait can be long, because no broker
-/// could take over.
+/// If no broker sends a heartbeat for this long, all are marked down, even though the control plane may be at fault. A
+/// long wait costs nothing, because no live broker is left to fail over to.
 pub const SILENCE_OF_ALL_MAX: Duration = Duration::from_secs(30);
 
-/// Pause between checks of all assignments, while the catalogue changes.
+/// The pause between checks of all shard assignments while the catalogue keeps changing.
 pub const REPAIR_PAUSE: Duration = Duration::from_secs(3);
 
 /// The shortest pause between checks of all assignments, used while shards move.
 pub const MOVE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long brokers get to report their assignments to a restored ledger. They poll it at least every two seconds.
+/// How long brokers have to report their assignments after the ledger is restored from a backup. They poll the control
+/// plane at least every two seconds.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
-/// How long the brokers must be stable, with no manual move, before a rebalance starts automatically.
+/// How long the set of brokers must stay unchanged, with no manual shard move, before an automatic rebalance starts.
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
-/// Ledger entries that the audit index reads backwards in one step. One step covers a default page.
+/// How many ledger entries the audit index reads at a time when it extends backwards. That is enough for a page of the
+/// default size.
 pub const AUDIT_INDEX_STEP: u64 = 256;

@@ -1,4 +1,4 @@
-//! Sets up the control plane's HTTP listeners: their certificates, and the count of connections that they turn away.
+//! Sets up the control plane's HTTP listeners, loads their certificates, and counts the connections that they refuse.
 
 use std::path::PathBuf;
 use std::sync::Arc;

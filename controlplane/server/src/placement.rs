@@ -1,6 +1,8 @@
-//! Keeps assignments in step with the brokers: repairs them, starts moves, and runs timed actions.
+//! Updates shard assignments as brokers change. It repairs assignments, starts shard moves, and runs timed actions such
+//! as rebalancing.
 //!
-//! Every instance runs this task. Its commands are checked against the newest state, so two instances cannot disagree.
+//! Every instance runs this task. Its commands are checked against the newest state, so two instances cannot make
+//! conflicting changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ pub(crate) async fn run(app: App) {
             let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
             let due = timers.advance(app.authority.catalogue().cluster(), elapsed);
             if let Err(error) = step(&app, due, &mut checked).await {
-                tracing::debug!(%error, "assignments were not checked");
+                tracing::debug!(%error, "cannot check the shard assignments");
             }
             sleep(MOVE_PAUSE).await;
         }
@@ -73,8 +75,8 @@ async fn step(
     Ok(())
 }
 
-/// Times how long brokers and the cluster have been in their current state. A restart resets the timers, which only
-/// delays their actions.
+/// Measures how long each broker and the cluster have been in their current state. A restart resets the timers. That is
+/// safe, because it only delays the timed actions.
 #[derive(Debug, Default)]
 struct Timers {
     restore_after: Duration,
@@ -113,7 +115,7 @@ impl Timers {
                 due.push(ClusterCommand::MarkLost(broker.id));
             }
         }
-        // A rebalance would undo the moves of an operator who is placing shards by hand.
+        // Postpone rebalancing while an operator is moving shards by hand, because it would undo those moves.
         let mut moves = cluster.shards().filter_map(|(_, _, shard)| shard.moving);
         if moves.any(|step| step.reason == MoveReason::Operator) {
             self.since_rebalance = Duration::ZERO;

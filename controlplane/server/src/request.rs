@@ -1,7 +1,7 @@
 //! Tracks the current request: its id, its source address and its authenticated caller.
 //!
 //! The state is task-local, so that no handler can forget to attribute a change to its caller.
-//! [`crate::Authority::submit`] reads it, and so does every refusal for its `request_id`.
+//! [`crate::Authority::submit`] reads the caller from it, and every refusal reads its `request_id` from it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) const HEADER: &str = "x-request-id";
 /// The W3C trace context header. Its second field is the trace id.
 const TRACEPARENT: &str = "traceparent";
 
-/// The longest id that a caller may supply. It is written to the ledger and the log.
+/// The longest request id that a caller may supply. It is limited because the id is written to the ledger and the log.
 const ID_CHARS_MAX: usize = 64;
 
 tokio::task_local! {
@@ -120,7 +120,8 @@ pub(crate) fn identify(principal: &Principal) {
     });
 }
 
-/// Records a caller that has no Felix token: a provider's user, a service account or the bootstrap token's holder.
+/// Records a caller that has no Felix token: a user of an identity provider, a service account, or the holder of the
+/// bootstrap token.
 pub(crate) fn identify_as(principal: &str, tenant: &TenantId, session: Option<&str>) {
     set_caller(Who {
         principal: principal.to_owned(),
@@ -160,7 +161,7 @@ fn fresh() -> String {
     let mut bytes = [0; 8];
     match getrandom::fill(&mut bytes) {
         Ok(()) => format!("{:016x}", u64::from_be_bytes(bytes)),
-        // The id is only for logs, so serve the request even without randomness.
+        // The id is only for logs, so serve the request even if no random id can be generated.
         Err(_) => "unnamed".into(),
     }
 }

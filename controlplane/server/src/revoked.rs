@@ -5,7 +5,7 @@
 use felix_auth::{ActorToken, Claims, Principal, Revocation, Revocations};
 use felix_meta::{RevocationRecord, RevokedKind, TenantEntry};
 
-/// The parts of a token that a revocation can name.
+/// The parts of a token by which it can be revoked, such as its id, session or principal.
 pub(crate) trait Facets {
     /// Returns the kind and id of each part. Issuers are left out, because a token holds only their digest.
     fn names(&self) -> Vec<(RevokedKind, &str)>;

@@ -128,7 +128,7 @@ pub struct ControlPlane {
     app: App,
     addresses: Addresses,
     listeners: JoinSet<()>,
-    /// Answers probes until the other listeners have stopped.
+    /// The task that answers health probes. It runs until the other listeners have stopped.
     probes: JoinHandle<()>,
     probes_end: DropGuard,
 }
@@ -145,7 +145,7 @@ impl ControlPlane {
             tracing::warn!("the ledger is in memory: all metadata is lost when this process ends");
         }
         let opening = config.clone();
-        // Opening reads and checks the whole ledger, which is too much to do on a runtime thread.
+        // Opening the ledger reads and checks all of it, which would block a runtime thread for too long.
         let (authority, member) = tokio::task::spawn_blocking(move || {
             let (ledger, member) = storage::open_with_member(&opening, kind)?;
             Ok::<_, RunFailed>((Authority::start(ledger)?, member))
@@ -165,8 +165,8 @@ impl ControlPlane {
         Self::serve_boxed(config, authority, None).await
     }
 
-    /// Returns the serving future boxed, so that it is compiled once, here. A plain `async fn` is compiled in every
-    /// crate that awaits it.
+    /// Returns the server's future in a box, so that its code is compiled only in this crate. A plain `async fn` would
+    /// be compiled again in every crate that awaits it.
     #[inline(never)]
     fn serve_boxed(
         config: Config,
@@ -275,7 +275,7 @@ impl ControlPlane {
         DevTokens(self.app.clone())
     }
 
-    /// Administers the installation, for `felix-host`.
+    /// Returns a handle with which `felix-host` administers the installation.
     #[must_use]
     pub fn installation(&self) -> Installation {
         Installation(self.app.clone())
@@ -306,12 +306,13 @@ impl ControlPlane {
             while listeners.join_next().await.is_some() {}
             drop(probes_end);
             let _ = probes.await;
-            // Write the audit once more, because requests may have been refused after the audit task's last write.
+            // Flush the audit buffer once more, because requests may have been refused after the audit task's last
+            // write.
             app.audit_buffer.write(&app.authority).await;
             app.into_authority().ended().await;
         };
         if tokio::time::timeout(DRAIN_TIME, ended).await.is_err() {
-            tracing::warn!("requests were cut off at shutdown");
+            tracing::warn!("shutdown timed out with requests still in progress");
         }
     }
 

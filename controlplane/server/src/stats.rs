@@ -18,7 +18,7 @@ const CATALOGUE: &[(&str, &str, &str)] = &[
     ("counter", "felix_controlplane_requests_total", "Requests answered, by listener and status."),
     ("counter", "felix_controlplane_auth_rejected_total", "Tokens refused, by reason."),
     ("counter", "felix_bootstrap_attempts_total", "Calls of the bootstrap listener, by outcome and reason."),
-    ("counter", "felix_controlplane_connections_refused_total", "Connections turned away or closed for taking too long, by listener and reason."),
+    ("counter", "felix_controlplane_connections_refused_total", "Connections that were refused or timed out, by listener and reason."),
 ];
 
 const IN_FLIGHT: &str = "felix_inflight_requests";

@@ -13,7 +13,8 @@ use crate::ledger::{Address, DiskLedger, Ledger, MemoryLedger, PostgresLedger};
 use crate::raft_config;
 use crate::server::RunFailed;
 
-/// The node id in a control plane's data directory. It keeps a broker's directory from being opened by mistake.
+/// The node id stored in a control plane's data directory. Checking it prevents opening a broker's directory by
+/// mistake.
 const NODE: &str = "controlplane";
 
 /// Opens a ledger of the given kind with its configured settings. Blocking.
@@ -58,8 +59,9 @@ pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, Ru
     )?)
 }
 
-/// Returns the directory's disk with a ballast file, which is deleted to free space when the disk is full. Deleting a
-/// stream or lowering its retention writes to the ledger, and must work even then.
+/// Returns the directory's disk, with a ballast file: a placeholder that is deleted to free space when the disk is
+/// full. An operator frees space by deleting a stream or lowering its retention. Both write to the ledger, so the
+/// ledger must stay writable on a full disk.
 fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
     Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }

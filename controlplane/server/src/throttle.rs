@@ -1,8 +1,8 @@
 //! Throttles addresses that fail to authenticate.
 //!
-//! Each source gets a burst of failures, and then a few per second. Once it has used them up, its requests are delayed,
-//! and refused if too many are already waiting. A source is never blocked outright, because a thousand users and one
-//! broken program may share an address.
+//! Each source address has a budget of failures, which allows an initial burst and refills at a few per second. Once
+//! the budget is used up, the source's requests are delayed, or refused if too many are already waiting. A source is
+//! never blocked outright, because a thousand users and one broken program may share an address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +15,8 @@ use crate::limits::{
     AUTH_FAILURES_AT_ONCE, AUTH_FAILURES_PER_SECOND, AUTH_PLACES_MAX, AUTH_WAITING_MAX,
 };
 
-/// An IPv4 address, or an IPv6 /64 prefix, because one host usually owns the whole prefix.
+/// The source that failures are counted against: an IPv4 address or an IPv6 /64 prefix. IPv6 uses the prefix because
+/// one host usually owns all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     V4([u8; 4]),
@@ -129,8 +130,8 @@ impl Throttle {
         act(source, account)
     }
 
-    /// Stops counting a delayed request as waiting. Pass the `source` that `reserve` returned: looking the address up
-    /// again could give a different account. An account with waiting requests is never evicted.
+    /// Stops counting a delayed request as waiting. Pass the `source` that `reserve` returned, because looking the
+    /// address up again could find a different budget. A budget is never evicted while it has waiting requests.
     fn done(&self, source: Source) {
         let mut sources = self.sources.lock();
         if let Some(account) = sources.get_mut(&source) {

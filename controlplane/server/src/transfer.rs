@@ -1,7 +1,7 @@
 //! Backs up, restores and migrates the ledger.
 //!
-//! All three copy every record, private keys included, from the first on. The copy is read back and checked, so success
-//! means that it is identical byte for byte.
+//! All three operations copy every record since the first, private keys included. The copy is read back and checked, so
+//! success means that it is identical byte for byte.
 
 use std::path::Path;
 
@@ -178,7 +178,7 @@ pub fn migrate(
     Ok(done)
 }
 
-/// Copies a running ledger into a new data directory, up to the revision that is newest at the start.
+/// Copies a ledger that is in use into a new data directory. Records appended after the copy starts are left out.
 ///
 /// # Errors
 /// [`TransferFailed`]. The partial copy is then unusable.
@@ -208,8 +208,8 @@ pub(crate) async fn copy_live(
         bytes += size(&page);
         let (ledger, expected) = (std::sync::Arc::clone(&target), at);
         at = Revision(at.0 + page.len() as u64);
-        // Check every record, because a control plane that starts from the copy replays them all, even those that this
-        // process skipped.
+        // Check every record. A control plane that starts from the copy replays them all, including those that this
+        // process never replayed because it started from a snapshot.
         check = blocking(move || {
             page.iter().try_for_each(&mut check)?;
             ledger.append(expected, &page)?;
@@ -255,8 +255,8 @@ fn for_all(
     Ok(Transferred { revision, bytes })
 }
 
-/// Appends records up to a revision, and reads them back. Existing records must be a prefix of them, which lets an
-/// interrupted attempt resume.
+/// Appends the source's records up to a revision, and reads them back. Any records that the target already holds must
+/// be a prefix of the source's. This lets an interrupted copy resume.
 fn fill(
     ledger: &dyn Ledger,
     revision: Revision,

@@ -1,5 +1,5 @@
-//! Holds the private signing keys in memory. The ledger stores them next to the events. No event, catalogue or response
-//! ever holds one.
+//! Holds the private signing keys in memory. The ledger stores each key in the same record as its event. Events, the
+//! catalogue and responses never contain a private key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

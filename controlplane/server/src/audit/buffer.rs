@@ -38,7 +38,7 @@ pub(crate) struct Note<'a> {
 pub(crate) struct AuditBuffer {
     notes: Mutex<Notes>,
     news: Notify,
-    /// Held during a write, so that a later write returns only after the earlier one has finished.
+    /// Serialises writes to the ledger, so that a write returns only after all earlier writes have finished.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -70,7 +70,7 @@ struct Key {
     from: String,
 }
 
-/// Records to write for one tenant, or the cluster, all of one kind.
+/// A batch of audit records of one kind, for one tenant or for the cluster.
 #[derive(Debug)]
 struct Page {
     tenant: Option<TenantId>,
@@ -170,8 +170,8 @@ impl Notes {
             true => (tenant.cloned(), key),
             false => {
                 self.overflowed = true;
-                // If the tenant already has buffered events, merge the record under it, so that its audit log shows the
-                // overflow.
+                // If the tenant already has buffered events, keep the merged record in that tenant's audit log, so that
+                // the overflow shows there. Otherwise the record goes to the cluster's audit log.
                 let tenant = tenant.filter(|_| held.is_some()).cloned();
                 (tenant, key.with_many())
             }
@@ -222,7 +222,7 @@ impl Notes {
         pages
     }
 
-    /// Builds one page per tenant and kind, so that the audit can be filtered by kind.
+    /// Groups the records into one `Page` per tenant and kind, so that the audit log can be filtered by kind.
     fn pages(&mut self, mut take: impl FnMut(&mut Tally) -> Option<AuditRecord>) -> Vec<Page> {
         let mut pages = Vec::new();
         for (tenant, notes) in &mut self.tenants {

@@ -17,7 +17,7 @@ use crate::limits::{
 /// Selects lines from an audit log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuditQuery {
-    /// Return only lines with a higher number.
+    /// Return only lines whose sequence number is higher than this.
     pub(crate) after: u64,
     /// The maximum number of lines.
     pub(crate) limit: usize,
@@ -56,8 +56,8 @@ struct Known {
     /// The index covers the revisions after `read_from`, up to and including `read_to`.
     read_from: Revision,
     read_to: Revision,
-    /// The revisions of the audit lines by tenant, with `None` for the cluster. Lines are counted from the newest, so a
-    /// query never reaches those of a deleted tenant with the same name.
+    /// The revision of each audit line, by tenant, with `None` for the cluster. A list may start with the lines of a
+    /// deleted tenant of the same name. Queries never reach those, because they count back from the newest line.
     chains: BTreeMap<Option<TenantId>, VecDeque<Revision>>,
 }
 
@@ -118,7 +118,7 @@ impl Index {
         after: u64,
     ) -> Result<Lines, ReadFailed> {
         let mut known = self.known.lock().await;
-        // Take the catalogue under the lock, so that the index is never ahead of it.
+        // Get the catalogue while holding the lock. Otherwise another query could extend the index past this catalogue.
         let catalogue = authority.catalogue();
         known.catch_up(authority, catalogue.revision()).await?;
         let head = tenant.map_or_else(
@@ -203,8 +203,8 @@ async fn lines_between(
     Ok(lines)
 }
 
-/// Returns how many bytes to read for line `n`. If the next line is far away, only one entry is read, which skips other
-/// tenants' entries.
+/// Returns how many bytes of the ledger to read for line `n`. If the next line is many revisions later, the limit
+/// allows only one entry, so that other tenants' entries in between are not read.
 fn bytes_for(lines: &[Revision], n: usize) -> usize {
     let is_dense = match (lines.get(n), lines.get(n + 1)) {
         (Some(line), Some(after)) => after.0.saturating_sub(line.0) <= AUDIT_GAP_READ,

@@ -64,8 +64,8 @@ pub(super) fn replay(ledger: &dyn Ledger) -> Result<(Catalogue, Vault, History),
     Ok((catalogue, vault, history))
 }
 
-/// Loads the snapshot, or returns an empty state. The ledger and its archive hold every record, so an unusable snapshot
-/// only slows the start.
+/// Loads the snapshot, or returns an empty state if there is no usable snapshot. Lacking one only slows startup,
+/// because the state can be rebuilt from the records in the ledger and its archive.
 fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
     let found = match ledger.snapshot() {
         Ok(Some(found)) => found,

@@ -38,7 +38,7 @@ pub(super) struct Writer {
     ledger: Arc<Box<dyn Ledger>>,
     /// A runtime that is only used to wait on several channels at once.
     waits: Runtime,
-    /// The catalogue with all accepted changes, durable or not. Between flushes it equals the one that readers see.
+    /// The catalogue with all accepted changes, durable or not. Between flushes it equals the published catalogue.
     staged: Catalogue,
     show: watch::Sender<Arc<Catalogue>>,
     trouble: watch::Sender<Option<String>>,
@@ -147,7 +147,7 @@ impl Writer {
         super::thread("felix-snapshot", move || {
             record::keep_snapshot(&**ledger, &catalogue, &vault)
         })
-        .inspect_err(|error| tracing::warn!(%error, "the ledger was not trimmed"))
+        .inspect_err(|error| tracing::warn!(%error, "cannot start the snapshot thread; the ledger was not trimmed"))
         .ok()
     }
 
@@ -189,14 +189,15 @@ impl Writer {
                 break;
             }
         }
-        // Fail every job, including refusals and no-ops, because their results may be based on a stale state.
+        // Fail every job, even those that were refused or changed nothing: they may have been checked against a stale
+        // catalogue.
         for job in jobs {
             let _ = job.answer.send(Err(failed.clone()));
         }
     }
 
-    /// Checks these jobs, and any more that are queued, against the catalogue. Returns the results and the records to
-    /// append.
+    /// Checks these jobs against the catalogue, along with further jobs from the queue. Returns the results and the
+    /// records to append.
     fn decide(
         &mut self,
         mut jobs: VecDeque<Job>,
@@ -271,7 +272,8 @@ impl Writer {
         }))
     }
 
-    /// Checks that the ledger has nothing after `decided_at`, so that a refusal or no-op is not based on a stale state.
+    /// Checks that the ledger has no record newer than `decided_at`. Otherwise a command could be refused, or treated
+    /// as a no-op, because of stale state.
     fn nothing_newer(&self, decided_at: Revision) -> Result<(), Unwritten> {
         match self.ledger.confirm() {
             Ok(newest) if newest > decided_at => Err(Unwritten::Raced),
@@ -353,7 +355,7 @@ impl Writer {
                 return false;
             }
             if let Some(trouble) = &trouble {
-                tracing::error!(%trouble, "cannot follow the ledger");
+                tracing::error!(%trouble, "cannot apply new records from the ledger");
             }
             *told = trouble;
             true

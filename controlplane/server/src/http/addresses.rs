@@ -1,4 +1,5 @@
-//! Lists the cluster's server addresses, so that clients keep working when the hosts they started with are gone.
+//! Lists the cluster's server addresses, so that a client keeps working after the hosts it was configured with are
+//! gone.
 
 use std::sync::Weak;
 
@@ -12,8 +13,8 @@ use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The addresses of the control plane's members, the brokers and the Kafka listeners. Any valid token works, including
-/// one for brokers.
+/// The addresses of the control plane's members, the brokers and the Kafka listeners. Any valid token is accepted,
+/// including one whose audience is the brokers.
 #[utoipa::path(get, path = "/v1/addresses", tag = "system", responses((status = 200, body = ClusterAddresses)))]
 pub(crate) async fn list(
     State(app): State<App>,

@@ -41,8 +41,9 @@ impl Filter {
     }
 }
 
-/// The brokers of each shard. `replicas` lists the followers, and `joining` the whole next set while it changes. `health`
-/// has `state`, `wanted`, `current`, `copies`, `problem` and `stuck`, as the leader reports them. Needs `node.view` over the cluster.
+/// Lists the brokers assigned to each shard. `replicas` lists the followers. While the replica set is changing,
+/// `joining` lists every member of the new set. `health` has `state`, `wanted`, `current`, `copies`, `problem` and
+/// `stuck`, as the leader reports them. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-assignments", tag = "nodes", operation_id = "list_assignments",
     params(("leader" = Option<String>, Query),
         ("resource" = Option<String>, Query, description = "stream:tenant/namespace/name or cache:tenant/namespace/name"),
@@ -94,9 +95,9 @@ pub(crate) async fn list(
     }))
 }
 
-/// Executes a leader's requests about its own shards and ignores outdated ones. A `recall` reports an assignment that
-/// the broker remembers. It gets 409 unless the control plane was restored from a backup, and is ignored unless the
-/// broker held the shard. Needs `node.manage` over that broker.
+/// Executes a broker's requests to change the shards that it leads, and ignores outdated requests. With a `recall`
+/// request, the broker reports an assignment that it remembers. A `recall` gets 409 unless the control plane was
+/// restored from a backup, and is ignored if the broker did not hold the shard. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
     request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn change(
@@ -129,8 +130,8 @@ pub(crate) async fn change(
     submit(&app, ClusterCommand::ChangeShards(broker_id, requests)).await
 }
 
-/// Assigns this broker the streams and caches that predate the cluster. Use it when no standalone broker will bring
-/// their data. Needs `node.manage` over the cluster.
+/// Assigns to this broker the streams and caches that were created before the cluster was formed. Use it if the
+/// standalone broker that held their data will never join. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/adopt", tag = "nodes", params(("node_id" = String, Path)),
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn adopt(
@@ -151,12 +152,12 @@ pub(crate) struct Promotion {
     #[schema(value_type = String)]
     resource: ResourceId,
     shard: u32,
-    /// Must be true.
+    /// Must be true, to confirm that acknowledged records may be lost.
     accept_loss: bool,
 }
 
-/// Shrinks a shard's replica set to its live members. Records that only the others hold are lost. Needs `node.manage`
-/// over the cluster.
+/// Shrinks a shard's replica set to its live members. Records that exist only on the removed members are lost. Needs
+/// `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/promote", tag = "nodes", request_body = Promotion,
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn promote(
@@ -204,7 +205,7 @@ fn cursor(resource: &ResourceId, index: ShardIndex) -> String {
     format!("{is_cache}{}\0{:010}", resource.parts().join("\0"), index.0)
 }
 
-/// Adds the fields that name a shard to an object, and drops those that are null.
+/// Adds the fields that identify a shard to a JSON object, and removes null fields.
 pub(super) fn with_key(resource: &ResourceId, index: ShardIndex, mut object: Value) -> Value {
     let [kind, tenant, namespace, name] = resource.parts();
     if let Some(fields) = object.as_object_mut() {

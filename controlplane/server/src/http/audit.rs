@@ -1,4 +1,4 @@
-//! Routes that read the audit. They need their own permission, because the audit shows who did what from where.
+//! Routes that read the audit log. They need their own permission, because the log shows who did what from where.
 
 use std::convert::Infallible;
 

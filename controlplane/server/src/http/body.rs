@@ -33,7 +33,7 @@ impl FromRequest<App> for Raw {
             _ if knows(app, &parts) => BODY_BYTES_MAX,
             _ => STRANGERS_BODY_BYTES_MAX,
         };
-        // A broken connection also gets the "too large" error, but its client is gone and never sees it.
+        // A broken connection also produces the "too large" error. That is harmless, because the client is gone.
         let too_large = || Refusal::too_large(format!("the body has more than {limit} bytes"));
         if announced.is_some_and(|length| length > limit) {
             return Err(too_large());
@@ -41,7 +41,7 @@ impl FromRequest<App> for Raw {
         let read = tokio::time::timeout(BODY_TIME, to_bytes(body, limit)).await;
         let read = read.map_err(|_| Refusal::too_slow())?;
         let bytes = read.map_err(|_| too_large())?;
-        // A file that Windows saved, sent with `curl -d @FILE`, begins with a byte-order mark.
+        // A file that was saved on Windows and sent with `curl -d @FILE` may begin with a byte-order mark.
         if let [0xef | 0xfe | 0xff, ..] = *bytes
             && let Ok(text) = felix_process::text::decode(&bytes)
         {
@@ -51,8 +51,8 @@ impl FromRequest<App> for Raw {
     }
 }
 
-/// Whether the caller is authenticated and so may send a large body. Called only if the body may be large. The
-/// bootstrap token counts only on bootstrap paths, so that the API cannot be used to test guesses.
+/// Whether the caller is authenticated and so may send a large body. Called only if the body's length is large or
+/// unknown. The bootstrap token counts only on bootstrap paths, so that the main API cannot be used to guess it.
 fn knows(app: &App, parts: &Parts) -> bool {
     match parts.uri.path().starts_with(BOOTSTRAP_PATHS) {
         true => knows_the_token(app, &parts.headers),
@@ -67,7 +67,7 @@ impl Raw {
         serde_json::from_slice(&self.0).map_err(|error| Refusal::invalid(error.to_string()))
     }
 
-    /// As [`Raw::read`], for a body that holds a secret. The error gives the position but quotes nothing.
+    /// As [`Raw::read`], for a body that holds a secret. The error gives the position but never quotes the body.
     pub(crate) fn read_secret<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
         self.must_be_no_array()?;
         serde_json::from_slice(&self.0).map_err(|error| {

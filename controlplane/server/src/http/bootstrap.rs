@@ -112,7 +112,8 @@ pub(super) fn knows_the_token(app: &App, headers: &HeaderMap) -> bool {
     current | previous
 }
 
-/// Compares digests in constant time, so that timing reveals neither the secret's length nor where the two differ.
+/// Compares the digests of a presented token and the secret in constant time, so that timing reveals neither the
+/// secret's length nor where the two differ.
 fn is_same(presented: &[u8], secret: &Secret) -> bool {
     let (a, b) = (
         Sha256::digest(presented),

@@ -49,8 +49,8 @@ pub(crate) async fn register(
     }))
 }
 
-/// Receives a heartbeat. A live broker gets the response after 300 ms and then sends the next one. Needs `node.manage`
-/// over that broker.
+/// Receives a broker's heartbeat. For a live broker, the response is delayed by 300 ms, and the broker sends its next
+/// heartbeat when the response arrives. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/heartbeat", tag = "nodes", params(("node_id" = String, Path)),
     request_body = Heartbeat, responses((status = 200, body = HeartbeatAnswer)))]
 pub(crate) async fn heartbeat(
@@ -67,8 +67,8 @@ pub(crate) async fn heartbeat(
         progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
-        // The broker has seen a newer revision, so the ledger may have been restored from a backup. Usually this
-        // instance only lags behind another, and then the command writes nothing.
+        // The broker has seen a newer revision than this instance, so the ledger may have been restored from a backup.
+        // More often this instance just lags behind another, and then `Restored` writes nothing.
         let restored = ClusterCommand::Restored {
             seen,
             now: crate::clock::now(),
@@ -79,7 +79,7 @@ pub(crate) async fn heartbeat(
             .await?
             .is_some()
         {
-            tracing::warn!(broker = %node, "the ledger is older than what a broker has seen; learning the assignments from the brokers");
+            tracing::warn!(broker = %node, "a broker has seen a newer revision than the ledger has; recovering the shard assignments from the brokers");
         }
     }
     let catalogue = app.authority.catalogue();
@@ -149,7 +149,7 @@ pub(crate) async fn drain(
     show(&app, &node)
 }
 
-/// The body that changes a broker.
+/// The body of a request to change a broker.
 #[derive(Debug, serde::Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BrokerPatch {
@@ -157,7 +157,8 @@ pub(crate) struct BrokerPatch {
     lifecycle: String,
 }
 
-/// Starts or ends a drain. Starting needs `node.manage` over that broker, and ending needs it over the cluster.
+/// Starts or ends a drain. Starting a drain needs `node.manage` over that broker. Ending one needs `node.manage` over
+/// the cluster.
 #[utoipa::path(patch, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "update_broker",
     params(("node_id" = String, Path)), request_body = BrokerPatch,
     responses((status = 200, body = Object, description = "node, placement")))]

@@ -1,4 +1,4 @@
-//! Describes the routes of caches. `streams_and_caches` serves them.
+//! The OpenAPI descriptions of the cache routes. Their handlers are in `streams_and_caches`.
 
 use axum::Json;
 use axum::http::StatusCode;

@@ -150,7 +150,7 @@ impl App {
         self.known(outcome)
     }
 
-    /// Verifies a token for a call about the installation. Any tenant's token works if it has the permissions.
+    /// Verifies a token for a call about the whole installation. The token may belong to any tenant.
     pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let outcome = credentials.presented().and_then(|token| {
             self.verified(
@@ -204,7 +204,7 @@ impl App {
         Ok(Reach::Tenant)
     }
 
-    /// Whether the token is valid for any tenant. Updates no metrics and does not record the caller.
+    /// Whether the token is valid for some tenant. This does not update metrics or record the caller.
     pub(crate) fn knows(&self, credentials: &Credentials) -> bool {
         let known = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;

@@ -13,7 +13,7 @@ use super::error::Refusal;
 use super::tokens::{failed, may_pass};
 use crate::app::App;
 
-/// The name of the query parameter. The next constants are its values.
+/// The name of the query parameter. [`VALUES`] lists the values that it accepts.
 pub(super) const PARAMETER: &str = "consistency";
 pub(super) const VALUES: [&str; 2] = ["local", "linearizable"];
 
@@ -42,9 +42,9 @@ async fn confirm_if_asked(
     }
 }
 
-/// Authenticates the caller and brings the local catalogue up to date. If the token's key is unknown, the key may be
-/// newer than the catalogue. The request is then throttled like a login, and the token is verified again after the
-/// update.
+/// Authenticates the caller and brings the local catalogue up to date. If the token's signing key is unknown here,
+/// another instance may have just created it. In that case the request is throttled like a login, and the token is
+/// verified again after the update.
 async fn confirm_for(app: &App, credentials: &Credentials) -> Result<(), Refusal> {
     if app.is_known_here(credentials)? {
         return app.catch_up().await;

@@ -64,7 +64,7 @@ pub(crate) async fn catalogue_snapshot(
 /// The changes after a revision. With `wait_ms`, the request waits up to 25 s for a change.
 #[utoipa::path(get, path = "/v1/catalogue/changes", tag = "feeds",
     params(("since" = Option<u64>, Query), ("wait_ms" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "entries, revision, resync, and epoch once the ledger was restored")))]
+    responses((status = 200, body = Object, description = "entries, revision, resync; also epoch if the ledger was ever restored")))]
 pub(crate) async fn catalogue_changes(
     State(app): State<App>,
     credentials: Credentials,
@@ -94,7 +94,7 @@ pub(crate) async fn catalogue_changes(
     Ok(in_epoch(&app, changes))
 }
 
-/// Changes, and the epoch that their revisions belong to.
+/// Catalogue changes, with the epoch of their revisions. The epoch changes when the ledger is restored from a backup.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangesInEpoch {
     #[serde(flatten)]
@@ -108,7 +108,7 @@ fn in_epoch(app: &App, changes: CatalogueChanges) -> Json<ChangesInEpoch> {
     Json(ChangesInEpoch { changes, epoch })
 }
 
-/// All tenants, and the number of the next change.
+/// All tenants, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/tenants/snapshot", tag = "feeds",
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn tenants_snapshot(
@@ -141,7 +141,7 @@ pub(crate) async fn tenants_changes(
     changes(&app, &credentials, Feed::Tenants, &at).await
 }
 
-/// All namespaces, and the number of the next change.
+/// All namespaces, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/namespaces/snapshot", tag = "feeds",
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn namespaces_snapshot(
@@ -175,7 +175,7 @@ pub(crate) async fn namespaces_changes(
     changes(&app, &credentials, Feed::Namespaces, &at).await
 }
 
-/// All streams, and the number of the next change.
+/// All streams, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/streams/snapshot", tag = "feeds",
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn streams_snapshot(
@@ -202,7 +202,7 @@ pub(crate) async fn streams_changes(
     changes(&app, &credentials, Feed::Streams, &at).await
 }
 
-/// All caches, and the number of the next change.
+/// All caches, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/caches/snapshot", tag = "feeds",
     responses((status = 200, body = Object, description = "items, next_seq")))]
 pub(crate) async fn caches_snapshot(

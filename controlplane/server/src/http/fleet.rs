@@ -20,7 +20,7 @@ pub(crate) struct Options {
     dry_run: bool,
 }
 
-/// The features that every broker has, and those in use. Needs `node.view` over the cluster.
+/// The features that every broker supports, and the features that are enabled. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/fleet/features", tag = "nodes",
     responses((status = 200, body = Object, description = "supported, enabled, serving_nodes")))]
 pub(crate) async fn features(
@@ -36,8 +36,8 @@ pub(crate) async fn features(
     })))
 }
 
-/// Enables every feature that all brokers have. Older brokers cannot join afterwards. `lacking` names the brokers that
-/// hold a feature back. Needs `node.manage` over the cluster.
+/// Enables every feature that all brokers support. Older brokers cannot join afterwards. `lacking` names the brokers
+/// that do not support a feature yet. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/fleet/finalize", tag = "nodes", params(("dry_run" = Option<bool>, Query)),
     responses((status = 200, body = Object, description = "dry_run, enabled, newly_enabled, lacking")))]
 pub(crate) async fn finalize(
@@ -59,7 +59,7 @@ pub(crate) async fn finalize(
     ))
 }
 
-/// Enables one feature if all brokers have it. Needs `node.manage` over the cluster.
+/// Enables one feature if all brokers support it. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/fleet/features/{feature}/finalize", tag = "nodes",
     params(("feature" = String, Path), ("dry_run" = Option<bool>, Query)),
     responses((status = 200, body = Object, description = "feature, dry_run, enabled, would_enable, lacking, serving_nodes")))]
@@ -80,7 +80,7 @@ pub(crate) async fn finalize_one(
     })))
 }
 
-/// Refuses while the cluster has yet to enable a feature.
+/// Refuses the request if the cluster has not enabled `feature` yet.
 pub(super) fn check_enabled(app: &App, feature: &'static str) -> Result<(), Refusal> {
     if app.authority.catalogue().cluster().awaits_finalize(feature) {
         return Err(Refused::from(ClusterConflict::NotFinalized(feature)).into());
@@ -111,7 +111,7 @@ async fn enable(
         app.authority
             .submit(Command::Cluster(ClusterCommand::Finalize(features.clone())))
             .await?;
-        // A feature may bring an internal stream, which needs brokers.
+        // Enabling a feature may create an internal stream, whose shards must be assigned to brokers.
         app.placement_changed.notify_one();
     }
     Ok(app

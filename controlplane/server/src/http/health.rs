@@ -46,9 +46,9 @@ pub(crate) async fn report(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Whether every durable shard would still be served if this broker stopped now. It waits a few seconds for new reports
-/// from the leaders. Each obstacle has `code`, `reason`, `advice`, `count` and some `shards`. Needs `node.view` over the
-/// cluster.
+/// Checks whether every durable shard would still be served if this broker stopped now. The request waits a few seconds
+/// for new reports from the shard leaders. Each item in `obstacles` has `code`, `reason`, `advice`, `count` and a
+/// sample of `shards`. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}/can-stop", tag = "nodes", params(("node_id" = String, Path)),
     responses((status = 200, body = Object, description = "node_id, can_stop, obstacles")))]
 pub(crate) async fn can_stop(
@@ -117,7 +117,7 @@ pub(super) fn item(cluster: &Cluster, health: &ShardHealth) -> Value {
 }
 
 impl App {
-    /// Polls the health until `is_ready` accepts it or `patience` has passed.
+    /// Polls the cluster's health until `is_ready` returns `true` or the `patience` timeout expires.
     pub(super) async fn health_when(
         &self,
         patience: Duration,
@@ -133,7 +133,8 @@ impl App {
         }
     }
 
-    /// Returns the health based on reports made after this call. An earlier report may have missed a quick restart.
+    /// Returns the cluster's health, using only reports made after this call. An earlier report may not show that a
+    /// broker has just restarted.
     async fn fresh_health(&self) -> ClusterHealth {
         self.heartbeats.reports.share(&self.authority).await;
         let began = Instant::now();
@@ -158,8 +159,8 @@ fn reporters(health: &ClusterHealth) -> impl Iterator<Item = BrokerId> {
         .map(|broker| broker.id)
 }
 
-/// The brokers that have not reported twice since `before`. One report is not enough, because it may have been sent
-/// earlier.
+/// Returns the brokers that have sent fewer than two reports since `before` was taken. One report is not enough,
+/// because it may already have been in flight at that time.
 fn stale(before: &ClusterHealth, now: &ClusterHealth) -> Vec<BrokerId> {
     let is_fresh = |id: BrokerId| {
         let reports = before.report(id).zip(now.report(id));

@@ -27,7 +27,7 @@ pub enum HostOperation {
     View,
     /// Download a shard or the ledger. Needs `backup.create`.
     Download,
-    /// Invite a host that is only a broker. Needs `node.manage`.
+    /// Invite a host that will run a broker but no control plane member. Needs `node.manage`.
     InviteBroker,
     /// Invite a control plane member, which gets the certificate authority's key. Needs `tenant.manage`.
     InviteMember,

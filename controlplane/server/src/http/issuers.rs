@@ -1,8 +1,8 @@
 //! Routes that manage a tenant's trusted identity providers.
 //!
-//! Principals are derived from issuer and subject, so control of an issuer allows impersonating all its users. Three
-//! changes could hand those users to another party: changing an issuer, removing one, and adding one that another
-//! tenant trusts. They need `tenant.manage` over the installation as well as over the tenant.
+//! A principal is derived from a token's issuer and subject, so anyone who controls an issuer can impersonate all its
+//! users. Three changes could give another party that control: changing an issuer, removing one, and adding one that
+//! another tenant trusts. These changes need `tenant.manage` over the installation as well as over the tenant.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -54,7 +54,7 @@ pub(crate) async fn set(
         over_all.clone()?;
     }
     check(&app, &issuer).await?;
-    // The local catalogue may be stale, so `AddIssuer` repeats the check when the writer decides it.
+    // The check above may have used a stale catalogue, so the writer repeats it when it executes `AddIssuer`.
     let command = match over_all {
         Ok(()) => Command::SetIssuer(tenant, issuer),
         Err(_) => Command::AddIssuer(tenant, issuer),
@@ -83,7 +83,8 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Checks that an issuer's URLs, and the addresses that their hosts resolve to now, may be fetched.
+/// Checks that the control plane is allowed to fetch an issuer's URLs, including the addresses that they now resolve
+/// to.
 pub(super) async fn check(app: &App, issuer: &IssuerRecord) -> Result<(), Refusal> {
     let refused = |field: &str, bad: &BadUrl| Refusal::invalid(format!("`{field}`: {bad}"));
     check_issuer(&issuer.issuer, app.fetch.rules()).map_err(|bad| refused("issuer", &bad))?;

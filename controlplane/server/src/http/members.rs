@@ -22,9 +22,9 @@ use crate::liveness::reachable_members;
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MemberSpec {
-    /// Its number, from 1.
+    /// The member's number, starting at 1.
     member: u64,
-    /// Its peer address, `host:port`.
+    /// The address at which other members reach this one, as `host:port`.
     address: String,
 }
 
@@ -115,7 +115,8 @@ pub(crate) async fn remove(
         .and_then(|entry| entry.service_accounts.get(&account));
     let broker =
         account.and_then(|account| catalogue.cluster().broker_named(&account.display_name));
-    // Refuse to remove a running host's member, because its broker reaches the control plane only through it.
+    // Refuse to remove the member of a running host. That host's broker reaches the control plane only through this
+    // member.
     if let Some(broker) = broker.filter(|broker| broker.is_live()) {
         let host = &broker.spec.node_id;
         return Err(Refusal::members_refused(format!(

@@ -18,7 +18,8 @@ use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The moves in progress. One that makes no progress has `stuck`, with `code`, `reason` and `advice`. Needs `node.view` over the cluster.
+/// The moves in progress. A move that makes no progress has a `stuck` field, with `code`, `reason` and `advice`. Needs
+/// `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-moves", tag = "nodes", operation_id = "list_moves",
     responses((status = 200, body = Object, description = "paused, rebalancing, recovering, items")))]
 pub(crate) async fn list(
@@ -44,7 +45,7 @@ pub(crate) async fn list(
     })))
 }
 
-/// The body that starts a move.
+/// The body of a request to start a move.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MoveSpec {
@@ -57,13 +58,13 @@ pub(crate) struct MoveSpec {
     shard: u32,
     /// The broker that should lead the shard.
     destination: String,
-    /// Only show the first step.
+    /// Returns the first step of the move without starting it.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// Makes a broker a shard's leader. If it holds no copy, it replaces the old leader in the replica set. Works while
-/// moves are paused. Needs `node.manage` over the cluster.
+/// Makes a broker the leader of a shard. If the broker holds no copy of the shard, it replaces the old leader in the
+/// replica set. This works even while moves are paused. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/shard-moves", tag = "nodes", operation_id = "start_move", request_body = MoveSpec,
     responses((status = 200, body = Object, description = "step, assignment, dry_run")))]
 pub(crate) async fn start(
@@ -112,7 +113,8 @@ pub(crate) struct KindQuery {
     kind: Option<String>,
 }
 
-/// Cancels a move. A drain starts it again unless moves are paused. Needs `node.manage` over the cluster.
+/// Cancels a move. If the move is part of a drain, it starts again unless moves are paused. Needs `node.manage` over
+/// the cluster.
 #[utoipa::path(delete, path = "/v1/shard-moves/{tenant_id}/{namespace}/{name}/{shard}", tag = "nodes",
     operation_id = "cancel_move",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("name" = String, Path), ("shard" = u32, Path),

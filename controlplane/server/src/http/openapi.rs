@@ -10,7 +10,7 @@ use super::consistency;
 #[schema(as = Jwks)]
 #[expect(
     dead_code,
-    reason = "it describes felix_auth::Jwks, which knows nothing of OpenAPI"
+    reason = "only provides the OpenAPI schema for felix_auth::Jwks"
 )]
 pub(crate) struct JwksDocument {
     /// All keys that verify tokens.
@@ -22,7 +22,7 @@ pub(crate) struct JwksDocument {
 #[schema(as = Jwk)]
 #[expect(
     dead_code,
-    reason = "it describes felix_auth::Jwk, which knows nothing of OpenAPI"
+    reason = "only provides the OpenAPI schema for felix_auth::Jwk"
 )]
 pub(crate) struct JwkDocument {
     /// `OKP`.

@@ -42,7 +42,7 @@ pub(crate) struct Window {
 }
 
 impl Paging {
-    /// Whether the caller asked for a page at all.
+    /// Whether the request has any paging parameter, even a malformed one.
     pub(crate) const fn is_asked_for(&self) -> bool {
         self.malformed || self.limit.is_some() || self.cursor.is_some()
     }
@@ -87,7 +87,8 @@ impl Window {
         }
     }
 
-    /// Takes one page from items sorted by key. Filter by permission first, so that every page but the last is full.
+    /// Takes one page from items sorted by key. Callers must filter the items by permission first, so that every page
+    /// but the last is full.
     pub(crate) fn cut<T>(&self, items: impl Iterator<Item = (String, T)>) -> Page<T> {
         let mut rest =
             items.skip_while(|(key, _)| self.after.as_ref().is_some_and(|after| key <= after));

@@ -1,4 +1,4 @@
-//! Routes that show and control placement, and the cluster's gauges.
+//! Routes that show and control shard placement. This module also builds the cluster's gauge metrics.
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -15,7 +15,8 @@ use super::error::Refusal;
 use crate::app::App;
 use crate::ledger::Measure;
 
-/// The moves that drains, lost brokers and a rebalance would start next. Needs `node.view` over the cluster.
+/// The shard moves that would start next, to drain brokers, replace lost ones or rebalance. Needs `node.view` over the
+/// cluster.
 #[utoipa::path(get, path = "/v1/placement/plan", tag = "nodes",
     responses((status = 200, body = Object, description = "paused, items")))]
 pub(crate) async fn plan(
@@ -49,7 +50,7 @@ pub(crate) struct Filter {
     under_replicated: bool,
 }
 
-/// How many current copies each shard has, and how many it should have. Needs `node.view` over the cluster.
+/// How many in-sync copies each shard has, and how many it should have. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/placement/replication", tag = "nodes", params(("under_replicated" = Option<bool>, Query)),
     responses((status = 200, body = Object, description = "under_replicated, items")))]
 pub(crate) async fn replication(
@@ -82,8 +83,8 @@ pub(crate) async fn replication(
     Ok(Json(json!({ "under_replicated": count, "items": items })))
 }
 
-/// Stops starting moves for drains, lost brokers and rebalancing. Running moves finish, and failover still works. Needs
-/// `node.manage` over the cluster.
+/// Pauses the automatic shard moves that drain brokers, replace lost ones or rebalance. Running moves finish, and
+/// failover still works. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/pause", tag = "nodes", responses((status = 200, body = PlacementStatus)))]
 pub(crate) async fn pause(
     State(app): State<App>,
@@ -92,7 +93,7 @@ pub(crate) async fn pause(
     steer(&app, &credentials, ClusterCommand::Pause).await
 }
 
-/// Undoes a pause. Needs `node.manage` over the cluster.
+/// Resumes automatic shard moves after a pause. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/resume", tag = "nodes", responses((status = 200, body = PlacementStatus)))]
 pub(crate) async fn resume(
     State(app): State<App>,
@@ -205,7 +206,7 @@ pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
         ),
         gauge(
             "felix_cluster_brokers_with_records_set_aside",
-            "Brokers that keep records which were cut from a log.",
+            "Brokers that hold records set aside when a log was truncated.",
             set_aside,
         ),
         gauge(
@@ -216,7 +217,7 @@ pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
         gauge("felix_cluster_moves", "Moves in progress.", moves),
         gauge(
             "felix_cluster_recovering",
-            "1 while a restored ledger learns assignments from the brokers.",
+            "1 while shard assignments are recovered from the brokers after a restore.",
             cluster.status().recovering.into(),
         ),
     ]

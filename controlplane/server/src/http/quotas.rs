@@ -1,8 +1,8 @@
 //! Routes that manage the quotas of tenants, namespaces and principals. The brokers enforce them.
 //!
-//! A caller with `quota.manage` over a tenant can set the quotas inside it and tighten the tenant's own quota.
-//! Loosening or removing that quota needs `quota.manage` over the installation, because it also limits the tenant's
-//! administrators.
+//! A caller with `quota.manage` over a tenant can set the quotas of its namespaces and principals, and can tighten the
+//! tenant's own quota. Loosening or removing the tenant's quota needs `quota.manage` over the installation, because
+//! that quota is meant to limit the tenant's administrators too.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -186,7 +186,7 @@ async fn set(
         }
     }
     let answered = answer(tenant, &scope, limits);
-    // The local catalogue may be stale, so `TightenQuota` repeats the check when the writer decides it.
+    // The local catalogue may be stale, so the writer checks again that `TightenQuota` only tightens the quota.
     let command = match only_tightens {
         true => Command::TightenQuota { tenant_id, limits },
         false => Command::SetQuota {

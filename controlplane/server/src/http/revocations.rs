@@ -1,6 +1,7 @@
 //! Routes that revoke tokens, sessions and principals.
 //!
-//! Brokers see revocations in the catalogue and close the affected streams. docs/operating.md says how soon.
+//! Brokers see revocations in the catalogue and close the affected streams. See docs/operating.md for how long that
+//! takes.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -16,7 +17,7 @@ use super::page::Paging;
 use crate::app::App;
 use crate::clock::now;
 
-/// A tenant's revocations that may still apply to a token.
+/// A tenant's revocations that may still apply to an unexpired token.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/revocations", tag = "revocations",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<RevocationRecord>)))]
@@ -40,8 +41,8 @@ pub(crate) async fn list(
     Ok(Json(window.cut(items)))
 }
 
-/// Revokes all tokens minted so far for the target, which need not be known here. Revoking a principal, an issuer or a
-/// tenant also ends its sessions, so their users must sign in again.
+/// Revokes all tokens minted so far for the target, even if the control plane has no record of that target. Revoking a
+/// principal, an issuer or a tenant also ends its sessions, so their users must sign in again.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/revocations", tag = "revocations",
     params(("tenant_id" = String, Path)), request_body = RevocationSpec,
     responses((status = 201, body = RevocationRecord)))]

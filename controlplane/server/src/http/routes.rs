@@ -1,5 +1,5 @@
-//! Lists the handlers of the API. Each one's `#[utoipa::path]` gives its method and path, to the router and to the
-//! OpenAPI document.
+//! Lists the handlers of the API. The router and the OpenAPI document both take a handler's method and path from its
+//! `#[utoipa::path]` attribute.
 
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::from_fn_with_state;

@@ -1,6 +1,6 @@
 //! Routes that manage service accounts, with which programs sign in.
 //!
-//! Creating a key allows acting as the account, so every route needs `tenant.manage` over the tenant.
+//! Anyone who can create a key can act as the account, so every route needs `tenant.manage` over the tenant.
 
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ pub(crate) async fn delete(
     credentials: Credentials,
 ) -> Result<StatusCode, Refusal> {
     let tenant_id = manager(&app, &credentials, &tenant)?;
-    // An invitation is an account that may be deleted here, which withdraws the invitation.
+    // A host invitation is stored as a reserved account. Deleting it is allowed, and withdraws the invitation.
     if !name.starts_with(installation::INVITATION_PREFIX) {
         check_not_of_host(&app, &tenant_id, &name)?;
     }
@@ -218,8 +218,8 @@ fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<TenantI
     name("tenant_id", tenant)
 }
 
-/// Refuses changes to an account that is reserved for a `felix-host` machine. Only hosts create, disable and delete
-/// those.
+/// Refuses changes to an account that is reserved for a `felix-host` machine. Only `felix-host` itself creates,
+/// disables and deletes those accounts.
 fn check_not_of_host(app: &App, tenant: &TenantId, account: &str) -> Result<(), Refusal> {
     let prefixes = [installation::MEMBER_PREFIX, installation::INVITATION_PREFIX];
     let is_reserved = prefixes.iter().any(|prefix| account.starts_with(prefix));

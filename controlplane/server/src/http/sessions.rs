@@ -54,7 +54,7 @@ pub(crate) async fn list(
     };
     let at = now();
     let own = (!manages(&caller, &tenant)).then_some(&*caller.principal().subject);
-    // Use the index by principal if possible, because a tenant may have a million sessions.
+    // Use the per-principal index if possible, because a tenant may have a million sessions.
     let sessions: Box<dyn Iterator<Item = &Arc<SessionRecord>> + Send> =
         match filter.principal.as_deref().or(own) {
             Some(principal) => Box::new(entry.sessions.of(principal)),

@@ -1,4 +1,4 @@
-//! Describes the routes of streams. `streams_and_caches` serves them.
+//! The OpenAPI descriptions of the stream routes. Their handlers are in `streams_and_caches`.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -35,7 +35,7 @@ pub(crate) async fn get(call: Call) -> Result<Json<Record>, Refusal> {
     call.get(Kind::Stream)
 }
 
-/// Changes a stream. `retention` is replaced whole.
+/// Changes a stream. A new `retention` replaces the old one entirely; their fields are not merged.
 #[utoipa::path(patch, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/streams/{stream}", tag = "streams",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("stream" = String, Path)),
     request_body = StreamPatch, responses((status = 200, body = StreamRecord)))]

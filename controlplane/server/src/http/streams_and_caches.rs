@@ -239,7 +239,7 @@ impl Call {
 }
 
 impl Kind {
-    /// Whether the caller has any permission on one of these streams or caches, or on a group or key of one.
+    /// Whether the caller has any permission on a stream or cache that matches `name`, or on one of its groups or keys.
     pub(super) fn is_visible(
         self,
         caller: &Caller,

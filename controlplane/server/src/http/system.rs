@@ -64,7 +64,7 @@ pub(crate) struct BackupQuery {
 
 /// Copies the ledger, private keys included, into an empty or new directory on the control plane's machine. The request
 /// must come from that machine, and needs `backup.create` over the cluster. If there is no system tenant, `node.manage`
-/// is enough.
+/// is accepted instead.
 #[utoipa::path(post, path = "/v1/system/backup", tag = "system",
     params(("to" = String, Query, description = "an absolute path")),
     responses((status = 200, body = Object, description = "directory, revision, bytes")))]

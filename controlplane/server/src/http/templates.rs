@@ -2,8 +2,8 @@
 //! template.
 //!
 //! Setting a template needs `ns.manage`. Opening a room needs `template.use` over the namespace, and permission to use
-//! each of the room's streams and caches. So users need no general permission to create streams, and cannot fill the
-//! namespace with rooms that they cannot enter.
+//! each of the room's streams and caches. So users can open rooms without a general permission to create streams, but
+//! cannot fill the namespace with rooms that they are not allowed to use.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,7 +65,8 @@ pub(crate) async fn get(
     held(&app, &tenant, &namespace, &template).map(Json)
 }
 
-/// Sets a template. Existing rooms keep their streams and caches, and get new ones when they are next opened.
+/// Creates or replaces a template. Existing rooms keep their streams and caches. Any that the template adds are created
+/// when a room is next opened.
 #[utoipa::path(put, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/templates/{template}", tag = "templates",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("template" = String, Path)),
     request_body = TemplateSpec, responses((status = 200, body = TemplateRecord)))]

@@ -40,8 +40,8 @@ pub(crate) async fn list(
     Ok(Json(window.cut(tenants)))
 }
 
-/// Creates a tenant, or returns 409 if it exists. In a `felix-host` cluster the tenant gets its first key at once.
-/// Elsewhere it gets the key from the bootstrap listener.
+/// Creates a tenant, or returns 409 if it exists. In a `felix-host` cluster the tenant gets its first signing key at
+/// once. In other deployments it gets the key when it is initialised through the bootstrap listener.
 #[utoipa::path(post, path = "/v1/tenants", tag = "tenants", request_body = TenantRecord,
     responses((status = 201, body = TenantRecord)))]
 pub(crate) async fn create(

@@ -61,7 +61,7 @@ fn with_error_body(response: Response) -> Response {
     Refusal::unread(status).into_response()
 }
 
-/// The parts of a request that are logged. The query is left out, because it does not identify the caller.
+/// The parts of a request that are logged. The query string is left out.
 struct RequestLine {
     listener: &'static str,
     method: Method,
@@ -125,7 +125,7 @@ fn log_refusal(asked: &RequestLine, current: &Current, response: &Response) {
     if ours { line!(warn) } else { line!(info) }
 }
 
-/// Limits logged refusals per second, so that a refused client cannot fill the disk.
+/// Whether another refusal may be logged in this second. The limit stops a refused client from filling the disk.
 fn may_log() -> bool {
     static SECOND: AtomicU64 = AtomicU64::new(0);
     static LINES: AtomicU64 = AtomicU64::new(0);

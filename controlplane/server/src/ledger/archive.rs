@@ -25,7 +25,7 @@ pub(crate) struct Archive {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     log: LogReader,
-    /// The end of each file, by its first offset.
+    /// Maps each archive file's first offset to its end offset.
     files: Mutex<BTreeMap<u64, u64>>,
 }
 
@@ -56,7 +56,7 @@ impl Archive {
         })
     }
 
-    /// Durably copies the log's records up to `end` into the archive. Only then may the log drop them.
+    /// Durably copies the log's records up to `end` into the archive. The log must not drop them until this returns.
     pub(crate) fn extend(&self, end: Offset) -> Result<(), ReadFailed> {
         durable::create_dirs(&*self.disk, &self.dir).map_err(|error| failed(&self.dir, error))?;
         let mut first = self.files().last_key_value().map_or(0, |(_, end)| *end);
@@ -117,7 +117,7 @@ impl Archive {
         Ok(page(wanted, bytes_max))
     }
 
-    /// The records of [`Archive::batches`], from offset `from` on.
+    /// As [`Archive::batches`], but returns the individual records from offset `from` on.
     pub(crate) fn records(
         &self,
         from: u64,
@@ -149,7 +149,7 @@ impl Archive {
         failed(
             &self.dir,
             format_args!(
-                "record {} is missing; put its file back from a backup",
+                "record {} is missing; restore its archive file from a backup",
                 offset + 1
             ),
         )

@@ -20,7 +20,7 @@ pub(crate) trait Stand {
 
 macro_rules! promises {
     ($($promise:ident)*) => {
-        /// Lists all contract tests, so that a ledger with expensive storage can run them in one test.
+        /// Lists all contract tests. A ledger whose storage is slow to set up can then run them all in one test.
         pub(crate) fn promises() -> Vec<(&'static str, fn(&dyn Stand))> {
             vec![$((stringify!($promise), $promise as fn(&dyn Stand))),*]
         }
@@ -321,7 +321,7 @@ pub(crate) fn exactly_one_of_two_competing_appends_wins(stand: &dyn Stand) {
             let (ledger, start) = (Arc::clone(ledger), Arc::clone(&start));
             std::thread::spawn(move || {
                 start.wait();
-                // Both write the same bytes, so the ledger cannot tell the winner by content.
+                // Both writers append the same bytes, so the ledger cannot identify the winner by content.
                 ledger.append(Revision(round), &[Bytes::from("same")])
             })
         });

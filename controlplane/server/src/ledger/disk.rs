@@ -93,12 +93,13 @@ impl DiskLedger {
         if recovered.truncated_bytes > 0 {
             tracing::warn!(
                 bytes = recovered.truncated_bytes,
-                "cut a torn tail off the ledger"
+                "truncated an incomplete write at the end of the ledger"
             );
         }
         let generation = match recovered.clean {
             true => recovered.last_generation,
-            // Offsets past the end may have been used for records that were never acknowledged.
+            // After a crash, offsets past the end may have held records that were never acknowledged. Start a new
+            // generation, so that new records at those offsets cannot be confused with the old ones.
             false => recovered
                 .last_generation
                 .next()

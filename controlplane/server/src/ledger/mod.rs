@@ -1,8 +1,8 @@
 //! Stores the catalogue's events.
 //!
-//! A ledger knows nothing about the catalogue. It keeps one record per revision, from the first on, in a fixed order.
-//! Several processes may write to one ledger. Each append names the revision that it expects, and only one of two
-//! competing appends wins. Every kind of ledger passes the tests in `contract`.
+//! A ledger knows nothing about the catalogue. It keeps one record for every revision since the first, in a fixed
+//! order. Several processes may write to one ledger. Each append names the revision that it expects to be the newest,
+//! so only one of two competing appends succeeds. Every kind of ledger passes the tests in `contract`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -40,7 +40,7 @@ pub type DiskReports = BTreeMap<BrokerId, DiskSpace>;
 pub struct PooledReport {
     /// The broker.
     pub broker: BrokerId,
-    /// Differs from the sequence numbers of the broker's earlier reports.
+    /// Identifies this report among the broker's reports. No earlier report has the same number.
     pub sequence: u64,
     /// The report.
     pub json: String,
@@ -85,15 +85,16 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// [`ConfirmFailed`] when the newest revision cannot be determined.
     fn confirm(&self) -> Result<Revision, ConfirmFailed>;
 
-    /// Saves the state at a revision, so that startup can skip the earlier records. It replaces an older snapshot, but
-    /// not a newer one from another writer.
+    /// Saves a snapshot of the state at a revision, so that startup can skip the earlier records. It replaces an older
+    /// snapshot, but not a newer one from another writer.
     ///
     /// # Errors
     /// [`ReadFailed`] when it cannot be saved. The previous snapshot then remains.
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed>;
 
-    /// Moves records into a compressed archive, which is not read or checked at startup. [`Ledger::read_after`] still
-    /// finds them there. It is called after a snapshot was saved, and never concurrently.
+    /// Moves old records into a compressed archive, which is not read or checked at startup. [`Ledger::read_after`]
+    /// still finds them there. This method is called only after a snapshot was saved, and never concurrently with
+    /// itself.
     ///
     /// # Errors
     /// [`ReadFailed`]. Every record is then still in the ledger or in its archive.
@@ -107,8 +108,9 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// [`ReadFailed`] when the snapshot exists but cannot be read.
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed>;
 
-    /// Shares this instance's broker heartbeats and returns the counts of all instances, or `None` if they are
-    /// unreachable. The counts are not durable. A single-process ledger has nothing to share.
+    /// Shares the broker heartbeats that this instance has received. Returns the heartbeat counts of all instances
+    /// together, or `None` if they cannot be fetched. The counts are not durable. A single-process ledger has nothing
+    /// to share.
     fn pool_heartbeats(&self, _heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         Some(HeartbeatCounts::new())
     }
@@ -118,7 +120,7 @@ pub trait Ledger: Send + Sync + Debug + 'static {
         Some(DiskReports::new())
     }
 
-    /// As [`Ledger::pool_heartbeats`], for reports on shards. Returns those that the caller does not have.
+    /// As [`Ledger::pool_heartbeats`], for the brokers' shard reports. Returns the reports that the caller lacks.
     fn pool_reports(&self, _exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
         Some(Vec::new())
     }
@@ -152,7 +154,7 @@ pub struct LedgerStatus {
     pub leads: bool,
     /// Whether the ledger accepts appends now.
     pub ready: bool,
-    /// Why the ledger is not ready, as a message for operators without secrets.
+    /// Why the ledger is not ready. The message is for operators, and contains no secrets.
     pub why_not: Option<String>,
 }
 
@@ -209,7 +211,7 @@ pub enum AppendRefused {
     /// whether they were stored.
     #[error("the ledger did not answer: {0}")]
     Unconfirmed(String),
-    /// The disk failed. The records may or may not survive a restart, and appends fail until then.
+    /// The disk failed. The records may or may not survive a restart, and all appends fail until the process restarts.
     #[error("the ledger failed: {0}")]
     Failed(String),
 }

@@ -23,7 +23,8 @@ pub(super) fn read(
         .transpose()
 }
 
-/// Writes the snapshot, unless the file holds a readable newer one that is not beyond the ledger's `end`.
+/// Writes the snapshot, unless the file already holds a newer one. An existing snapshot that is unreadable, or beyond
+/// the ledger's `end`, is always replaced.
 pub(super) fn write(
     disk: &dyn Disk,
     file: &Path,

@@ -1,8 +1,8 @@
 //! Detects logs that have lost synced data, and refuses to open them.
 //!
 //! The journal reports a lost tail only once: it truncates the log, and the next open finds nothing wrong. A supervisor
-//! would simply restart the process. So a marker file is written before the truncation, and it blocks every start until
-//! an operator removes it.
+//! that restarts the process would therefore hide the loss. To prevent that, a marker file is written before the
+//! truncation. It blocks every start until an operator removes it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -35,8 +35,8 @@ impl Detector {
         round: &Round,
         elapsed: Duration,
     ) -> Vec<BrokerId> {
-        // Cap the elapsed time. A long gap means that this process stalled, and heartbeats may still wait in its
-        // sockets.
+        // Cap the elapsed time. A long gap means that this process stalled, and unread heartbeats may still be waiting
+        // in its sockets.
         let elapsed = elapsed.min(2 * LIVENESS_ROUND);
         if round.heard.is_empty() {
             self.all_silent += elapsed;
@@ -55,8 +55,8 @@ impl Detector {
                 *allowed = SILENCE_AFTER_CLOSE.min(*allowed);
             }
         }
-        // Mark a broker down only when another broker's heartbeat proves that this process is reachable, or after a
-        // long wait.
+        // Mark a broker down only if another broker's heartbeat proves that this process is reachable, or if all
+        // brokers have been silent for `SILENCE_OF_ALL_MAX`.
         if round.heard.is_empty() && self.all_silent < SILENCE_OF_ALL_MAX {
             return Vec::new();
         }

@@ -31,12 +31,12 @@ impl Disks {
         self.lock().known.get(&id).copied()
     }
 
-    /// The MiB that a broker can take before it refuses new records. Rounded down by up to an eighth, so that small
-    /// changes do not wake the planner.
+    /// Returns how many more MiB a broker can store before it refuses new records. The value is rounded down by up to
+    /// an eighth, so that small changes do not trigger a new placement check.
     pub(super) fn room_mib(&self, id: BrokerId) -> Option<u64> {
         let disk = self.get(id)?;
         let (free, total) = (disk.free_bytes >> 20, disk.total_bytes >> 20);
-        // A broker keeps this much for its own writes.
+        // A broker reserves this much space for its internal writes.
         let reserve = (total / 50).clamp(64, 1024).min(total / 4);
         let room = free.saturating_sub(reserve);
         let step = 1 << room.max(8).ilog2().saturating_sub(3);

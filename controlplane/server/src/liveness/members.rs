@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use crate::ledger::raft::Core;
 
-/// A member that takes longer than this counts as unreachable.
+/// A member that takes longer than this to answer a probe counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This member, and the others that answer it now.
+/// Returns the numbers of this member and of every other member that answers a probe.
 pub(crate) async fn reachable_members(core: &Arc<Core>) -> BTreeSet<u64> {
     let mut probes = JoinSet::new();
     for listed in core.members() {

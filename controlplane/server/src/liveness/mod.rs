@@ -1,7 +1,8 @@
 //! Collects broker heartbeats and marks silent brokers down.
 //!
-//! A heartbeat may reach any instance. Instances share heartbeat counters outside the ledger, and each watches those
-//! counters on its own clock. Only the decision that a broker is down is written to the ledger.
+//! A heartbeat may reach any instance. Instances share heartbeat counters outside the ledger, and each instance uses
+//! its own clock to time how long a counter has not changed. Only the decision that a broker is down is written to the
+//! ledger.
 
 mod detector;
 mod disks;
@@ -39,8 +40,8 @@ impl Heartbeats {
         round.closed.remove(&id);
     }
 
-    /// Records a heartbeat, then awaits `wait`. If the connection closes first, the server drops this future, which
-    /// marks the broker as disconnected. A killed broker is therefore noticed at once.
+    /// Records a heartbeat, then awaits `wait`. If the connection closes first, the server drops this future, and a
+    /// drop guard marks the broker as disconnected. So a killed broker is noticed at once.
     pub(crate) async fn hold(&self, id: BrokerId, wait: impl Future) {
         struct OnClose<'a>(&'a Heartbeats, Option<BrokerId>);
         impl Drop for OnClose<'_> {
@@ -101,7 +102,8 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
         let mut round = std::mem::take(&mut *heartbeats.round());
         let heard = round.heard.iter().copied().collect();
         let Some(pooled) = authority.pool_heartbeats(heard).await else {
-            // Other instances may have received heartbeats meanwhile, so restart the timers.
+            // Heartbeats could not be shared, so this instance may have missed some that reached others. Restart the
+            // timers.
             detector = Detector::default();
             continue;
         };
@@ -125,7 +127,8 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
 }
 
 async fn mark_down(authority: Authority, brokers: Vec<BrokerId>, observed: Observed) {
-    // Mark no broker down without a quorum, because an isolated Raft leader gets only some of the heartbeats.
+    // Confirm that a quorum exists before marking any broker down. A Raft leader that is cut off from the majority sees
+    // only some of the heartbeats.
     if !matches!(timeout(SILENCE_MAX, authority.confirmed()).await, Ok(Ok(_))) {
         return;
     }

@@ -22,8 +22,8 @@ struct State {
     latest: BTreeMap<BrokerId, (u64, Instant)>,
     /// The reports that arrived here and were not yet shared with the other instances.
     unshared: BTreeMap<BrokerId, PooledReport>,
-    /// The highest progress counter by disk id. A broker raises it as it writes. It is kept after the broker's reports
-    /// expire.
+    /// The highest progress counter reported for each disk id. A broker increases its counter as it writes. Entries are
+    /// kept even after the broker's reports expire.
     progress: BTreeMap<String, u64>,
 }
 
@@ -68,7 +68,8 @@ impl Reports {
         }
     }
 
-    /// Sends the reports that arrived here to the other instances, and fetches those that arrived there.
+    /// Sends the reports that this instance received to the other instances, and fetches the reports that they
+    /// received.
     pub(crate) async fn share(&self, authority: &Authority) {
         let exchange = {
             let mut state = self.lock();
@@ -90,12 +91,13 @@ impl Reports {
             let Ok(report) = serde_json::from_str::<BrokerReport>(&json) else {
                 continue;
             };
-            // After a restore, a shared report may come from another disk that once had this broker id.
+            // After a restore from backup, broker ids may be reused, so a shared report may come from a different disk.
             let record = catalogue.cluster().broker(broker);
             let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
             let mut state = self.lock();
-            // Skip old reports, because a re-elected Raft leader still has those from its earlier term. If a broker's
-            // clock went back, its reports count again once the latest one has expired.
+            // Skip reports older than the latest one. A re-elected Raft leader still has reports from its earlier term.
+            // If a broker's clock was set back, its new reports also look old, and are accepted again once the latest
+            // one expires.
             let latest = state.latest.get(&broker);
             let is_old = latest.is_some_and(|(sequence, at)| {
                 report.sequence <= *sequence && at.elapsed() <= REPORT_AGE_MAX

@@ -7,7 +7,7 @@
 //!   SHA-256 over everything before (32 bytes)
 //! ```
 //!
-//! It holds private keys, so only its owner can read it.
+//! The file holds private keys, so only its owner may read it.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};

@@ -7,7 +7,7 @@ use felix_model::TimeMs;
 use super::*;
 use crate::ledger::MemoryLedger;
 
-/// Builds a ledger in which `gap` lines of tenant `many` precede each line of tenant `few`.
+/// Builds a ledger with two tenants, `few` and `many`. It has `gap` audit lines for `many` before each line for `few`.
 async fn apart(lines: usize, gap: usize) -> Authority {
     let authority = Authority::start(Box::new(MemoryLedger::new())).unwrap();
     for name in ["few", "many"] {

@@ -22,13 +22,13 @@ pub(super) struct TokenScope {
 }
 
 impl TokenScope {
-    /// Reads the body of an exchange.
+    /// Parses the body of a token exchange request.
     pub(super) fn of_exchange(spec: &ExchangeSpec) -> Result<(Self, SessionAsk), Refusal> {
         let stored = stored(spec)?;
         Ok((Self::read(spec.audience.as_deref(), &stored)?, stored))
     }
 
-    /// Parses the request stored in a session, or made for a development token.
+    /// Parses a requested scope, which is either stored in a session or comes from a request for a development token.
     pub(super) fn read(audience: Option<&str>, ask: &SessionAsk) -> Result<Self, Refusal> {
         let pairs = ask.permissions.as_deref().unwrap_or_default();
         let wanted = Self {
@@ -57,7 +57,8 @@ impl TokenScope {
             return acts_for_others.then(Vec::new).ok_or_else(nothing_left);
         }
         let mut expanded = expand(&held.permissions, self.audience);
-        // Older releases cannot parse these grants in a token, or a request for them in a stored session.
+        // Until transactions are enabled, the cluster may run older releases. Those cannot parse transaction grants,
+        // either in a token or in a stored session.
         if let Err(refusal) = check_enabled(app, TRANSACTIONS) {
             if self.names_transactions() {
                 return Err(refusal);

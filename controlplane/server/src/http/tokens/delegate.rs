@@ -14,8 +14,8 @@ use crate::http::caller::Credentials;
 use crate::http::error::Refusal;
 use crate::revoked::concerning;
 
-/// Mints a token with which the caller acts for a user. It never has more permissions or a later expiry than the user's
-/// token, and it cannot be delegated again.
+/// Mints a token with which the caller acts for a user. The new token never has more permissions or a later expiry than
+/// the user's token, and it cannot be delegated again.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/delegate", tag = "tokens",
     params(("tenant_id" = String, Path)), request_body = DelegateSpec,
     responses((status = 200, body = DelegateAnswer)))]
@@ -68,7 +68,8 @@ fn read(spec: &DelegateSpec) -> Result<Option<Vec<Permission>>, Refusal> {
     pairs.map(|pairs| all("permissions", pairs)).transpose()
 }
 
-/// Refuses a token that was not issued for this actor, so that another actor cannot use a stolen one.
+/// Refuses a user's token unless it names `actor` as the service that may act with it. This stops another service from
+/// using a stolen token.
 fn must_be_for(app: &App, subject: &Principal, actor: &str) -> Result<(), Refusal> {
     if subject.actor.is_some() {
         return Err(Refusal::forbidden("the token is delegated already"));
@@ -110,8 +111,8 @@ fn answer(
 ) -> Result<DelegateAnswer, Refusal> {
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
-    // Check for revocations again, on the state that the new token is minted from. The new token's issue time is later
-    // than those revocations, so they would not apply to it.
+    // Check the user's token for revocations again, against the catalogue used for minting. The new token is dated
+    // after those revocations, so it would otherwise escape them.
     if let Some(by) = concerning(entry, subject).covers(subject) {
         return Err(Refusal::revoked(format!("`subject_token`: {by}")));
     }

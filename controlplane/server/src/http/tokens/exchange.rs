@@ -85,7 +85,7 @@ pub(super) struct Identity {
     pub(super) holder: Holder,
     pub(super) service_account: Option<String>,
     pub(super) key_expiry: Option<TimeMs>,
-    /// The user's details from the identity provider, which are stored only for display.
+    /// The user's details from the identity provider. They are stored only for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
     /// The system tenant, if the account belongs to it and the token is for another tenant.
@@ -142,8 +142,9 @@ fn groups_of(vouched: &Vouched) -> Vec<String> {
     names.map(|name| format!("group:{issuer}#{name}")).collect()
 }
 
-/// Ends the user's sessions that include a group which the user has left, so that the change applies to all devices.
-/// Sessions created after the provider issued this token are kept, because a browser may still hold an old token.
+/// Ends the user's sessions that still list a group which the user has left, so that the change applies on all devices.
+/// Sessions created after the provider issued this token are kept, because a browser may present an old token with
+/// outdated groups.
 async fn leave_groups(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
@@ -210,8 +211,8 @@ async fn vouch(
     })
 }
 
-/// Refuses a token whose issuer the tenant does not trust, or whose tenant does not exist. If any tenant trusts the
-/// issuer, the token is still verified. So neither the response nor its timing reveals which tenants trust it.
+/// Refuses a token if the tenant does not exist or does not trust the token's issuer. If another tenant trusts the
+/// issuer, the token is verified anyway, so that neither the response nor its timing reveals which tenants trust it.
 async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
     app.stats.auth_rejected("upstream_untrusted");
     let catalogue = app.authority.catalogue();
@@ -228,8 +229,9 @@ async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
     }
 }
 
-/// Authenticates a service account by its key. A key of a system account works for every tenant, whichever tenant the
-/// key names, because some hosts got their keys before the system tenant existed.
+/// Authenticates a service account by its key. A key normally works only for the tenant that it names. The key of an
+/// account in the system tenant works for every tenant. The tenant name in such a key is ignored, because some hosts
+/// got their keys before the system tenant existed.
 async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");
@@ -292,8 +294,8 @@ fn find_key(entry: &TenantEntry, key_id: &str) -> Option<FoundKey> {
     })
 }
 
-/// Verifies the body's `actor_token` and returns its subject, the only principal that may act with the new token. The
-/// actor needs `token.delegate` and must not be delegated itself.
+/// Verifies the body's `actor_token` and returns its subject, which is the only principal that may act with the new
+/// token. The actor's token needs `token.delegate` and must not itself be a delegated token.
 fn actor(
     app: &App,
     credentials: &Credentials,

@@ -100,8 +100,9 @@ pub(crate) fn dev_token(
     })
 }
 
-/// As [`dev_token`], with a session that can be refreshed. A token with `ttl_seconds` gets no session, because
-/// refreshed tokens would lose its lifetime and its loopback restriction.
+/// As [`dev_token`], but also opens a session, so that the token can be refreshed. A request with `ttl_seconds` gets no
+/// session, because a refreshed token would keep neither that lifetime nor the restriction of long-lived tokens to
+/// loopback.
 pub(crate) async fn dev_session(
     app: &App,
     tenant: &TenantId,

@@ -85,8 +85,8 @@ pub(super) fn mint_for(
     sign(app, entry, claims)
 }
 
-/// Mints the token again if rules, revocations or the key changed while its session was written. Otherwise a lagging
-/// instance could grant a removed permission in a token dated after the removal.
+/// Mints the token again if the rules, revocations or signing key changed while the session was being written. The
+/// first token may have come from a stale catalogue, and so grant a permission that had already been removed.
 pub(super) fn mint_again(
     app: &App,
     tenant: &TenantId,
@@ -107,8 +107,8 @@ pub(super) fn mint_again(
     }
 }
 
-/// Sets a token's id and issue time, and signs it. The issue time is moved past existing revocations so that they do
-/// not apply to the token, but only within the clock skew that verifiers allow.
+/// Sets a token's id and issue time, and signs it. If an existing revocation would apply to the token, the issue time
+/// is moved past that revocation, but by no more than the clock skew that verifiers allow.
 pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result<String, Refusal> {
     let key = app
         .authority
@@ -123,7 +123,7 @@ pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result
     if ahead_ms > 0 {
         if ahead_ms > LEEWAY_SECONDS * 1000 || good_from.0 / 1000 >= claims.expires_at {
             // The revocation came from an instance whose clock is ahead. That is not the caller's fault, so return a
-            // retryable error, which keeps the session.
+            // retryable error, and the client keeps its session.
             let message = format!("a revocation blocks new tokens; try again in {ahead_ms} ms");
             return Err(Refusal::unavailable(message));
         }

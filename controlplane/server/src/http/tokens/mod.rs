@@ -41,8 +41,8 @@ fn caller_address() -> String {
 }
 
 /// Reads the tenant from the newest state, so that a credential just created at another instance works here. Returns
-/// `None` unless the tenant is initialised. Every login makes this call, so that timing does not reveal whether a
-/// tenant, account or session exists.
+/// `None` unless the tenant is initialised. Every login makes this call, even one that is bound to fail, so that timing
+/// does not reveal whether a tenant, account or session exists.
 async fn newest(app: &App, tenant: &str) -> Result<Option<Arc<TenantEntry>>, Refusal> {
     let confirmed = app.authority.confirmed().await.map_err(|failed| {
         tracing::warn!(%failed, "cannot confirm the newest revision for a login");
@@ -106,7 +106,8 @@ async fn login(
 }
 
 /// Whether a login was refused for a bad credential. Only such failures count towards throttling an address. A valid
-/// user without permissions does not count, because all users behind a gateway share one address.
+/// user who lacks permissions does not count. All users behind a gateway share one address, so that user would slow
+/// down the others.
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,

@@ -12,7 +12,8 @@ use crate::clock::now;
 use crate::http::error::Refusal;
 use crate::installation;
 
-/// Gives a broker its access rules and a session. They go into the system tenant, or into `tenant` if there is none.
+/// Creates a broker's access rules and session. They are stored in the system tenant or, if no system tenant exists, in
+/// `tenant`.
 pub(crate) async fn node_credential(
     app: &App,
     tenant: &TenantId,
@@ -40,7 +41,8 @@ pub(crate) async fn node_credential(
 }
 
 /// Moves a broker's session from `tenant` to the system tenant, if the broker has access rules but no session there
-/// yet. Its sessions in `tenant` end, so only one holder of an old credential gets a new one.
+/// yet. The broker's sessions in `tenant` are ended, so that only the first caller with an old credential gets a new
+/// one.
 pub(super) async fn move_session(
     app: &App,
     tenant: &TenantId,
@@ -66,8 +68,8 @@ pub(super) async fn move_session(
         reason: "the broker moved to the installation's tenant".into(),
         now_ms,
     };
-    // Only log a failure, because the broker must still get its credential. The old sessions end anyway once their
-    // rules are gone.
+    // If the revocation fails, just log it, because the broker must still get its credential. The old sessions end
+    // anyway once their access rules are removed.
     if let Err(error) = app.authority.submit(revoke).await {
         tracing::warn!(%error, principal, "the broker's old sessions were not ended");
     }

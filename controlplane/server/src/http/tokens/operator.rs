@@ -1,7 +1,8 @@
 //! Gives an operator of the installation a token for an application's tenant.
 //!
-//! The token has the operator's permissions on the cluster. With `tenant.manage` on the cluster, it also administers
-//! that tenant. It has no session, so the tenant stores no credential that gives access to the system tenant.
+//! The token has the operator's permissions on the cluster. If those include `tenant.manage`, the token also has an
+//! administrator's permissions in the application's tenant. It has no session, so that tenant stores no credential that
+//! gives access to the system tenant.
 
 use felix_auth::{Action, Claims, Held, Object, tenant_admin_policies};
 use felix_meta::TenantEntry;
@@ -27,7 +28,8 @@ pub(super) fn token(
         mut permissions,
         roles,
     } = held(installation, operator);
-    // Drop the permissions to manage cluster rules, so that no such rule is written into an application's tenant.
+    // Drop the operator's permissions to manage rules and role assignments. Otherwise this token could write rules
+    // about the cluster into an application's tenant.
     let writes_rules = [Action::RbacPolicyManage, Action::RbacAssignmentManage];
     permissions.retain(|one| one.object.tenant().is_none() && !writes_rules.contains(&one.action));
     let mut on_cluster = permissions

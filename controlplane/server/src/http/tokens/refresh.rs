@@ -1,7 +1,7 @@
 //! Refreshes sessions. Each refresh token works once.
 //!
-//! A refresh token that is used twice was stolen. The server cannot tell the owner from the thief, so the session ends
-//! for both. All refusals look the same.
+//! A refresh token that is used twice is treated as stolen. The server cannot tell the owner from the thief, so the
+//! session ends for both. All refusals look the same.
 
 use std::sync::Arc;
 
@@ -26,17 +26,16 @@ fn ended() -> Refusal {
     Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
 
-/// Returns the time after which a session from an identity provider cannot be refreshed, because the user's groups may
-/// be stale. A service account's session has no such limit, because every refresh checks the account again.
+/// Returns the time after which a session that began at an identity provider cannot be refreshed, because the user's
+/// groups may be stale. A service account's session has no such limit, because every refresh checks the account again.
 fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
     let longest = app.config.sign_in_max_age_seconds.saturating_mul(1000);
     let ends = session.created_at_ms.0.saturating_add(longest);
     session.issuer.is_some().then_some(TimeMs(ends))
 }
 
-/// Refreshes a session. The refresh token in the body is the credential. It works once, and the response holds the next
-/// one. Permissions are looked up again, but the session keeps the audience and permissions that it requested at
-/// sign-in.
+/// Refreshes a session. The refresh token in the body is the credential. It works only once, and the response holds its
+/// replacement. Permissions are looked up again, and narrowed to the audience and permissions requested at sign-in.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/refresh", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RefreshSpec,
     responses((status = 200, body = TokenAnswer)))]
@@ -63,7 +62,7 @@ pub(crate) async fn refresh(
     login(&app, &tenant, refreshing).await.map(NoStore)
 }
 
-/// Signs out by ending the refresh token's session. An invalid token gets the same response.
+/// Signs out by ending the refresh token's session. An invalid token gets the same response as a valid one.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/revoke", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RevokeTokenSpec,
     responses((status = 204)))]
@@ -92,7 +91,7 @@ struct FoundSession {
 /// Finds a refresh token's session. Ends the session if the token was already used or has the wrong secret.
 async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refusal> {
     let token = RefreshToken::from_text(text).ok();
-    // Read the newest state, or a lagging instance would mistake a new token for a stolen one.
+    // Read the newest state. Otherwise a lagging instance would mistake a new token for a stolen one.
     let mut entry = newest(app, tenant).await?;
     // A broker whose session was moved to the system tenant still names its old tenant in requests.
     let (catalogue, mut tenant) = (app.authority.catalogue(), tenant);
@@ -156,7 +155,7 @@ async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal>
     } = found;
     let at = now();
     if !is_vouched_for(entry, session, at) {
-        end(app, found, "nobody vouches for it any more").await?;
+        end(app, found, "its issuer or account is invalid").await?;
         return Err(ended());
     }
     if let Some(moved) = super::node::move_session(app, tenant, &session.principal_id).await? {
@@ -178,7 +177,7 @@ async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal>
     let minted = mint_for(app, (tenant, entry), &holder, &wanted, &terms);
     let felix_token = match minted {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => {
-            end(app, found, "it has no permissions any more").await?;
+            end(app, found, "its owner has no permissions left").await?;
             return Err(ended());
         }
         minted => minted?,

@@ -1,4 +1,4 @@
-//! Runs the contract on a disk ledger, and tests disk failures.
+//! Runs the ledger contract tests on a disk ledger, and tests disk failures.
 
 use std::path::Path;
 

@@ -38,7 +38,7 @@ pub enum AddressRefused {
     Hosts(usize),
 }
 
-/// One or more servers, of which one accepts writes.
+/// The addresses of one or more PostgreSQL servers, of which one accepts writes.
 #[derive(Clone)]
 pub struct Address {
     hosts: Vec<PgConnectOptions>,
@@ -78,8 +78,8 @@ impl Address {
                 let mut options: PgConnectOptions = format!("postgres://{user}{host}{path}")
                     .parse()
                     .map_err(|_| AddressRefused::Malformed)?;
-                // With a root certificate, verify the server as libpq does. By default the driver would accept any
-                // certificate.
+                // With `sslmode=require` and a root certificate, libpq verifies the server, but the driver would accept
+                // any certificate. Follow libpq.
                 if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
                     options = options.ssl_mode(PgSslMode::VerifyCa);
                 }

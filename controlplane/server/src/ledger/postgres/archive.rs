@@ -9,7 +9,7 @@ use super::rows::{self, signed};
 use crate::ledger::archive::{pack, page, unpack};
 use crate::limits::ARCHIVE_CHUNK_BYTES;
 
-/// Moves one chunk of the records up to `last`, in one transaction. Returns whether there was any.
+/// Archives one chunk of the records up to `last`, in one transaction. Returns `false` if no records were left to move.
 pub(super) async fn move_chunk(
     connection: &mut PgConnection,
     last: Revision,
@@ -50,7 +50,7 @@ pub(super) async fn move_chunk(
     Ok(true)
 }
 
-/// Archived records after a revision; none if they are not here.
+/// Reads archived records after a revision. Returns an empty list if the next revision is not in the archive.
 pub(super) async fn read_after(
     connection: &mut PgConnection,
     after: Revision,
@@ -79,7 +79,8 @@ pub(super) async fn chain(
     }))
 }
 
-/// Finds the chunk that would hold a revision. Returns the revision's index in it and the queried column.
+/// Finds the chunk that would hold a revision. Returns the revision's index in the chunk, and the value of the column
+/// that `query` selects.
 async fn find(
     connection: &mut PgConnection,
     query: &'static str,

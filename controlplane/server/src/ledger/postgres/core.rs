@@ -18,7 +18,7 @@ use super::{late, schema};
 use crate::ledger::Measure;
 use crate::limits::POSTGRES_CONNECT_TIME;
 
-/// A running digest of the ledger: the SHA-256 of the previous digest and the record.
+/// A link in the ledger's hash chain: the SHA-256 of the previous digest followed by the record.
 pub(super) type Chain = [u8; 32];
 
 /// The newest revision of the ledger, with its digest.
@@ -43,7 +43,7 @@ pub(super) struct Core {
 struct Trouble {
     /// Why the database is currently unavailable.
     down: Option<String>,
-    /// Why this process can never use the database again.
+    /// The permanent error, if any, that stops this process from using the database.
     lost: Option<String>,
 }
 
@@ -82,7 +82,7 @@ impl Core {
         self.moved.subscribe()
     }
 
-    /// Moves the tip forward, and ignores an older one.
+    /// Advances the tip to `to`, unless `to` is older. Returns the resulting tip.
     pub(super) fn advance(&self, to: Tip) -> Tip {
         let mut tip = self.tip.lock();
         if to.revision > tip.revision {
@@ -92,8 +92,8 @@ impl Core {
         tip.clone()
     }
 
-    /// Checks that the database still has `known`, the newest record known when the query was sent. Then it advances
-    /// the tip to the database's newest record.
+    /// Checks that the database still has `known`, which was this process's newest record when the query was sent. Then
+    /// advances the tip to the database's newest record.
     ///
     /// # Errors
     /// A message for operators if the database lacks the known record, belongs to another cluster or has a newer
@@ -125,7 +125,8 @@ impl Core {
         }
     }
 
-    /// Stops using the database because a durable revision is missing. Continuing would fork the history.
+    /// Permanently stops using the database, because it has lost a durable revision. Further appends would fork the
+    /// history.
     pub(super) fn lose(&self, revision: Revision) -> String {
         self.lose_with(format!(
             "the database has lost or changed record {revision}: it was restored, or failed over to a standby \

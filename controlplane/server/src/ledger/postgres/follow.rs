@@ -95,7 +95,7 @@ async fn listen_at(host: &PgConnectOptions) -> Result<PgListener, String> {
     let mut listener = PgListener::connect_with(&pool)
         .await
         .map_err(|error| error.to_string())?;
-    // `listen` chooses the next host, so the driver must not reconnect by itself.
+    // Turn off the driver's own reconnection, because `listen` must choose which host to try next.
     listener.eager_reconnect(false);
     let standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
         .fetch_one(&mut listener)

@@ -1,6 +1,6 @@
 //! Shares broker heartbeats, disk space and reports between instances, through unlogged tables.
 //!
-//! They hold nothing worth keeping, so they are created on first use and are not part of the schema's version.
+//! The tables hold only transient data, so they are created on first use and are not part of the versioned schema.
 
 use felix_meta::BrokerId;
 use felix_meta::http::DiskSpace;

@@ -1,11 +1,11 @@
 //! A ledger in a PostgreSQL database, shared by any number of stateless processes.
 //!
 //! The revision is the primary key of the records table, so the database refuses one of two competing appends. Each
-//! record also carries a digest of all records up to it, and an append names the digest that it builds on. So a server
-//! that lost records in a failover is detected instead of written to.
+//! record also carries a digest of all records up to it, and an append names the digest that it builds on. If a server
+//! lost records in a failover, that digest is missing or different, and the append fails.
 //!
-//! An append whose reply was lost is retried with the same random id. Either the retry succeeds, or the id of the
-//! stored records shows whether the first attempt did.
+//! Each append has a random id, which is stored with its records. If the reply is lost, the append is retried with the
+//! same id. Either the retry succeeds, or the stored id shows whether the first attempt succeeded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub enum PostgresRefused {
         /// The newest version that this build supports.
         known: i32,
     },
-    /// The tables are another cluster's.
+    /// The tables belong to another cluster.
     #[error("the ledger's tables belong to cluster `{found}`, not to `{expected}`")]
     OtherCluster {
         /// The cluster that owns the tables.
@@ -163,8 +163,8 @@ impl PostgresLedger {
                 Err(AppendRefused::Raced { expected, found })
             }
             Inserted::BaseMissing => {
-                // The record that this append follows is gone. That is harmless if other writers moved ahead and
-                // archived it.
+                // The record that should precede this append is no longer in the table. That is harmless if other
+                // writers have appended more records and archived that one.
                 match self.newest().await {
                     Ok(tip) if tip.revision > expected => {
                         return Err(AppendRefused::Raced {
@@ -183,7 +183,8 @@ impl PostgresLedger {
         }
     }
 
-    /// Tries the insert once. Only on the first attempt (`fresh`) does a server error prove that nothing was added.
+    /// Tries the insert once. On the first attempt (`fresh`), a server error proves that nothing was added. On a retry
+    /// it does not, because an earlier attempt may have succeeded.
     async fn insert(
         &self,
         writing: &mut MutexGuard<'_, Option<PgConnection>>,

@@ -29,7 +29,7 @@ pub(super) struct Batch {
 pub(super) enum Inserted {
     /// The records are stored.
     All,
-    /// Another append has taken their revisions.
+    /// Another append has already used these revisions.
     Raced,
     /// The record that the batch follows is missing or has another digest.
     BaseMissing,
@@ -156,8 +156,8 @@ pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Re
 /// Inserts a batch atomically and notifies the listeners.
 ///
 /// The primary key refuses a duplicate revision only while that row is in the table, not once it is archived. So the
-/// statement locks the row that the batch follows, or the first row. That stops a trim from archiving it and later rows
-/// until the statement ends.
+/// statement locks the row that precedes the batch, or row 1 if the batch starts the ledger. Until the statement ends,
+/// a trim cannot archive the locked row or any later one.
 pub(super) async fn insert(
     connection: &mut PgConnection,
     batch: &Batch,
@@ -189,7 +189,7 @@ pub(super) async fn insert(
     }
 }
 
-/// Checks whether the records at the batch's revisions are its own or another writer's.
+/// Checks whether the records stored at the batch's revisions came from this batch or from another writer.
 async fn check_owner(connection: &mut PgConnection, batch: &Batch) -> Result<Inserted, Error> {
     let id: Vec<u8> =
         sqlx::query_scalar("SELECT append_id FROM felix_ledger_record WHERE revision = $1")
@@ -203,9 +203,9 @@ async fn check_owner(connection: &mut PgConnection, batch: &Batch) -> Result<Ins
     Ok(Inserted::All)
 }
 
-/// Waits until the synchronous standbys have all visible commits. A commit whose connection broke while it waited for a
-/// standby is visible but could be lost in a failover. This dummy update comes later in the WAL, so waiting for it
-/// covers that commit.
+/// Waits until the synchronous standbys have all visible commits. If a connection breaks while its commit waits for a
+/// standby, the commit becomes visible but could still be lost in a failover. This function commits a dummy update,
+/// which comes later in the WAL. Once the standbys have that update, they also have the earlier commit.
 async fn wait_for_standbys(connection: &mut PgConnection) -> Result<(), Error> {
     sqlx::query("UPDATE felix_ledger SET version = version")
         .execute(connection)

@@ -14,7 +14,8 @@ const ASKS: usize = 1200;
 /// A server, running or killed.
 #[derive(Debug)]
 pub(crate) struct TestServer {
-    /// Stops the server when its stdin closes, which also happens when this process is killed.
+    /// A wrapper process that stops the server when the wrapper's stdin closes. That also happens if the test is
+    /// killed.
     keeper: Option<Child>,
     dir: TempDir,
     programs: PathBuf,
@@ -120,8 +121,8 @@ impl TestServer {
             .arg(self.dir.path());
         keeper.args(["-c", &format!("listen_addresses={}", self.address)]);
         keeper.args(["-c", "wal_level=replica"]);
-        // Tests kill processes, not the machine, so written data survives without fsync. With it, recovery syncs every
-        // file first, which on a busy disk takes longer than the ledger waits.
+        // Tests kill processes, not the machine, so written data survives without fsync. With fsync on, recovery syncs
+        // every file first, which on a busy disk takes longer than the ledger's timeout.
         keeper.args(["-c", "fsync=off"]);
         keeper.args(["-c", "max_connections=50", "-c", "shared_buffers=16MB"]);
         let log = std::fs::File::options()
@@ -214,8 +215,8 @@ impl TestServer {
             "ALTER SYSTEM SET synchronous_standby_names = '*'",
         );
         self.sql("postgres", "SELECT pg_reload_conf()");
-        // The reload is asynchronous, and commits wait only once the checkpointer has seen it. The checkpointer reads
-        // new settings between checkpoints.
+        // The reload is asynchronous, and commits start waiting for standbys only once the checkpointer has seen the
+        // new setting. The checkpointer reads settings between checkpoints, so run two.
         wait_until(|| self.sql("postgres", "SHOW synchronous_standby_names") == "*");
         self.sql("postgres", "CHECKPOINT; CHECKPOINT");
     }

@@ -1,4 +1,4 @@
-//! Runs the contract on a real PostgreSQL server, and tests outages and failovers.
+//! Runs the ledger contract tests on a real PostgreSQL server, and tests outages and failovers.
 
 use std::cell::Cell;
 
@@ -65,7 +65,7 @@ fn acknowledged_appends_survive_a_server_crash() {
     until(&ledger, |standing| !standing.ready);
     server.resume();
     until(&ledger, |standing| standing.ready);
-    // The append's outcome may have been unknown. Confirming shows that it was not stored.
+    // The failed append may have been reported as unconfirmed. `confirm` shows that it was not stored.
     let found = ledger.confirm().unwrap();
     assert_eq!(found, Revision(2));
     append(&ledger, 2, &["c"]);

@@ -1,7 +1,8 @@
 //! Turns a PostgreSQL warning into an error.
 //!
-//! When its wait for a synchronous standby is cancelled, PostgreSQL reports a successful commit and only warns that no standby
-//! may have it. The text depends on the server's language, so every warning counts. sqlx passes warnings on only as log events.
+//! If a commit's wait for a synchronous standby is cancelled, PostgreSQL reports success. It only warns that the commit
+//! may not have reached a standby. The warning's text depends on the server's language, so any warning is treated as
+//! this one. sqlx exposes warnings only as log events.
 
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};

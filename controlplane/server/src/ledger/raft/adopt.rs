@@ -19,7 +19,7 @@ const ADOPTED: &str = "ledger.adopted";
 /// Bytes of records copied at a time.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// Why a disk ledger was not migrated. It is unchanged.
+/// Why a disk ledger was not migrated. The disk ledger is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptFailed {
     /// The disk ledger cannot be opened.
@@ -46,7 +46,7 @@ pub enum AdoptFailed {
         /// The first revision that differs.
         revision: u64,
     },
-    /// Only a single member can migrate a disk ledger.
+    /// A disk ledger can be migrated only while the Raft cluster has a single member.
     #[error(
         "this data directory holds a disk ledger; start once without raft_peers to migrate it, then add the \
          other members"

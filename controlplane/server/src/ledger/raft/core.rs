@@ -56,7 +56,7 @@ impl std::fmt::Debug for MemberOptions {
     }
 }
 
-/// A member's timeouts. They use a monotonic clock, and safety does not depend on them.
+/// A member's timeouts. They use a monotonic clock, and Raft's safety does not depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The interval between a leader's heartbeats, which is also the timeout of a Raft RPC.
@@ -67,7 +67,7 @@ pub struct Timing {
     pub election_max: Duration,
     /// How long an append or a confirmation may take.
     pub answer: Duration,
-    /// How long one chunk of a snapshot, and installing one, may take.
+    /// The timeout for sending one snapshot chunk, and for installing a snapshot.
     pub snapshot: Duration,
 }
 
@@ -88,9 +88,9 @@ impl Default for Timing {
 pub struct Layout {
     /// The segment size of the Raft log and the record log, in bytes.
     pub segment_bytes: u64,
-    /// Entries between checkpoints of the record log. The Raft log can be purged up to a checkpoint.
+    /// The number of entries between checkpoints of the record log. The Raft log can be purged up to a checkpoint.
     pub snapshot_entries: u64,
-    /// Applied entries that the Raft log still keeps for members that lag slightly.
+    /// How many applied entries stay in the Raft log after a purge, for members that lag slightly.
     pub keep_entries: u64,
 }
 
@@ -126,7 +126,7 @@ pub enum MemberFailed {
     /// Its record log cannot be used.
     #[error(transparent)]
     Records(#[from] RecordsFailed),
-    /// An interrupted snapshot could not be installed.
+    /// An interrupted snapshot installation could not be finished.
     #[error(transparent)]
     Snapshot(#[from] InstallFailed),
     /// openraft failed to start.
@@ -232,7 +232,8 @@ impl Core {
         Ok(core)
     }
 
-    /// Lets a single voter form its cluster, or start an election, without waiting.
+    /// If this member is the only voter, forms its cluster or starts an election at once, instead of waiting for a
+    /// timeout.
     async fn begin(&self) -> Result<(), MemberFailed> {
         if self.options.peers.is_empty() && self.log.is_blank() {
             return self
@@ -343,7 +344,8 @@ impl Core {
         Some(Peer { member, address })
     }
 
-    /// Whether this member leads and a majority has confirmed it recently. An isolated leader returns `false`.
+    /// Whether this member is the leader and a majority has acknowledged it recently. An isolated leader returns
+    /// `false`.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leads_by(&self.metrics())
@@ -388,7 +390,7 @@ impl Core {
         let behind = metrics.last_log_index.map_or(0, |last| last + 1);
         let behind = behind.saturating_sub(self.reach().next_index());
         if behind > LAG_MAX {
-            return Some(format!("{behind} entries are not applied yet"));
+            return Some(format!("{behind} raft entries are not applied yet"));
         }
         None
     }

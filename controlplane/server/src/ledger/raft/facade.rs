@@ -150,7 +150,7 @@ impl RaftLedger {
         Self::start(runtime()?, disk, root, data_dir, options, transport)
     }
 
-    /// Lets a single voter apply its whole log before the first read.
+    /// If this member is the only voter, waits for it to apply its whole log, so that the first read sees every record.
     fn catch_up_alone(&self) {
         if !self.core.options.peers.is_empty() {
             return;
@@ -208,7 +208,7 @@ fn wait<F: Future + Send>(handle: &Handle, future: F) -> F::Output
 where
     F::Output: Send,
 {
-    // `block_on` panics inside a runtime, so callers there, such as tests, need another thread.
+    // `block_on` panics inside a runtime. If the caller is in one, as tests are, block on another thread.
     if Handle::try_current().is_ok() {
         return std::thread::scope(|scope| {
             let waiting = scope.spawn(|| handle.block_on(future));

@@ -76,7 +76,7 @@ impl Core {
         Ok(pooled.iter().filter(is_new).cloned().collect())
     }
 
-    /// Locks one of the leader's shared tables. Fails unless this member leads.
+    /// Locks one of the tables in which the leader collects broker data. Fails unless this member is the leader.
     fn lock_pool<'a, T>(&self, pool: &'a Mutex<T>) -> Result<MutexGuard<'a, T>, Refused> {
         let leader = self.leader();
         if leader != Some(self.options.member) {

@@ -32,7 +32,7 @@ pub enum LogFailed {
     #[error(transparent)]
     Disk(#[from] felix_journal::DiskError),
     /// An entry is too large.
-    #[error("entry {index} does not fit: {why}")]
+    #[error("raft entry {index} is too large for the log: {why}")]
     Unfit {
         /// Its index.
         index: u64,

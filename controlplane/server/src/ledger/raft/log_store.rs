@@ -1,8 +1,8 @@
 //! Stores the Raft log, the vote and the purge point on disk.
 //!
-//! Each entry is its own journal batch, so that the log can be truncated between any two. Entry `base + n` is at offset
-//! n in the directory that `log.json` names. A purge beyond the last entry starts a new directory, because the next
-//! entry's index no longer follows the old ones.
+//! Each entry is its own journal batch, so that the log can be truncated between any two entries. Entry `base + n` is
+//! at offset `n` in the directory that `log.json` names. A purge beyond the last entry starts a new directory, because
+//! it leaves a gap in the indexes and offsets cannot have gaps.
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -42,7 +42,7 @@ struct VoteFile {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LogFile {
     storage: StorageId,
-    /// Number of the directory.
+    /// The number `n` of the current log directory, `log-<n>`.
     directory: u64,
     /// Index of the entry at offset 0.
     base: u64,
@@ -130,7 +130,10 @@ impl LogStore {
         })?;
         if recovered.truncated_bytes > 0 {
             let bytes = recovered.truncated_bytes;
-            tracing::warn!(bytes, "cut a torn tail off the raft log");
+            tracing::warn!(
+                bytes,
+                "truncated an incomplete write at the end of the raft log"
+            );
         }
         let mut held = StoreState {
             reader: log.reader(),
@@ -160,8 +163,9 @@ impl LogStore {
         held.vote.is_none() && held.last.is_none()
     }
 
-    /// Restarts the log after the last applied entry, unless the log holds that entry. An applied entry is committed,
-    /// so a log that disagrees with it holds nothing of value.
+    /// Makes the log consistent with the last applied entry. If the log lacks that entry, it is replaced by an empty
+    /// log that starts after it. This is safe because an applied entry is committed, so any entries that conflict with
+    /// it were never committed.
     pub(crate) fn agree_with(&self, applied: Option<LogId>) -> Result<(), LogFailed> {
         let Some(applied) = applied else {
             return Ok(());
@@ -274,7 +278,7 @@ impl StoreState {
         if upto.index >= self.next() {
             return self.begin_at(upto);
         }
-        // Write the purge point first, so that entries below it are never read again and can be deleted.
+        // Write the purge point before deleting any entries, so that a restart never tries to read deleted ones.
         let file = LogFile {
             purged: Some(upto),
             ..self.file.clone()
@@ -327,9 +331,9 @@ impl StoreState {
 
 /// Downgrades a stored leader's vote to a candidate's, so that a restarted member does not resume leading.
 ///
-/// openraft would let it lead. It would then confirm reads from its applied state, which may lack writes that it
-/// acknowledged before it stopped. As a candidate it must win a new term, and that term's first entry tells it the
-/// commit index.
+/// With its stored vote, openraft would let the member lead again at once. The member would then confirm reads from its
+/// applied state, which may lack writes that it acknowledged before it stopped. As a candidate it must win a new term,
+/// and it learns the commit index when that term's first entry commits.
 fn without_leadership(vote: Vote, member: u64) -> Vote {
     match vote.is_committed() && vote.leader_id().node_id == member {
         true => Vote::new(vote.leader_id().term, member),
@@ -458,7 +462,8 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        // Take the next index before the first attempt, so that a half-finished attempt does not look like a gap.
+        // Read the next index once, before the first attempt. A retry then uses it to skip the entries that are already
+        // written.
         let from = self.held().next();
         let appended = when_there_is_room(|| self.held().append(from, &entries)).await;
         match appended {

@@ -1,7 +1,7 @@
 //! The openraft state machine. It turns committed proposals into records and stores memberships.
 //!
 //! A snapshot is not a separate file. It is the record log up to a revision, and every member already has a prefix of
-//! it. openraft only passes a description around, and `snapshot.rs` transfers the records.
+//! that log. openraft handles only a short description of the snapshot, and `snapshot.rs` transfers the records.
 
 use std::io::Cursor;
 use std::path::PathBuf;
@@ -30,11 +30,12 @@ const INSTALLING: &str = "installing.json";
 pub(crate) struct Description {
     /// The number of records in the snapshot.
     pub(crate) revision: u64,
-    /// The staged file with the missing records, or `None` on the member that built the snapshot.
+    /// The staging file with the records that this member lacked, or `None` on the member that built the snapshot.
     pub(crate) staged: Option<Staged>,
 }
 
-/// `installing.json`: a fully received snapshot. A start that finds this file finishes the installation.
+/// The contents of `installing.json`, which describes a fully received snapshot. If the file exists at startup, the
+/// member finishes installing that snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Installing {
     meta: Meta,
@@ -74,7 +75,7 @@ impl Machine {
         if let Some(Installing { meta, description }) = &unfinished {
             tracing::info!(
                 revision = description.revision,
-                "finishing an interrupted snapshot"
+                "finishing an interrupted snapshot installation"
             );
             install(&mut held, meta, description)?;
         } else {

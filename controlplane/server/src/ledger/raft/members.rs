@@ -1,9 +1,10 @@
 //! Manages the Raft membership: forms the cluster, adds and removes members, and readmits those with a new disk.
 //!
-//! The membership ties each voter to a storage id. A voter that returns with an empty disk has lost its vote and its
-//! log, so a majority of the others removes it. It then rejoins as a learner, and becomes a voter once it holds
-//! everything that was committed when the leader first saw it. Before the removal, the leader notes the member under
-//! `expects` in its own membership entry, so that the next leader can finish the job.
+//! The membership ties each voter to a storage id, which identifies its disk. A voter that returns with an empty disk
+//! has lost its vote and its log, so a majority of the others removes it. It then rejoins as a learner, and becomes a
+//! voter once it holds everything that was committed when the leader first saw it. Before the removal, the leader
+//! records the member under `expects` in the leader's own membership entry. If the leader changes, the next one then
+//! knows to add the member again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub struct Listed {
     pub storage: Option<StorageId>,
     /// `voter`, `learner`, or `expected`.
     pub role: &'static str,
-    /// Whether this member believes that it is the leader.
+    /// Whether this member is the leader, as far as the member that made the listing knows.
     pub leads: bool,
     /// The number of Raft log entries that it holds. Only the leader knows this.
     pub holds: Option<u64>,
@@ -115,8 +116,8 @@ impl Core {
         *logged = now;
     }
 
-    /// Triggers a checkpoint after `UNWRITTEN_BYTES`, whatever the number of entries. This limits memory after a crash,
-    /// when openraft loads all entries since the last checkpoint.
+    /// Triggers a checkpoint once `UNWRITTEN_BYTES` of records were added, however few entries that is. This limits
+    /// memory use after a crash, because openraft then loads all entries since the last checkpoint.
     async fn checkpoint_if_due(&self) {
         let much = self.records.held().unwritten >= UNWRITTEN_BYTES;
         if much && let Err(error) = self.raft.trigger().snapshot().await {
@@ -257,7 +258,7 @@ impl Core {
         holds.is_some_and(|holds| holds.is_some_and(|last| last.index + 1 >= upto))
     }
 
-    /// Removes a member whose storage id has changed, after recording that it is expected back.
+    /// Removes a member whose storage id has changed. It first adds the member to `expects`, so that it can rejoin.
     async fn evict(
         &self,
         member: u64,
@@ -308,7 +309,7 @@ impl Core {
             .await
     }
 
-    /// Removes a member from every list of members that wait to be added (`expects`).
+    /// Removes a member from the `expects` list of every membership entry, so that it no longer waits to be added.
     async fn forget_expected(
         &self,
         member: u64,
@@ -404,7 +405,9 @@ impl Core {
             if node.storage != here.storage {
                 return Err(Refused::not(
                     "unknown_member",
-                    format!("member {member} already exists with another disk; remove it first"),
+                    format!(
+                        "member {member} already exists with a different disk; remove it first"
+                    ),
                 ));
             }
             let record = Member {
@@ -449,7 +452,8 @@ impl Core {
                 format!("there is no member {member}"),
             ));
         }
-        // Pass its list of members that wait to be added (`expects`) to another voter, so that the list is not lost.
+        // The leaving member's `expects` lists members that wait to be added. Hand that list to another voter, so that
+        // it is not lost.
         if let Some(expects) = nodes.get(&member).map(|node| node.expects.clone())
             && let Some((heir, node)) = nodes
                 .iter()
@@ -477,7 +481,7 @@ impl Core {
     /// Changes the membership, forwarding the request to the leader if needed.
     ///
     /// # Errors
-    /// [`Refused`]. The change may have happened only after `Unknown`.
+    /// [`Refused`]. With `Unknown`, the change may still have been made. With any other variant, it was not.
     pub async fn change_members(&self, change: Change) -> Result<(), Refused> {
         let leader = self.leader().ok_or(Refused::NotLeader { leader: None })?;
         if leader == self.options.member {

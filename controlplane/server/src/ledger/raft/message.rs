@@ -94,7 +94,7 @@ pub(crate) enum Reply {
     Appended,
     /// The entries were appended up to this one.
     PartlyAppended(Option<LogId>),
-    /// The previous entry does not match the receiver's log.
+    /// The entry that precedes the sent entries does not match the receiver's log.
     Conflict,
     /// The receiver of an append or a snapshot knows a higher vote.
     HigherVote(Vote),
@@ -112,9 +112,9 @@ pub(crate) enum Reply {
     Here(Here),
     /// The membership change was committed.
     Changed,
-    /// The heartbeat counts of all members.
+    /// The brokers' heartbeat counts, collected from all members.
     Heartbeats(HeartbeatCounts),
-    /// The disk space reported to all members.
+    /// The brokers' disk space, collected from all members.
     Disks(DiskReports),
     /// The shard reports that the caller lacks.
     Reports(Vec<PooledReport>),
@@ -150,7 +150,7 @@ pub enum Refused {
         here: u64,
     },
     /// The receiver's storage id is not the one in the membership.
-    #[error("this member has another disk than expected, with storage id {here}")]
+    #[error("this member's disk has an unexpected storage id, {here}")]
     Storage {
         /// The receiver's storage id.
         here: StorageId,
@@ -167,7 +167,7 @@ pub enum Refused {
         /// The cause.
         detail: String,
     },
-    /// The call is not possible. Nothing was done.
+    /// The call could not be carried out, for the reason in `code`. Nothing was done.
     #[error("{detail}")]
     Not {
         /// A code: `full`, `unfit`, `busy`, `last_voter`, `unknown_member`, `malformed`, `failed`.

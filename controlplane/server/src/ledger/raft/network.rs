@@ -34,10 +34,10 @@ type Rpc<E = RaftError<u64>> = RPCError<u64, Member, E>;
 /// Why a call to another member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerFailed {
-    /// No answer.
+    /// The member did not reply.
     #[error(transparent)]
     Call(#[from] CallFailed),
-    /// A refusal.
+    /// The member refused the call.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// The reply is malformed or does not match the request.
@@ -56,7 +56,7 @@ pub(crate) struct Caller {
     pub(crate) cluster: ClusterId,
     pub(crate) member: u64,
     pub(crate) transport: Arc<dyn Transport>,
-    /// The actual storage ids of members whose id differs from the membership's.
+    /// The members that reported a storage id other than the one in the membership, with the id that each reported.
     new_disks: Arc<Mutex<BTreeMap<u64, StorageId>>>,
 }
 
@@ -128,7 +128,8 @@ pub(crate) struct Network {
     pub(crate) records: Arc<RecordLog>,
     /// How long to wait before retrying an unreachable member.
     pub(crate) backoff: Duration,
-    /// The timeout for sending entries. With a longer one, the follower would get no heartbeat and start an election.
+    /// The timeout for sending entries. With a longer timeout, the follower could go without heartbeats for long enough
+    /// to start an election.
     pub(crate) patience: Duration,
 }
 
@@ -154,8 +155,8 @@ pub(crate) struct Connection {
     network: Network,
     peer: Peer,
     storage: StorageId,
-    /// The append in flight. openraft times out after one heartbeat and resends the same entries. If each retry started
-    /// over, a large append or one to a slow disk would never finish.
+    /// The append in flight, kept across retries. openraft times out after one heartbeat interval and resends the same
+    /// entries. If each retry started over, a large append, or an append to a slow disk, would never finish.
     sending: Option<Sending>,
 }
 

@@ -23,13 +23,14 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// The timeout of one attempt. A retry sends the same proposal.
 const TRY: Duration = Duration::from_millis(1500);
 
-/// Appends are refused when only this much disk space is left, so that votes and committed entries still fit. On a
-/// small disk the reserve is a sixteenth of its size, so that a broker on the same disk stops first and can still be
-/// told to free space.
+/// The disk space reserved for votes and committed entries. Appends are refused when only this much is left. On a small
+/// disk the reserve shrinks to a sixteenth of the disk. A broker on the same disk then runs out of space first, while
+/// the control plane can still accept commands that free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve. That is half the size of the
-/// ballast file, which is deleted to free space. So they still work when another program has filled the disk.
+/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve to be free. If another
+/// program fills the disk, the ballast file (a placeholder that reserves space) is deleted. That frees twice the
+/// required amount, so small appends still work.
 const SMALL_APPEND_BYTES: u64 = 64 * 1024;
 
 /// The outcome of one append attempt.

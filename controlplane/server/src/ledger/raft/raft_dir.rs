@@ -29,7 +29,8 @@ pub const RAFT: &str = "raft";
 /// Version of the layout above.
 const FORMAT: u32 = 1;
 
-/// Generates the random numbers for storage ids, proposal ids and election timeouts. A member has no other source.
+/// Generates the random numbers for storage ids, proposal ids and election timeouts. It is a member's only source of
+/// randomness.
 pub type Draw = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The owner of a Raft directory.
@@ -162,8 +163,8 @@ impl RaftDir {
         Ok(durable::unlink(&*self.disk, &self.file(name))?)
     }
 
-    /// Checks and returns the directory's owner. Returns `None` if its creation never finished, which counts as empty
-    /// because the member cannot have voted yet.
+    /// Checks and returns the directory's owner. Returns `None` if the directory was never fully created. Such a
+    /// directory counts as empty, because the member cannot have voted yet.
     pub(crate) fn identity(
         &self,
         cluster: &ClusterId,

@@ -7,8 +7,9 @@
 //!   "raft"     term u64 | leader u64 | index u64 | proposal u64 u64
 //! ```
 //!
-//! So the record log shows by itself how far it was applied, and needs no sync on each write. A tail lost in a power
-//! cut is applied again from the Raft log, which keeps every entry since the last checkpoint.
+//! The last header shows how far the Raft log was applied, so the record log needs no sync on each write. If a power
+//! cut loses its tail, those entries are applied again from the Raft log, which keeps every entry since the last
+//! checkpoint.
 
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ pub enum RecordsFailed {
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
     /// An append is too large.
-    #[error("the records do not fit: {0}")]
+    #[error("the records do not fit in one batch: {0}")]
     Unfit(#[from] BuildRefused),
     /// A batch is malformed or was not written by this ledger.
     #[error("record {revision}: {why}")]
@@ -248,8 +249,8 @@ impl RecordLog {
         let batches = self.reader.batches(after, bytes_max.max(1), upto)?;
         match batches.is_empty() {
             false => Ok(batches),
-            // After a disk failure the log shows only durable records. Return an error, so that the caller does not
-            // mistake this for the end of the log.
+            // After a disk failure the log hides records that were not yet durable. Return an error, so that the caller
+            // does not mistake the missing records for the end of the log.
             true => Err(RecordsFailed::Missing {
                 expected: upto,
                 found: after,
@@ -300,7 +301,7 @@ impl RecordState {
         Ok(Answer::Raced { found })
     }
 
-    /// Appends committed batches from another member unchanged.
+    /// Appends committed batches that came from another member, without changing them.
     pub(crate) fn take(&mut self, batches: &[Bytes]) -> Result<(), RecordsFailed> {
         Ok(self.log.append(batches)?)
     }

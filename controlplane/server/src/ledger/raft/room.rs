@@ -1,8 +1,8 @@
 //! Retries writes while the disk is full.
 //!
-//! Appends are refused while a reserve is still free, so this matters only when another program suddenly fills the
-//! disk. openraft treats any storage error as fatal, but a write to a full disk can succeed later. The member stalls
-//! until then, and the others continue without it.
+//! Appends are normally refused before the disk is full, so this matters only when another program suddenly fills it.
+//! openraft treats any storage error as fatal, so the error is not passed on: the write can succeed once space is
+//! freed. The member stalls until then, and the others continue without it.
 
 use std::time::Duration;
 

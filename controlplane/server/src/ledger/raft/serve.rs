@@ -99,8 +99,9 @@ impl Core {
                 .followed_at
                 .lock()
                 .is_some_and(|at| at.elapsed() <= lease);
-        // Also accept Raft RPCs from a leader that is committing its own removal. A member without a leader accepts
-        // them from any caller, because it may have missed the new leader's joining.
+        // The caller is not in the membership. Accept its Raft RPCs if it is the leader, which may be committing its
+        // own removal. If this member has no leader, accept them from any caller: the new leader may have joined
+        // without this member's knowledge.
         is_protocol(&call.ask) && (metrics.current_leader == Some(call.from) || !has_leader)
     }
 
@@ -144,7 +145,7 @@ impl Core {
     ) -> Result<Reply, Refused> {
         let malformed = |error| Refused::not("malformed", error);
         if !body.is_empty() && !self.has_room(body.len() as u64) {
-            // Refuse before writing, because a log that has failed accepts no more entries.
+            // Refuse before writing, because after a failed write the log would accept no more entries.
             return Err(Refused::not("full", "the disk is full"));
         }
         let listed = codec::get_list(&mut body).map_err(malformed)?;

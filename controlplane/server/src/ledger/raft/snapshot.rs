@@ -1,4 +1,5 @@
-//! Receives a snapshot on a member that needs entries which the leader has already purged from its Raft log.
+//! Receives a snapshot from the leader. A member needs one if the leader has already purged entries that the member
+//! lacks.
 //!
 //! The member reports its revision, and the leader sends the later batches unchanged, in chunks. The member checks each
 //! chunk's checksum and position, and stages it in a file. After the last chunk, it verifies the whole file and appends
@@ -30,7 +31,7 @@ const TAKE_BYTES: usize = 4 * 1024 * 1024;
 /// Describes the staged file, so that it can be verified after a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Staged {
-    /// Revision before the first record in it.
+    /// The revision just before the file's first record.
     pub(crate) after: u64,
     /// The file's length in bytes.
     pub(crate) bytes: u64,

@@ -38,8 +38,8 @@ impl StoreBuilder<Types, Consecutive, Machine> for EmptyDisk {
     }
 }
 
-/// The suite sets some logs up by appending out of sequence, which Raft never does and our log refuses. This fills the gaps
-/// with blank entries and skips entries that were already purged.
+/// Adapts our log to openraft's test suite. The suite sets up some tests by appending entries out of sequence, which
+/// Raft never does and our log refuses. This wrapper fills the gaps with blank entries and skips purged entries.
 struct Consecutive(LogStore);
 
 impl RaftLogReader<Types> for Consecutive {

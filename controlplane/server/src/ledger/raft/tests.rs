@@ -1,4 +1,4 @@
-//! Runs the contract with one and with three Raft members, and tests Raft's own failure cases.
+//! Runs the ledger contract tests with one and with three Raft members, and tests failures that are specific to Raft.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -268,8 +268,8 @@ impl Stand for Three {
     }
 }
 
-/// Pairs a member with the member that stores its snapshots. Each member has its own snapshots, but a test that reopens
-/// a ledger may get another member and expects the same snapshot.
+/// A member, paired with a second member that stores snapshots for it. Snapshots are not replicated, but a test that
+/// reopens a ledger may get a different member and still expects to find the same snapshot.
 #[derive(Debug)]
 struct Shared(Arc<RaftLedger>, Arc<RaftLedger>);
 

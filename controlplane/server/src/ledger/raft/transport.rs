@@ -29,7 +29,7 @@ pub trait Transport: Send + Sync + Debug + 'static {
 /// Why a call got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailed {
-    /// It was not sent.
+    /// The message was not sent.
     #[error("member {member} cannot be reached: {detail}")]
     Unreachable {
         /// The receiver.
@@ -37,7 +37,7 @@ pub enum CallFailed {
         /// The cause.
         detail: String,
     },
-    /// It may have arrived and taken effect.
+    /// The message may have arrived and taken effect.
     #[error("member {member} did not answer: {detail}")]
     Lost {
         /// The receiver.

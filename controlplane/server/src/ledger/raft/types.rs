@@ -75,7 +75,8 @@ impl From<StorageId> for String {
 pub struct Member {
     /// Its peer address as `host:port`, or empty for a single voter.
     pub address: String,
-    /// Its storage id. Raft RPCs carry it, and a member with another id refuses them.
+    /// The storage id of the member's disk. Raft RPCs to the member carry this id, and it refuses them if its own
+    /// differs.
     pub storage: StorageId,
     /// Members waiting to be added, with their addresses. The leader stores them in its own entry, where the next
     /// leader finds them and finishes adding them.
@@ -86,7 +87,8 @@ pub struct Member {
 /// An append in the Raft log: records to add after a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// A random id from the proposer. A proposal resent with the same id is applied once, however often it commits.
+    /// A random id chosen by the proposer. If a proposal is resent and committed more than once, the id ensures that it
+    /// is applied only once.
     pub id: ProposalId,
     /// The revision that the records must follow.
     pub expected: u64,
@@ -117,9 +119,9 @@ pub enum Answer {
         /// Revision of the last record.
         revision: u64,
     },
-    /// Another proposal took that revision. This one added nothing and never will.
+    /// Another proposal used the expected revision first. This proposal added nothing and never will.
     Raced {
-        /// The newest revision when it was applied.
+        /// The newest revision at the time this proposal was applied.
         found: u64,
     },
 }

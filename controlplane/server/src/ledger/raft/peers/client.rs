@@ -42,7 +42,8 @@ fn with(config: ClientConfig) -> Result<Client, TlsRefused> {
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIME)
-        // Close idle connections before the listener does, so that its close never interrupts a message.
+        // Close idle connections before the listener would. Otherwise the listener could close one just as a message is
+        // sent.
         .pool_idle_timeout(IDLE_TIME)
         .build()
         .map_err(|error| TlsRefused::Together(error.to_string()))
@@ -132,7 +133,7 @@ impl HttpTransport {
     }
 }
 
-/// The TLS configuration for unencrypted calls. It trusts no certificate.
+/// A placeholder TLS configuration for the HTTP client when members do not use TLS. It trusts no certificate.
 fn plain() -> Result<ClientConfig, TlsRefused> {
     client_config(RootCertStore::empty(), None)
         .map_err(|error| TlsRefused::Together(error.to_string()))

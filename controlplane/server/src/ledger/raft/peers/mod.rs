@@ -21,7 +21,7 @@ pub(crate) const PATH: &str = "/raft/v1/message";
 /// The header with the caller's member number, which must match its certificate.
 pub(crate) const MEMBER: &str = "x-felix-member";
 
-/// The header that marks a refusal made before the message was read.
+/// The response header that tells the caller that its message was refused without being read.
 pub(crate) const UNREAD: &str = "x-felix-unread";
 
 /// The largest message or reply, in bytes. The largest message holds one entry with one append.
@@ -68,7 +68,8 @@ impl PeerToken {
         &self.header
     }
 
-    /// Compares digests in constant time, so that timing does not reveal where they differ.
+    /// Whether `presented` is this token. Compares digests in constant time, so that timing does not reveal where they
+    /// differ.
     pub(crate) fn is(&self, presented: &[u8]) -> bool {
         let presented = Sha256::digest(presented);
         let pairs = presented.iter().zip(self.digest.iter());
@@ -81,7 +82,7 @@ impl PeerToken {
 pub struct PeerSecurity {
     /// The secret that all members share.
     pub token: Option<PeerToken>,
-    /// This member's certificate and key, and the CA that signs the others'.
+    /// This member's certificate and key, and the CA that signs the other members' certificates.
     pub tls: Option<TlsFiles>,
 }
 

@@ -38,7 +38,7 @@ pub enum ServeFailed {
     },
 }
 
-/// A bound peer listener. It can be bound before the member starts, and serves calls once it has.
+/// A bound peer listener. It can be bound early, but serves calls only after the member has started.
 pub struct PeerListener {
     listener: Listener,
     state: Shared,

@@ -1,4 +1,4 @@
-//! Mutual TLS between raft members. A certificate names its member, whatever host it runs on.
+//! Mutual TLS between Raft members. A certificate identifies a member by its number, not by its host name.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub enum TlsRefused {
     /// The files do not match each other.
     #[error("the certificates of raft members cannot be used: {0}")]
     Together(String),
-    /// The certificate is another member's.
+    /// The certificate belongs to another member.
     #[error("raft_tls_cert does not name {expected}: {detail}")]
     Name {
         /// The name that the certificate must have.
@@ -102,7 +102,7 @@ impl TlsFiles {
         config.map(Arc::new).map_err(together)
     }
 
-    /// The configuration for calling `member`, whose certificate must name it.
+    /// The TLS configuration for calling `member`. It accepts only a certificate with that member's name.
     pub(crate) fn client(&self, member: u64) -> Result<ClientConfig, TlsRefused> {
         let (identity, roots) = self.read()?;
         let mut config =
@@ -120,7 +120,7 @@ impl TlsFiles {
     }
 }
 
-/// Whether a certificate names a member.
+/// Checks that a certificate has the DNS name of `member`.
 pub(crate) fn names(certificate: &CertificateDer<'_>, member: u64) -> Result<(), String> {
     let name = ServerName::try_from(certificate_name(member)).map_err(|error| error.to_string())?;
     let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
