@@ -18,7 +18,7 @@ use crate::{text, tls};
 /// How long to wait for an answer from one address before also trying the next.
 const STAGGER: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// Pauses between attempts while the control plane is unavailable. Together they outlast an election.
+/// Pauses between attempts while the control plane is unavailable. Their sum is longer than a leader election takes.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -34,7 +34,7 @@ pub(crate) enum Key {
 pub(crate) struct Account {
     pub(crate) key: Key,
     pub(crate) tenant: String,
-    /// The control plane's URLs. If there are none, the credentials file has them.
+    /// The control plane's URLs. If this list is empty, the URLs are read from the credentials file.
     pub(crate) urls: Vec<String>,
     pub(crate) trust: Trust,
     pub(crate) identity: Option<Arc<ClientIdentity>>,
@@ -138,8 +138,8 @@ impl Account {
         urls
     }
 
-    /// Sends a request to each control plane address and returns the first answer. A slow address delays the next only
-    /// briefly.
+    /// Tries the control plane's addresses in order and returns the first answer. If an address has not answered within
+    /// `STAGGER`, the next one is tried in parallel.
     async fn ask(
         &self,
         build: &(dyn Fn(&Client, &str) -> RequestBuilder + Sync),

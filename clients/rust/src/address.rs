@@ -67,8 +67,8 @@ impl Address {
     /// The name to check the broker's certificate against. A configured name applies to configured brokers and to IP
     /// addresses. A broker discovered by DNS name must present that name.
     pub(crate) fn server_name(&self, configured: Option<&str>, learned: bool) -> String {
-        // Ignore a configured `localhost` here. The verifier accepts it as an alternative name, so certificates that
-        // carry only the broker's address work too.
+        // Ignore a configured `localhost` and use the broker's address instead. The verifier still accepts `localhost`
+        // as an alternative name, so a certificate with either name works.
         let configured = configured.filter(|name| *name != DEFAULT_SERVER_NAME);
         match (&self.host, configured) {
             (Host::Name(name), _) if learned => name.to_string(),

@@ -71,8 +71,8 @@ impl Backoff {
         Self { policy, attempt: 0 }
     }
 
-    /// The next wait, or `None` when it is time to give up. `random` is any 64 bits, and `at_least` is the delay that
-    /// the broker asked for.
+    /// The next wait, or `None` when it is time to give up. `random` is any 64 bits, and `at_least` is the minimum
+    /// delay that the broker asked for.
     pub(crate) fn next(
         &mut self,
         elapsed: Duration,

@@ -170,7 +170,8 @@ impl Brokers {
             extensions,
             ..
         } = link.granted;
-        // Only brokers with the `requests` extension forward every kind of write.
+        // Direct routing falls back on forwarding, and only brokers with the `requests` extension can forward every
+        // kind of write.
         let may_be_direct = !self.config.forward
             && features.contains(Features::TOPOLOGY | Features::SHARD_OWNERS)
             && extensions.contains(Extension::Requests);
@@ -234,8 +235,8 @@ impl Brokers {
         let key = (candidate.address.clone(), slot);
         let _landed = Finally(|| drop(self.lock().dialling.remove(&key)));
         let address = &candidate.address;
-        // Stop dialling if the cluster marks the broker down. Other brokers still redirect to a dead leader for a
-        // moment.
+        // Stop dialling if the cluster marks the broker down. The target may be dead, because brokers keep redirecting
+        // to a leader for a moment after it dies.
         let dialled = tokio::select! {
             dialled = self.dial(&candidate, slot) => dialled,
             () = self.until_marked_down(address, slot) => {
@@ -401,7 +402,8 @@ impl Brokers {
         };
         let address = &candidate.address;
         let name = address.server_name(self.config.server_name.as_deref(), candidate.learned);
-        // A configured broker may be the only reachable one, for example through a tunnel. It can relay to the others.
+        // A configured broker may be the only one that the client can reach, for example through a tunnel. Offer its
+        // connection to the dialer as a relay to the other brokers.
         let given = &self.config.brokers;
         let via = given
             .iter()

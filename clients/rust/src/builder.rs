@@ -98,7 +98,8 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Adds a seed broker, as `host:port`. The client discovers the others from it, and always keeps it as a candidate.
+    /// Adds a seed broker, as `host:port`. The client discovers the other brokers through it, and keeps its address for
+    /// reconnecting.
     #[must_use]
     pub fn broker(mut self, address: impl Into<String>) -> Self {
         self.brokers.push(address.into());
@@ -179,16 +180,16 @@ impl Builder {
         self
     }
 
-    /// Trusts the certificates of this PEM file and no others. It is read for every connection. Without a bundle or
-    /// file, the machine's own store is trusted.
+    /// Trusts the certificates of this PEM file and no others. The file is read for every connection. Without a bundle
+    /// or file, the machine's own store is trusted.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.trust = Trust::File(path.into());
         self
     }
 
-    /// Presents a certificate in every handshake: its chain, leaf first, and its private key, both PEM. A broker that
-    /// binds tokens to certificates accepts only tokens whose principal or actor the certificate names.
+    /// Presents a certificate in every handshake: its chain, leaf first, and its private key, both PEM. If the broker
+    /// binds tokens to certificates, the certificate must name the token's principal or actor.
     #[must_use]
     pub fn client_identity_pem(
         mut self,
@@ -383,7 +384,7 @@ impl Builder {
     }
 }
 
-/// The token and the certificates stay out of logs.
+/// Omits the token and the certificates, to keep them out of logs.
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder")

@@ -2,7 +2,7 @@
 
 use crate::address::Address;
 
-/// Broker addresses in the order in which to try them. Pure.
+/// Broker addresses in the order in which to try them. Does no I/O.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidates {
     order: Vec<Candidate>,

@@ -41,7 +41,8 @@ pub(crate) struct Inner {
     /// The call channel to the broker in this process, opened by the first call.
     pub(crate) near: tokio::sync::Mutex<Option<Line>>,
     pub(crate) routes: Routes,
-    /// The leaders to which calls of transactions were redirected, by name and shard. A coordinator's name is empty.
+    /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
+    /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
     pub(crate) transactional_ids: Ids,
     pub(crate) widths: Widths,
@@ -52,7 +53,7 @@ impl Client {
     pub(crate) async fn connect(config: Config, dialer: Dialer) -> Result<Self, ConnectFailed> {
         let namespace = config.namespace.clone();
         let brokers = Brokers::new(config, dialer);
-        // With a broker in this process, the first call checks the token.
+        // If the broker is in this process, do not connect yet. The first call then checks the token.
         if brokers.config.near.is_none() {
             brokers.first().await?;
             // A client with a fixed token is short-lived, so it needs no discovery.
@@ -116,7 +117,7 @@ impl Client {
             }
         };
         if timeout(CLOSE_TIMEOUT, drained).await.is_err() {
-            tracing::warn!("closing with unanswered publishes");
+            tracing::warn!("closing the client although some publishes are still unanswered");
         }
         self.inner.brokers.close();
         let _ = timeout(GOODBYE_TIMEOUT, self.inner.brokers.wait_closed()).await;
@@ -175,7 +176,7 @@ impl Inner {
         }
     }
 
-    /// Which of several connections the next publisher or subscription uses.
+    /// Picks the connection index (slot) for the next publisher or subscription.
     pub(crate) fn next_slot(&self) -> usize {
         self.slots.fetch_add(1, Ordering::Relaxed) % self.brokers.config.connections
     }

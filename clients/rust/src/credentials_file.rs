@@ -18,7 +18,7 @@ const MARK: (&str, i64) = ("felix_credentials", 1);
 #[derive(Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CredentialsFile {
-    /// The tenant to act in. It need not be the one that issued the key.
+    /// The tenant to act in. It may differ from the tenant that issued the key.
     pub tenant: String,
     /// The namespace to act in.
     pub namespace: String,
@@ -39,10 +39,10 @@ pub struct CredentialsFile {
 }
 
 impl CredentialsFile {
-    /// Reads a file, in UTF-8 or UTF-16 and with any line ends.
+    /// Reads a credentials file. Accepts UTF-8 or UTF-16, and any line endings.
     ///
     /// # Errors
-    /// When it is unreadable, damaged or of another kind. The error quotes nothing from it.
+    /// When the file is unreadable, damaged or not a credentials file. The error does not quote the file's contents.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, BadConfig> {
         let path = path.as_ref();
         let invalid = |why| {
@@ -75,7 +75,7 @@ impl CredentialsFile {
         }
         text += &line("system_roots", self.system_roots.into());
         text += &format!("certificates = '''\n{}'''\n", self.certificates);
-        // The key comes last, so that no truncated file is valid.
+        // The key comes last, so that a truncated file always fails validation.
         text + &line("key", self.key.as_str().into())
     }
 

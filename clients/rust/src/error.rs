@@ -176,7 +176,7 @@ impl fmt::Display for List<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallFailed {
-    /// There was no connection to send it on. Nothing was sent.
+    /// The client could not connect, so the request was not sent.
     #[error(transparent)]
     Connect(#[from] ConnectFailed),
     /// The connection was lost before anything was sent.
@@ -193,7 +193,7 @@ pub enum CallFailed {
     Unanswered {
         /// A human-readable explanation.
         why: String,
-        /// Whether the request changes anything. If not, it may be sent again.
+        /// Whether the request is a write. A request that changes nothing is safe to send again.
         changes: bool,
     },
     /// The broker lacks a feature that the request needs. Nothing was sent.
@@ -202,7 +202,7 @@ pub enum CallFailed {
         /// The feature's or extension's name in the protocol.
         feature: &'static str,
     },
-    /// The broker answered something the protocol does not allow here.
+    /// The broker sent an answer that the protocol does not allow for this request.
     #[error("the broker broke the protocol: {what}")]
     Protocol {
         /// A human-readable explanation.
@@ -254,7 +254,7 @@ pub enum PublishFailed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadFailed {
-    /// The offset is below the retained log.
+    /// The offset is older than the oldest retained record.
     #[error("offset {requested} is gone; the oldest retained is {oldest}")]
     TooOld {
         /// The offset that was asked for.

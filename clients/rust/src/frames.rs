@@ -76,7 +76,7 @@ impl Frames {
         }
     }
 
-    /// Whether bytes of a further frame have already been read.
+    /// Whether the buffer already holds bytes of the next frame.
     pub(crate) fn is_buffered(&self) -> bool {
         self.assembler.chunks.iter().any(|chunk| !chunk.is_empty())
     }
@@ -189,7 +189,8 @@ impl Assembler {
         }))
     }
 
-    /// The protocol treats a stream that ends before or inside a header as cleanly ended.
+    /// Whether a frame's payload is only partly read. Only then is the end of the stream an error: the protocol treats
+    /// an end before or inside a header as clean.
     fn is_inside_payload(&self) -> bool {
         self.body.is_some()
     }
@@ -234,7 +235,7 @@ impl PartialHeader {
         Header::decode(bytes).map(|header| Some(Head::Published(header)))
     }
 
-    /// The number of header bytes needed. The first four, the magic, determine the header's length.
+    /// The number of header bytes needed. The first four bytes (the magic number) determine the header's length.
     fn wanted(&self) -> usize {
         match self.have {
             0..4 => frame::MAGIC.len(),

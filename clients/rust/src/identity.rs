@@ -17,7 +17,7 @@ use crate::tls::plain_pem;
 #[derive(Debug)]
 pub(crate) struct ClientIdentity {
     shown: RwLock<Arc<CertifiedKey>>,
-    /// The files to reload them from, if any.
+    /// The files to reload the chain and key from, if any.
     files: Option<Files>,
 }
 
@@ -46,7 +46,8 @@ impl ClientIdentity {
         })
     }
 
-    /// Reloads the files and returns the identity. If they are missing or half written, returns the previous one.
+    /// Reloads the files and returns the identity. If the files are missing or half written, returns the previous
+    /// identity.
     fn reload(&self) -> Arc<CertifiedKey> {
         if let Some(files) = &self.files {
             match files.read() {

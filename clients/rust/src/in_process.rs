@@ -13,7 +13,8 @@ pub type NearCall = (Call, oneshot::Sender<Result<Reply, Refused>>);
 
 /// A broker in this process. It checks tokens just as it does for remote clients.
 pub trait Near: fmt::Debug + Send + Sync {
-    /// Opens a channel for calls under a token. The broker carries them out in the order in which they are sent.
+    /// Opens a channel for calls, authenticated by `token`. The broker carries the calls out in the order in which they
+    /// are sent.
     ///
     /// # Errors
     /// When the broker refuses the token.

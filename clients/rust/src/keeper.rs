@@ -1,8 +1,8 @@
-//! Renews tokens on a connection, so that its streams outlive them.
+//! Renews the tokens on a connection, so that its streams stay open when a token expires.
 //!
-//! A broker with the `reauth` extension warns before a token expires, and accepts a new one for all streams that were
-//! opened with it. One task per connection reads these warnings and asks the token source. With other brokers, streams
-//! end when their token expires and are reopened.
+//! A broker with the `reauth` extension warns before a token expires, and accepts a replacement for all streams that
+//! were opened with that token. One task per connection reads these warnings and gets a new token from the token
+//! source. With other brokers, streams end when their token expires and are reopened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::session::{Opened, RequestFailed, TOKEN_RENEWALS, is_about_token, open
 use crate::token::TokenSource;
 use crate::transport::{Connection, SendStream};
 
-/// If the broker refuses the token again within this time of reopening the renewal stream, pause before retrying.
+/// If a second token is refused within this time of reopening the renewal stream, the task pauses before it retries.
 const KEPT: Duration = Duration::from_secs(1);
 
 /// Starts the renewal task. It ends with the connection, or when the handle aborts it.
@@ -51,7 +51,7 @@ struct Keeper {
 enum Ended {
     /// Another stream may be opened.
     Lost,
-    /// The broker ended it because of its token.
+    /// The broker ended the stream because it refused the stream's token.
     Refused,
     /// The broker does not support token renewal (the `reauth` extension).
     Unknown,
@@ -106,11 +106,11 @@ impl Keeper {
                         return Ended::Lost;
                     }
                 }
-                // A late answer to an abandoned renewal.
+                // Ignore a late answer to a renewal that is no longer awaited.
                 Some(Notice::Renewed | Notice::Refused(_)) => {}
                 Some(Notice::Over(failure)) if is_about_token(&failure) => {
-                    // Drop the cached token, so that the source is asked again and a revocation shows up now instead of
-                    // at the next request.
+                    // Drop the cached token, so that the token source is asked again. If access was revoked, the client
+                    // then finds out now instead of at the next request.
                     self.source.invalidate(&token);
                     return Ended::Refused;
                 }
@@ -163,7 +163,7 @@ enum Notice {
     },
     Renewed,
     Refused(Refused),
-    /// The broker ends the stream, for this reason.
+    /// The broker is ending the stream, and gives this reason.
     Over(Failure),
 }
 

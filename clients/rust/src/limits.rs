@@ -11,8 +11,8 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 /// The datagram size that every network path supports. MTU discovery starts here unless the broker is on this machine.
 pub(crate) const DATAGRAM_BYTES_MIN: u16 = 1_200;
 
-/// Largest datagram sent or accepted. Ten of them fit one segmentation-offload send (65,535 bytes), and larger
-/// ones were measured to be no faster.
+/// Largest datagram sent or accepted. Ten datagrams of this size fit in one segmentation offload (GSO) send of 65,535
+/// bytes. Larger datagrams were no faster in measurements.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 4_096;
 
 /// How long datagrams stay small after QUIC suspects an MTU black hole. It is short because the cause is usually
@@ -28,14 +28,14 @@ pub(crate) const BROKER_STREAMS_MAX: u32 = 4_096;
 /// The most bytes per connection that the transport has not acknowledged yet.
 pub(crate) const SEND_WINDOW_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Unread bytes a subscription may have in this process before the broker has to wait. Covers a path of
-/// 100 ms at 40 MB/s.
+/// The most unread bytes that a subscription may buffer in this process before the broker has to wait. This is enough
+/// for 40 MB/s over a round trip of 100 ms.
 pub(crate) const SUBSCRIPTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// The most payload bytes per connection that are published but not yet answered.
 pub(crate) const INFLIGHT_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Publishes that may be unanswered on one stream when the broker grants no window of its own.
+/// The most unanswered publishes per stream, if the broker does not set a window itself.
 pub(crate) const PUBLISH_WINDOW: u32 = 1_024;
 
 /// The most unanswered batches per shard for an idempotent producer. A broker remembers this many to detect duplicates.
@@ -61,13 +61,15 @@ pub(crate) const FRAME_FIRST_BYTES: usize = 64 * 1024;
 /// A broker-opened stream that has not said which subscription it belongs to is dropped after this long.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most event streams to hold while waiting for the answer to their subscribe request, which can arrive later.
+/// The most event streams to hold that are not yet matched to a subscription. An event stream can arrive before the
+/// answer to its subscribe request.
 pub(crate) const UNCLAIMED_STREAMS_MAX: usize = BROKER_STREAMS_MAX as usize;
 
 /// The most redirects to follow for one request.
 pub(crate) const HOPS_MAX: usize = 3;
 
-/// Callers fail if the token provider takes longer than this. Its late answer is still used.
+/// How long a caller waits for the token provider before it fails. A token that arrives later is still kept for the
+/// next caller.
 pub(crate) const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After a failed token fetch, the cached token is used for this long before the provider is asked again.
@@ -83,14 +85,15 @@ pub(crate) const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// leader.
 pub(crate) const METADATA_TTL: Duration = Duration::from_secs(5);
 
-/// The most unanswered calls per connection. It is below the broker's limit, so that the client waits first.
+/// The most unanswered calls per connection. It is below the broker's limit, so that further calls wait in the client
+/// and never hit that limit.
 pub(crate) const CALLS_UNANSWERED: usize = 2_048;
 
-/// The read task delivers at least this many answers before it yields to their callers. Yielding sooner would cost an
-/// extra write for too few calls.
+/// The read task delivers at least this many answers before it yields to their callers. If it yielded sooner, the
+/// callers' next calls would go out in many small writes.
 pub(crate) const ANSWERS_PER_TURN_MIN: usize = 16;
 
-/// Bytes of calls that may be unanswered on one connection.
+/// The most bytes of unanswered calls per connection.
 pub(crate) const CALL_BYTES: u32 = 16 * 1024 * 1024;
 
 /// The most changes that one watch buffers. At the limit, the broker pauses delivery.

@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     wake: Notify,
     /// Notified when `next_deadline` becomes earlier, or the stream is lost.
     wake_timer: Notify,
-    /// Limit the number of unanswered calls (`window`) and their total bytes (`room`).
+    /// These semaphores limit the number of unanswered calls (`window`) and their total bytes (`room`).
     window: Arc<Semaphore>,
     room: Arc<Semaphore>,
 }
@@ -169,7 +169,7 @@ impl InProcessLine {
 }
 
 impl Line {
-    /// Starts the tasks of an opened stream.
+    /// Starts the read, write and timeout tasks for a newly opened call stream.
     pub(crate) fn start(opened: Opened, key: TokenUsed) -> Self {
         let shared = Arc::new(Shared {
             state: Mutex::default(),
@@ -205,7 +205,8 @@ impl Line {
     pub(crate) fn end(&self) {
         match self {
             Self::Stream(shared) => shared.lose("the client was closed".to_owned()),
-            // Its pending calls are dropped together with the client that made them.
+            // The pending in-process calls need no cleanup here: they are dropped together with the client that made
+            // them.
             Self::Near(line) => line.over.store(true, Ordering::Relaxed),
         }
     }
@@ -298,8 +299,8 @@ impl Shared {
         self.wake_timer.notify_one();
     }
 
-    /// Handles an expired token. New calls will use another stream, and the calls sent after the refused one are
-    /// refused too.
+    /// Handles a call that was refused because the token expired. Fails every call sent after it with the same refusal,
+    /// and marks the stream as lost, so that new calls open another stream.
     fn handle_expiry(&self, correlation: u64, refused: &Refused) {
         let behind: Vec<_> = {
             let mut state = self.lock();
@@ -340,7 +341,7 @@ async fn write(shared: Arc<Shared>, mut send: SendStream) {
     }
 }
 
-/// Drops the calls that pass their deadline, until the stream is lost and no call is pending.
+/// Drops each call that passes its deadline. Runs until the stream is lost and no call is pending.
 async fn time_out(shared: Arc<Shared>) {
     loop {
         let next = {
@@ -387,9 +388,9 @@ async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key:
         if let Some(waiting) = waiting {
             let _ = waiting.answer.send(outcome);
         }
-        // Yield after half of the answers. Callers often send their next call as soon as they get an answer, so the
-        // broker can work on those calls while the other half runs. Otherwise the client and the broker would
-        // alternately sit idle.
+        // Yield once half of the outstanding calls have been answered. Callers often send their next call as soon as
+        // they get an answer, so the broker can work on those calls while the client handles the other half. Otherwise
+        // the client and the broker would alternately sit idle.
         answered += 1;
         if !frames.is_buffered() {
             answered = 0;

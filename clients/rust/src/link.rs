@@ -202,8 +202,8 @@ impl PipeSlot {
         }
     }
 
-    /// When the broker announces its shutdown (`goaway`), sends later requests to another broker. Waits for publishes
-    /// in flight first, to keep their order.
+    /// When the broker announces its shutdown (`goaway`), retires this connection, so that later requests go to another
+    /// broker. Waits for the publishes in flight first, so that later publishes cannot overtake them.
     async fn retire_on(self: Arc<Self>, mut goaway: watch::Receiver<bool>) {
         if goaway.wait_for(|told| *told).await.is_err() {
             return;

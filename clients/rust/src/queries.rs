@@ -16,7 +16,7 @@ use crate::error::{CallFailed, ReadFailed};
 /// The limits of a page of records. 0 means the broker's own limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageLimits {
-    /// Exclusive end; `None` for the committed end of the log.
+    /// The offset to stop before. With `None`, reading stops at the committed end of the log.
     pub end: Option<u64>,
     /// The maximum number of records.
     pub records: u32,
@@ -76,8 +76,8 @@ impl Client {
         .await
     }
 
-    /// The first offset of a shard whose record was appended at or after `time`; `None` when nothing is that
-    /// recent. For a time before everything retained, the oldest retained offset.
+    /// The first offset of a shard whose record was appended at or after `time`; `None` when nothing is that recent. If
+    /// `time` is earlier than every retained record, returns the oldest retained offset.
     pub async fn offset_for_time(
         &self,
         stream: &str,

@@ -52,7 +52,7 @@ pub struct Appending {
     flight: Flight,
 }
 
-/// A `RawAppend` or a `TransactionAppend`. They have the same reply.
+/// A `RawAppend` or a `TransactionAppend`. Both calls have the same reply type.
 #[derive(Clone, Debug)]
 struct Append(Ask);
 
@@ -196,8 +196,8 @@ impl Raw {
 }
 
 impl RawStream {
-    /// Appends a batch and waits for the answer. It is not retried, because later appends would overtake it. It follows
-    /// a redirect to the leader only if no other append to its shard is in flight.
+    /// Appends a batch and waits for the answer. The append is not retried, because a retry would arrive after later
+    /// appends. A redirect to the leader is followed only if no other append to the shard is in flight.
     ///
     /// # Errors
     /// [`CallFailed`]; [`CallFailed::raw_error`] gives the Kafka error code.
@@ -205,8 +205,8 @@ impl RawStream {
         self.send_append(append).await?.answer().await
     }
 
-    /// Queues a batch behind the earlier ones as soon as there is room. If an earlier batch of its shard is being
-    /// redirected, waits for that batch's answer first.
+    /// Queues a batch behind the earlier ones as soon as the in-flight limits allow. If an earlier batch of its shard
+    /// is being redirected, waits for that batch's answer first.
     pub async fn send_append(&self, append: RawAppend) -> Result<Appending, CallFailed> {
         self.queue(append.shard, Append(append.into())).await
     }
@@ -336,7 +336,8 @@ impl Drop for Flight {
 }
 
 impl CallFailed {
-    /// The matching Kafka error code. If the batch may have been appended, the code never implies that it was not.
+    /// The matching Kafka error code. Codes that mean "nothing was written" are used only when the batch was certainly
+    /// not appended.
     #[must_use]
     pub fn raw_error(&self) -> RawError {
         match self {

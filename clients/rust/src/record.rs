@@ -65,7 +65,7 @@ impl Record {
         self
     }
 
-    /// An upper bound of its size in a record batch.
+    /// An upper bound of the record's size in a record batch.
     pub(crate) fn bytes(&self) -> usize {
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter();
@@ -73,7 +73,7 @@ impl Record {
         36 + self.payload.len() + len(&self.key) + headers.sum::<usize>()
     }
 
-    /// Whether only the `records` extension can carry it.
+    /// Whether the record uses features that need the `records` extension.
     pub(crate) fn is_rich(&self) -> bool {
         !self.headers.is_empty() || self.timestamp_ms.is_some() || self.is_tombstone
     }

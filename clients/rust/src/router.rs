@@ -1,7 +1,7 @@
 //! Matches the event streams that a broker opens to their subscriptions.
 //!
-//! A stream's first frame, the hello, names its subscription. Each stream has its own task until then, so a late hello
-//! delays no other stream. After that the subscription reads the stream directly.
+//! A stream's first frame, the hello, names its subscription. A separate task waits for each stream's hello, so a late
+//! hello delays no other stream. After the hello, the subscription reads the stream directly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ pub(crate) struct Router {
 #[derive(Debug)]
 enum Claim<T> {
     Here(T),
-    /// Fails when the connection is lost.
+    /// The stream has not arrived yet. The channel fails if the connection is lost.
     Later(oneshot::Receiver<T>),
 }
 
-/// The subscriptions that wait for a stream, and the streams that wait for a subscription. Pure.
+/// The subscriptions that wait for a stream, and the streams that wait for a subscription. Does no I/O.
 #[derive(Debug)]
 struct Routes<T> {
     waiting: BTreeMap<u64, oneshot::Sender<T>>,
@@ -53,14 +53,15 @@ impl<T> Default for Routes<T> {
 }
 
 impl Router {
-    /// Starts listening. Ends with the connection.
+    /// Starts a task that accepts the broker's event streams until the connection ends.
     pub(crate) fn start(connection: Connection) -> Arc<Self> {
         let router = Arc::new(Self::default());
         tokio::spawn(Arc::clone(&router).accept(connection));
         router
     }
 
-    /// Waits for a subscription's event stream. Its hello may come before or after the broker's answer.
+    /// Waits for a subscription's event stream. The stream may arrive before or after the broker's answer to the
+    /// subscribe request.
     pub(crate) async fn events(&self, id: u64, limit: Duration) -> Result<Frames, CallFailed> {
         let lost = |why: &str| CallFailed::Unanswered {
             why: why.to_owned(),
@@ -105,7 +106,8 @@ impl Router {
     }
 }
 
-/// An event stream that no subscription takes within this time belongs to a cancelled subscribe request.
+/// How long to keep an event stream that no subscription has taken. After this time, its subscribe request is assumed
+/// to have been cancelled.
 const UNCLAIMED_TTL: Duration = Duration::from_secs(60);
 
 impl<T> Routes<T> {

@@ -34,7 +34,7 @@ pub(crate) struct Wants {
     pub(crate) positions: bool,
     /// A warning before the broker shuts down.
     pub(crate) goaway: bool,
-    /// Acknowledgements that do not wait for those of other shards.
+    /// Acknowledgements that are sent as soon as they are ready, without waiting for earlier publishes to other shards.
     pub(crate) early_acks: bool,
 }
 
@@ -65,8 +65,8 @@ pub(crate) const TOKEN_RENEWALS: Wants = Wants {
 };
 
 impl Wants {
-    /// Builds the list of requested features. It always asks for acknowledgements that follow the write and include the
-    /// offset, whatever the broker's default is.
+    /// Builds the list of requested features. Whatever the broker's default is, the client asks it to acknowledge a
+    /// publish only after writing it, and to include the offset.
     fn offer(self) -> Offer {
         let flags = Flags::ALL.without(Flags::EVENT_PUBLISHER | Flags::EVENT_TIMESTAMPS);
         Offer {
@@ -125,7 +125,7 @@ pub(crate) struct Opened {
 pub(crate) enum RequestFailed {
     /// The broker refused this token, or is refusing all clients.
     AuthRefused(Failure),
-    /// The broker refused the token, and its source has no other.
+    /// The broker refused the token, and the token source has no different token.
     SameToken(Failure),
     /// The token source could not supply a token.
     NoToken(TokenFailed),
@@ -162,7 +162,8 @@ impl From<FramesEnded> for RequestFailed {
     }
 }
 
-/// Runs `attempt` with the current token. If the broker refuses that, runs it once more with a different one.
+/// Runs `attempt` with the current token. If the broker refuses that token, runs `attempt` once more with a different
+/// token.
 pub(crate) async fn with_token<T, F: Future<Output = Result<T, RequestFailed>>>(
     source: &TokenSource,
     attempt: impl Fn(TokenUsed) -> F,
@@ -228,7 +229,8 @@ async fn begin(
         message.encode_into(&mut bytes);
     }
     match send.write_all(&mut [bytes.freeze()]).await {
-        // A broker that refuses the token may stop reading before it says so.
+        // Ignore a write error if the broker only stopped reading. It may have refused the token, and its answer will
+        // say so.
         Err(error) if !error.is_stopped => Err(lost(true, error.to_string())),
         _ => Ok((send, Frames::new(recv, false))),
     }
@@ -249,13 +251,14 @@ async fn welcome(frames: &mut Frames) -> Result<Granted, RequestFailed> {
     })
 }
 
-/// Whether a request was refused because its stream's token expired. Neither it nor any later request on that stream is
-/// applied.
+/// Whether a request was refused because its stream's token expired. Neither that request nor any later one on that
+/// stream is applied.
 pub(crate) fn is_token_expired(failure: &Failure) -> bool {
     failure.code() == Some(Code::Unauthenticated) && failure.reason() == Some("token_expired")
 }
 
-/// Whether a refusal is about the token rather than the broker. A refusal without a code counts as one about the token.
+/// Whether a refusal is about the token rather than the broker. A refusal without a code is assumed to be about the
+/// token.
 pub(crate) fn is_about_token(failure: &Failure) -> bool {
     failure.code.is_none()
         || matches!(

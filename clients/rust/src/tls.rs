@@ -15,7 +15,7 @@ use crate::trust::Verifier;
 /// The application protocol offered in every handshake.
 pub(crate) const PROTOCOL: &[u8] = b"felix/1";
 
-/// Removes a byte-order mark and indentation from PEM. The error names another format that the file seems to have.
+/// Removes a byte-order mark and indentation from PEM. If the file looks like UTF-16 or DER instead, the error says so.
 pub(crate) fn plain_pem(file: &[u8]) -> Result<Vec<u8>, &'static str> {
     match file {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("it is UTF-16; save it as UTF-8"),
@@ -28,7 +28,7 @@ pub(crate) fn plain_pem(file: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-/// Reads the certificates of a PEM bundle; `source` names it in errors.
+/// Reads the certificates of a PEM bundle; `source` names the bundle in errors.
 pub(crate) fn roots_from_pem(pem: &[u8], source: &str) -> Result<RootCertStore, BadConfig> {
     let unusable = |why: String| BadConfig::Certificates {
         source_name: source.to_owned(),
@@ -66,8 +66,8 @@ pub(crate) fn system_roots() -> Result<RootCertStore, BadConfig> {
     Ok(roots)
 }
 
-/// Configures TLS 1.3 with Felix's ALPN protocol. AES-128 is preferred, because it costs a third of ChaCha20 on
-/// processors with AES instructions. The broker can still choose another cipher.
+/// Configures TLS 1.3 with Felix's ALPN protocol. AES-128 is preferred, because it takes a third of the CPU time of
+/// ChaCha20 on processors with AES instructions. The broker can still choose another cipher.
 pub(crate) fn broker_config(
     verifier: Verifier,
     identity: Option<Arc<ClientIdentity>>,

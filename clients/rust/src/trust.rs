@@ -58,17 +58,17 @@ impl Trust {
     }
 }
 
-/// The names that a broker's certificate may carry instead of the address that was dialled. They serve clusters whose
-/// brokers share one certificate.
+/// The names that a broker's certificate may carry instead of the address that was dialled. These aliases exist for
+/// clusters whose brokers share one certificate.
 #[derive(Debug)]
 pub(crate) struct Aliases {
-    /// The DNS names among the brokers that the user gave.
+    /// The DNS names of the brokers that the user configured.
     given: Vec<String>,
     /// A name that is accepted for the `given` names and for every IP address.
     shared: Option<String>,
     /// Whether `localhost` is accepted for every IP address.
     localhost: bool,
-    /// Whether the user named a server.
+    /// Whether the user configured a server name.
     is_explicit: bool,
 }
 
@@ -88,9 +88,9 @@ impl Aliases {
         }
     }
 
-    /// Whether the certificate may match an alias instead of the dialled address. By default, a `felix-host`
-    /// certificate may not, because one host could then impersonate another. Loopback is exempt, because it leads to
-    /// this machine or through the user's tunnel.
+    /// Whether the certificate may match an alias instead of the dialled address. Unless the user configured a server
+    /// name, a certificate issued by `felix-host` must match the address, or one host could impersonate another. A
+    /// loopback address is exempt, because it leads either to this machine or into a tunnel that the user set up.
     fn apply(&self, leaf: &CertificateDer<'_>, dialled: &ServerName<'_>) -> bool {
         let is_loopback =
             matches!(dialled, ServerName::IpAddress(ip) if IpAddr::from(*ip).is_loopback());

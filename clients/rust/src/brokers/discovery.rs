@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Brokers;
 
-/// How often the client asks for the live brokers. Replacing a host takes longer than this.
+/// How often the client asks for the live brokers. This is shorter than the time it takes to replace a host, so the
+/// client learns of each replacement.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How often the control plane is asked for its members when no new broker has appeared.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);

@@ -42,8 +42,9 @@ impl Brokers {
         Some(live)
     }
 
-    /// Asks a second configured broker about the first, and switches to it if the first is marked down. A broker that
-    /// is cut off from its cluster still accepts clients, and still believes that it leads its shards.
+    /// Asks a second configured broker whether `first` is marked down, and if so switches to the second broker. `first`
+    /// cannot be asked itself: a broker that is cut off from its cluster still accepts clients, and still believes that
+    /// it leads its shards.
     pub(super) async fn confirm_entry(
         self: &Arc<Self>,
         first: Arc<Link>,
@@ -63,7 +64,7 @@ impl Brokers {
         };
         match timeout(self.config.detour_timeout(), asked).await {
             Ok(Some((theirs, second))) if !theirs.is_empty() && !theirs.contains(&name) => {
-                tracing::info!(broker = %first.broker, "the broker is marked down; using the next");
+                tracing::info!(broker = %first.broker, "the broker is marked down; using the next broker");
                 (second, theirs)
             }
             Ok(_) | Err(_) => (first, live),
@@ -110,8 +111,8 @@ impl Brokers {
         }
     }
 
-    /// Asks another broker whether the cluster has marked `broker` down. `unanswered` counts the brokers that did not
-    /// answer, and selects the next one to ask.
+    /// Asks another broker whether the cluster has marked `broker` down. `unanswered` counts the queries that got no
+    /// answer, so that each failure moves on to a different broker.
     async fn is_marked_down(
         self: &Arc<Self>,
         broker: &Address,

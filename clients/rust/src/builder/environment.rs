@@ -45,7 +45,7 @@ impl Builder {
     /// needs the key, the certificates or the addresses, so a renewed file needs no restart.
     ///
     /// # Errors
-    /// When the file is unreadable, damaged or of another kind.
+    /// When the file is unreadable, damaged or not a credentials file.
     pub fn with_credentials(mut self, path: impl Into<PathBuf>) -> Result<Self, BadConfig> {
         let watched = Arc::new(WatchedFile::open(path.into())?);
         let file = watched.current();
@@ -74,9 +74,9 @@ impl Builder {
     /// Fills the settings that are still unset from `felixctl`'s environment variables, and then from the
     /// [credentials file](Self::with_credentials) in `FELIX_CREDENTIALS` or from a context.
     ///
-    /// A context named in `FELIX_CONTEXT` takes the place of that file. Without either, the current context is used
-    /// only if no broker was given, so that its token never goes to another cluster. For a login, tokens come from
-    /// running `felixctl token show`.
+    /// A context named in `FELIX_CONTEXT` takes the place of that file. If neither variable is set, the current context
+    /// is used, but only if no broker was given. This keeps the context's token from going to another cluster. If the
+    /// context holds a user's login, the client gets tokens by running `felixctl token show`.
     ///
     /// # Errors
     /// When the context cannot be read, or the broker, tenant or token is still missing.
@@ -88,7 +88,7 @@ impl Builder {
     /// Like [`with_env`](Self::with_env), but uses the `felixctl` context with this name.
     ///
     /// # Errors
-    /// Also when there is no such context.
+    /// As for [`with_env`](Self::with_env), and when the context does not exist.
     pub fn with_context(self, name: &str) -> Result<Self, BadConfig> {
         self.resolve(Some(name))
             .map_err(|why| BadConfig::Environment { why })
@@ -245,7 +245,7 @@ impl Settings {
         match (chain, self.path("client_key_file")?.or(alias.1)) {
             (Some(chain), Some(key)) => Ok(Presented::Files { chain, key }),
             (None, None) => Ok(Presented::Nobody),
-            _ => Err("a client certificate needs both its file and its key's file".to_owned()),
+            _ => Err("the client certificate and key files must be set together".to_owned()),
         }
     }
 
@@ -302,7 +302,8 @@ fn from_felixctl(context: Option<&str>) -> TokenSource {
     provider(move || ask_felixctl(context.as_deref()))
 }
 
-/// Gets a token by running `felixctl`. A refresh token works only once, so only `felixctl` uses it, under a lock.
+/// Gets a token by running `felixctl`. A refresh token works only once, so the client leaves refreshing to `felixctl`,
+/// which does it under a lock.
 fn ask_felixctl(context: Option<&str>) -> Result<String, String> {
     let output = Command::new("felixctl")
         .args(["token", "show"])
@@ -310,7 +311,7 @@ fn ask_felixctl(context: Option<&str>) -> Result<String, String> {
         .stdin(Stdio::null())
         .output()
         .map_err(|error| {
-            format!("a login or service account needs felixctl on the PATH: {error}")
+            format!("cannot run felixctl to get a token (it must be on the PATH): {error}")
         })?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());

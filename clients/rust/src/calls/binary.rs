@@ -29,7 +29,8 @@ use crate::session::{CALLS, RequestFailed, is_token_expired, open, with_token};
 use crate::token::TokenUsed;
 
 impl Inner {
-    /// Sends a call and returns its reply. A failed condition is a refusal that carries the current version or offset.
+    /// Sends a call and returns its reply. If the call's condition fails, the error carries the current version or
+    /// offset.
     pub(crate) fn ask<A: Asks>(
         &self,
         names: &Names,
@@ -51,7 +52,8 @@ impl Inner {
         reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
     }
 
-    /// Like [`Self::ask_at`], for a call that only the leader of `shard` answers. It remembers where it was redirected.
+    /// Like [`Self::ask_at`], for a call that only the leader of `shard` answers. After a redirect, the leader's
+    /// address is cached for later calls.
     pub(crate) async fn ask_leader<A: Asks>(
         &self,
         at: Option<Address>,
@@ -176,8 +178,8 @@ impl Request for BinaryCall<'_> {
         }
     }
 
-    /// Adjusts the reply to a retried request to dead-letter records. If a record is already finished, assume that the
-    /// earlier attempt dead-lettered it.
+    /// Adjusts the reply to a dead-letter request that was retried after a lost answer. If the broker reports a record
+    /// as already finished, the earlier attempt is assumed to have dead-lettered it.
     fn after_lost_answer(reply: Reply) -> Reply {
         let Reply::GroupSetAside(settled) = reply else {
             return reply;
@@ -193,7 +195,7 @@ impl Request for BinaryCall<'_> {
     }
 }
 
-/// A call that brokers redirect rather than forward.
+/// A call that only the shard's leader answers. Other brokers redirect the client instead of forwarding the call.
 struct LeaderCall<'a> {
     call: BinaryCall<'a>,
     shard: (Names, u32),
@@ -264,7 +266,8 @@ impl<'a> BinaryCall<'a> {
         }
     }
 
-    /// The call without its incarnation, which an older broker would refuse as malformed.
+    /// Returns a copy of the call without its `incarnation` field. An older broker would refuse a call with that field
+    /// as malformed.
     #[cold]
     fn for_older_broker(&self) -> Box<Call> {
         let mut call = Box::new(self.call.clone());

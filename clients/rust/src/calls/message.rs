@@ -20,7 +20,7 @@ use crate::session::{Wants, ask, with_token};
 pub(crate) struct MessageCall<'a> {
     brokers: &'a Arc<Brokers>,
     request: Message,
-    /// The features that the broker must have, with their name for the error.
+    /// The features that the broker must have, and the name to show in the error if it lacks them.
     needs: (Features, &'static str),
     pub(crate) wants: Wants,
     /// The broker to try first, instead of the default (entry) broker.

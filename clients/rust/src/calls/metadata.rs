@@ -35,7 +35,7 @@ pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<W
     let shards = view.shards;
     if shards == 0 {
         let (namespace, stream) = (names.namespace(), names.stream());
-        let message = format!("the broker knows no stream {namespace}/{stream}");
+        let message = format!("the broker does not know the stream {namespace}/{stream}");
         return Err(CallFailed::Refused(
             Failure::new(Code::NotFound, message).into(),
         ));
@@ -62,7 +62,7 @@ pub(crate) async fn ask_owners(
         request_id,
     };
     let mut call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
-    // Request the `requests` extension: without it, the answer omits the addresses of a cache's leaders.
+    // Ask for the `requests` extension. Otherwise the answer omits the addresses of a cache's leaders.
     call.wants.requests = true;
     answer!(call.answer().await?, ShardOwnersView, request_id).map(|view| view.owners)
 }

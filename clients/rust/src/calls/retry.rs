@@ -1,4 +1,4 @@
-//! Follows redirects, and retries a request when that cannot apply it twice.
+//! Follows redirects, and retries a failed request if there is no risk of applying it twice.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::error::{CallFailed, Refused, Retry};
 use crate::limits::HOPS_MAX;
 use crate::session::RequestFailed;
 
-/// When a call is sent again.
+/// The retry policy of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
     /// Retries even after a lost answer, because the call is read-only or idempotent.
     Always,
     /// Retries only while it is certain that nothing was applied.
     Unapplied,
-    /// Never retries, because later calls would overtake it. Redirects are still followed.
+    /// Never retries, because the retry would arrive after later calls. Redirects are still followed.
     Never,
     /// Like [`Always`](Self::Always), but if the call's condition fails on a retry, the outcome is reported as unknown,
     /// because the unanswered attempt may have been applied. When dead-lettering, a record that is already finished on
@@ -71,13 +71,14 @@ pub(super) trait Request {
     /// Limits how long the broker may wait for records, so that a repeated poll ends by the deadline.
     fn shorten_wait(&mut self, wait_ms: u32);
 
-    /// Adjusts an answer to allow for an earlier attempt that may have been applied.
+    /// Adjusts the answer to a retry, when an earlier attempt went unanswered and may have been applied.
     fn after_lost_answer(answer: Self::Answer) -> Self::Answer {
         answer
     }
 }
 
-/// Sends a request until it is answered, repeating it would be unsafe or useless, or its time is up.
+/// Sends a request and retries it. Stops when it is answered, when a retry would be unsafe or useless, or at the
+/// deadline.
 pub(super) async fn send<R: Request>(
     config: &Config,
     request: &mut R,
@@ -135,7 +136,8 @@ async fn repeat<R: Request>(
             return Err(failed);
         };
         let is_unknown = failed.retry() == Retry::OutcomeUnknown;
-        // A linearizable read can get `quorum_timeout` like a write, but it has changed nothing.
+        // A linearizable read can fail with `quorum_timeout`, as a write can. A read changes nothing, so mark it as
+        // safe to retry.
         if let CallFailed::Refused(refused) = &mut failed
             && is_unknown
             && request.is_read()
@@ -176,8 +178,8 @@ fn is_condition(failed: &CallFailed) -> bool {
         if matches!(refused.reason.as_deref(), Some("version_mismatch" | "offset_mismatch")))
 }
 
-/// How long to wait before retrying a call, or `None` for no retry. An unknown name and a stale claim or membership
-/// fail at once: the caller decides whether to try those again.
+/// How long to wait before retrying a call, or `None` for no retry. The errors `not_found` and `stale_claim` (a stale
+/// claim or membership) are never retried here; the caller decides what to do.
 fn wait_before(failed: &CallFailed, repeat: Repeat) -> Option<Duration> {
     if repeat == Repeat::Never {
         return None;

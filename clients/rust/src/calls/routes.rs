@@ -29,7 +29,7 @@ use crate::publish::Pipe;
 #[derive(Debug)]
 pub(crate) struct Routes {
     brokers: Arc<Brokers>,
-    /// The routes, keyed by name, connection index, and whether the name is a cache's.
+    /// The routes, keyed by stream or cache name, connection index, and a flag that is true for a cache.
     routes: Mutex<HashMap<(Names, usize, bool), Arc<Route>>>,
     /// Leaders that could not be reached, and when to dial each again.
     unreachable: Mutex<HashMap<Address, Instant>>,
@@ -54,10 +54,10 @@ pub(crate) struct Lease {
 #[derive(Debug)]
 struct Route {
     table: tokio::sync::Mutex<Table>,
-    /// The path to each shard. Changing the shard count moves keys between shards, so it takes the write lock and waits
-    /// for all requests in flight.
+    /// The path to each shard. Changing the shard count moves keys between shards, so that change takes the write lock,
+    /// which waits for all requests in flight.
     paths: Arc<RwLock<Paths>>,
-    /// Makes the next request wait for a new lookup.
+    /// Makes the next request wait until the shard leaders have been looked up again.
     is_stale: AtomicBool,
     /// Set once an unacknowledged publish (`Ack::None`) uses this route. After that, a shard's path changes only when
     /// its connection is lost.
@@ -133,8 +133,8 @@ impl Routes {
         route.is_stale.store(true, Relaxed);
     }
 
-    /// Picks the shard's path and locks it for one request. Must run [`unconstrained`]: otherwise tokio may suspend a
-    /// call between two uncontended locks, and the next call would overtake it.
+    /// Picks the shard's path and locks it for one request. The caller must wrap this future in [`unconstrained`].
+    /// Otherwise tokio may suspend it between two uncontended locks, and a later call could overtake it.
     async fn lease(
         &self,
         kind: ObjectKind,
@@ -181,8 +181,8 @@ impl Routes {
         Arc::clone(routes.entry(key).or_insert_with(Route::new))
     }
 
-    /// Returns the known shard leaders. They are refreshed in the background, and the caller waits for that only if the
-    /// route is stale.
+    /// Returns the known shard leaders. They are refreshed in the background, and the caller waits for the refresh only
+    /// if the route is stale.
     async fn leaders(&self, route: &Route, kind: ObjectKind, names: &Names) -> Arc<Leaders> {
         let mut table = route.table.lock().await;
         if table.lookup.as_ref().is_some_and(JoinHandle::is_finished) {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{CallFailed, Retry};
 
-/// Why a cache or a counter was not read or changed.
+/// Why a cache or counter operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CacheFailed {
@@ -46,9 +46,9 @@ pub enum CommitFailed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettleFailed {
-    /// The claim lapsed, or the record was settled or given to another worker. The record may be delivered again. The
-    /// client returns this without asking the broker if the claim has lapsed and the consumer has ended or released the
-    /// shard.
+    /// The claim lapsed, or the record was settled or given to another worker. The record may be delivered again. If
+    /// the consumer has ended or released the shard, the client reports a lapsed claim itself, without asking the
+    /// broker.
     #[error("the claim on record {offset} (delivery {attempts}) is no longer valid ({code})")]
     Stale {
         /// The record's offset.

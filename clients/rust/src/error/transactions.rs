@@ -11,16 +11,17 @@ use super::{CallFailed, Refused, Retry};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionFailed {
-    /// Another transaction held a key, or a shard was unavailable. Run it again.
+    /// Another transaction held a key, or a shard was unavailable. Run the transaction again.
     #[error("the transaction met a conflict: {0}")]
     Conflict(String),
-    /// A key changed after it was read, or a condition did not hold. Run it again.
+    /// A key changed after it was read, or a condition did not hold. Run the transaction again.
     #[error("a condition of the transaction did not hold: {0}")]
     ConditionFailed(String),
-    /// A passing fault, such as a failover or the timeout, aborted it. Run it again.
+    /// A transient fault, such as a failover or a timeout, aborted the transaction. Run it again.
     #[error("the transaction was aborted and may be run again: {0}")]
     Aborted(String),
-    /// The worker no longer holds a record that it acknowledged. Another delivery does the work.
+    /// The transaction acknowledged a record, but the worker had lost its claim on that record. The work is left to
+    /// another delivery of the record.
     #[error("the transaction lost the claim on a record: {0}")]
     ClaimLost(String),
     /// Another client took this client's fixed transactional id.
@@ -32,7 +33,7 @@ pub enum TransactionFailed {
     /// The transaction was used after its commit or abort.
     #[error("the transaction has already ended; begin a new one")]
     Ended,
-    /// A refusal that running it again will not change, or a failed read.
+    /// A read failed, or the broker refused the transaction for a reason that a retry will not fix.
     #[error(transparent)]
     Call(#[from] CallFailed),
 }
@@ -64,7 +65,7 @@ impl TransactionFailed {
         }
     }
 
-    /// A refusal that running the transaction again will not change.
+    /// Builds the error for a refusal that a retry of the transaction will not fix.
     pub(crate) fn refused(code: &str, message: String) -> Self {
         Self::Call(CallFailed::Refused(Refused {
             code: code.to_owned(),
@@ -75,7 +76,8 @@ impl TransactionFailed {
         }))
     }
 
-    /// Converts a call that failed before the commit was sent. The transaction cannot commit, whatever the call did.
+    /// Converts the error of a call that failed before the commit was sent. The outcome is never unknown: even if the
+    /// call was applied, the transaction has not committed.
     pub(crate) fn before_commit(failed: CallFailed) -> Self {
         let over_limit = TransactionError::LimitExceeded.word();
         if let CallFailed::Refused(refused) = &failed
@@ -95,7 +97,8 @@ impl TransactionFailed {
         }
     }
 
-    /// Converts a coordinator's error, if the transaction is known not to have committed.
+    /// Converts an error from the transaction coordinator. Use this only when the transaction is known not to have
+    /// committed.
     pub(crate) fn answered(answer: &TransactionAnswer) -> Self {
         let message = answer.message.to_string();
         match TransactionError::from_number(answer.error) {

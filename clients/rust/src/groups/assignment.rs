@@ -1,8 +1,8 @@
-//! Tracks which shards a worker may claim from, and keeps its membership alive.
+//! Tracks which shards a worker may claim records from, and keeps its membership alive.
 //!
 //! A revoked shard passes to the next worker only after its running job ends, which keeps jobs in order. A job that
-//! runs longer than the claim duration is *slow*, and no longer holds its shard. A worker that is stuck in a slow job
-//! leaves the group until it asks for work again, so that a hung job does not block others.
+//! runs longer than the claim duration is *slow*, and no longer delays that handover. A worker that is stuck in a slow
+//! job leaves the group until it asks for work again, so that a hung job does not block others.
 //!
 //! In a shared group, a worker claims from every shard, and the broker keeps the order of each key.
 
@@ -19,7 +19,8 @@ use super::membership::Membership;
 use super::worker::PAUSE;
 use crate::error::{CallFailed, Retry};
 
-/// How often a worker checks whether its group is shared, meaning that all workers claim from all shards.
+/// How often a worker checks whether its group is shared. In a shared group, every worker claims records from every
+/// shard.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A worker's assigned shards and running jobs. The worker, its jobs and its heartbeat task all use it.
@@ -40,7 +41,7 @@ struct State {
     assigned: BTreeSet<u32>,
     /// When the assignment expires unless a heartbeat renews it. Another worker may then get the shards.
     expires: Option<Instant>,
-    /// The shard of each running job, and the time after which the job no longer holds that shard.
+    /// The shard of each running job, and the time until which the job keeps that shard from being reassigned.
     jobs: Vec<(u32, Instant)>,
     /// Whether the application is waiting for a job.
     wants_job: bool,
@@ -59,7 +60,8 @@ pub(super) struct ShardGuard {
 pub(super) struct WaitGuard(Arc<Assignment>);
 
 impl Assignment {
-    /// The shards to claim from, or the error that revoked them.
+    /// Returns the shards that the worker may claim records from. If a heartbeat failed with a fatal error, returns
+    /// that error once instead.
     pub(super) fn shards(&self) -> Result<BTreeSet<u32>, CallFailed> {
         let mut state = self.lock();
         state.error.take().map_or(Ok(()), Err)?;
@@ -89,8 +91,8 @@ impl Assignment {
         }
     }
 
-    /// Keeps the shard assigned to this worker while a job runs, for at most `claim`. Returns `None` if the shard is no
-    /// longer assigned.
+    /// Keeps the shard assigned to this worker while a job runs, for at most the duration `claim`. Returns `None` if
+    /// the shard is no longer assigned.
     pub(super) fn hold(self: &Arc<Self>, shard: u32, claim: Duration) -> Option<ShardGuard> {
         let mut state = self.lock();
         state.may_claim(shard).then(|| {
@@ -153,7 +155,8 @@ impl Assignment {
         state.expelled = false;
         state.assigned = answer.shards;
         state.expires = answer.holds.map(|holds| now + holds);
-        // Another worker is waiting for a revoked shard, so report at once that it is free.
+        // If this heartbeat freed a revoked shard, send the next one at once, because another worker is waiting for
+        // that shard.
         let freed = !held.is_subset(&state.held(now));
         Ok(if freed { Duration::ZERO } else { answer.again })
     }

@@ -59,7 +59,7 @@ impl ConsumerOptions {
         self
     }
 
-    /// How long this worker may be silent before its shards go to others; 10 s by default.
+    /// How long this consumer may be silent before its shards are reassigned to other members; 10 s by default.
     pub fn session(mut self, session: Duration) -> Self {
         self.session = session;
         self
@@ -71,8 +71,8 @@ impl ConsumerOptions {
         self
     }
 
-    /// How many records may wait for [`next`](Consumer::next) in this process; 32 by default. Their claims are already
-    /// running, and an expired claim counts as a failed attempt. For slow work, use [`Group::worker`].
+    /// How many records may wait for [`next`](Consumer::next) in this process; 32 by default. Their claims can expire
+    /// while they wait, which counts as a failed attempt. For slow work, use [`Group::worker`].
     pub fn prefetch(mut self, prefetch: usize) -> Self {
         self.prefetch = prefetch.max(1);
         self
@@ -153,11 +153,12 @@ impl Consumer {
         }
     }
 
-    /// Stops polling, releases prefetched records, waits until delivered ones are settled or lapse, and leaves the
-    /// group.
+    /// Stops polling, releases prefetched records, waits until the delivered records are settled or their claims lapse,
+    /// and leaves the group.
     pub async fn close(mut self) {
         self.close.send_replace(true);
-        // Draining the queue unblocks pollers that wait for space in it. Their records are released.
+        // Draining the queue unblocks pollers that wait for space in it. The drained records are released for
+        // redelivery.
         while let Some(handed) = self.handed.recv().await {
             if let Ok(delivery) = handed {
                 drop(delivery.release());
@@ -221,7 +222,8 @@ impl Supervisor {
         self.member.leave().await;
     }
 
-    /// Renews the membership. If the assignment expires first, another member may have the shards, so all pollers stop.
+    /// Renews the membership. If the assignment expires before it is renewed, stops all pollers, because another member
+    /// may own the shards by then.
     async fn keep(&mut self) {
         let renewed = match self.holds_until {
             Some(until) => timeout_at(until, self.renew()).await,
@@ -245,7 +247,7 @@ impl Supervisor {
         }
     }
 
-    /// Reports the held shards, then starts and stops pollers to match the new assignment.
+    /// Tells the broker which shards this consumer holds, then starts and stops pollers to match the new assignment.
     async fn renew(&mut self) -> Result<(), CallFailed> {
         let held: BTreeSet<u32> = self.pollers.keys().copied().collect();
         let asked = Instant::now();
@@ -285,7 +287,8 @@ impl Supervisor {
         let holds_until = self.holds_until.filter(|until| *until > now);
         self.renew_at = holds_until.map_or(again, |until| until.min(again));
         if failed.retry() == Retry::Fatal {
-            // Another member may have the shards, so finish the delivered records and release the shards.
+            // Another member may own the shards now. Stop the pollers, which release their shards once the delivered
+            // records are settled.
             self.stop_all();
             // If the queue is full, drop the error. The consumer still has records to process, and a later heartbeat
             // reports the error again.

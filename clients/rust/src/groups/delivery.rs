@@ -24,8 +24,8 @@ pub struct Delivery {
     lapses: Instant,
 }
 
-/// The outcome of settling a record. Awaiting it is optional: the record is settled either way, in one request with
-/// others of its shard.
+/// The outcome of settling a record. Awaiting it is optional: the record is settled either way, in a batch with other
+/// records of its shard.
 #[derive(Debug)]
 pub struct Settled(oneshot::Receiver<Result<(), SettleFailed>>);
 
@@ -56,7 +56,8 @@ impl Delivery {
         self.settle(Settle::Ack)
     }
 
-    /// Returns the record for redelivery after a delay. At the attempt limit it becomes a dead letter instead.
+    /// Returns the record for redelivery after a delay. If this was its last allowed attempt, it becomes a dead letter
+    /// instead.
     pub fn nack(self, delay: Duration) -> Settled {
         self.settle(Settle::Nack(delay))
     }

@@ -14,14 +14,14 @@ use super::worker::{PAUSE, WorkerOptions};
 use super::{Claim, Group, GroupRecord, Origin};
 use crate::error::{Retry, SettleFailed};
 
-/// The longest time between renewals of a claim. After a failover, a group whose workers share shards keeps unrenewed
-/// claims for only 15 s.
+/// The longest time between renewals of a claim. It must stay short: after a failover, a shared group drops any claim
+/// that is not renewed within 15 s.
 const RENEWAL_MAX: Duration = Duration::from_secs(5);
 
 /// One attempt at one record. If it is dropped unsettled, the record is redelivered when its claim lapses.
 ///
-/// Settling fails with [`SettleFailed::Stale`] when another worker has the record by now. While the broker is
-/// unreachable, settling is tried again for the length of a claim.
+/// Settling fails with [`SettleFailed::Stale`] if the record has since gone to another worker. If the broker is
+/// unreachable, settling is retried for up to one claim duration.
 #[derive(Debug)]
 pub struct Job {
     record: GroupRecord,
@@ -62,7 +62,8 @@ impl Job {
         self.settle(|| self.acks.ack(&self.record)).await
     }
 
-    /// Reports that the attempt failed. The group's retry policy decides what follows.
+    /// Reports that the attempt failed. The group's retry policy decides whether the record is retried or becomes a
+    /// dead letter.
     pub async fn fail(self, reason: &str) -> Result<AfterFailure, SettleFailed> {
         self.fail_with_delay(reason, None).await
     }
@@ -100,7 +101,7 @@ impl Job {
         .await
     }
 
-    /// The group as it delivered this job, and the worker's name.
+    /// Returns the group handle, [pinned](Group::pinned) to the stream that delivered this job, and the worker's name.
     fn holder(&self) -> (Group, &str) {
         (self.worker.group.pinned(self.origin), &self.worker.name)
     }
@@ -139,18 +140,20 @@ async fn renew(worker: Arc<WorkerOptions>, origin: Origin, shard: u32, claim: Cl
     let mut pause = *visibility / 3;
     loop {
         sleep(pause.min(RENEWAL_MAX)).await;
-        // Boxed, because most jobs end before their first renewal.
+        // Box the call to keep this task small. Most jobs end before their first renewal, so they never pay for the
+        // allocation.
         let extended = Box::pin(async {
             let group = group.pinned(origin);
             group.extend(shard, &[claim], *visibility, Some(name)).await
         });
         pause = match extended.await {
             Ok((granted, stale)) if stale.is_empty() => granted / 3,
-            // The handler's transaction has finished the record, or will report the lost claim.
+            // The claim is gone. Either the handler's transaction acknowledged the record, or that transaction will
+            // report the lost claim.
             Ok(_) if worker.handler_acks => return,
             Ok(_) => return tracing::warn!(shard, claim.offset, "a running job lost its claim"),
             Err(failed) => {
-                tracing::debug!(%failed, shard, claim.offset, "a claim was not renewed");
+                tracing::debug!(%failed, shard, claim.offset, "cannot renew a job's claim");
                 PAUSE
             }
         };

@@ -76,7 +76,8 @@ enum State {
 pub(super) struct Assigned {
     pub(super) shards: BTreeSet<u32>,
     pub(super) again: Duration,
-    /// How long the assignment is valid, counted from the request. After that another member may have the shards.
+    /// How long the assignment is valid, counted from the request. After that, the shards may be assigned to another
+    /// member.
     pub(super) holds: Option<Duration>,
 }
 
@@ -90,7 +91,8 @@ impl Membership {
         }
     }
 
-    /// Reports the held shards and returns the new assignment. Joins first if needed.
+    /// Tells the broker which shards this member holds, and returns the new assignment. Joins the group first if
+    /// needed.
     pub(super) async fn renew(&mut self, held: &BTreeSet<u32>) -> Result<Assigned, CallFailed> {
         loop {
             let answered = match self.state {
@@ -122,7 +124,8 @@ impl Membership {
                 {
                     self.state = State::Out;
                 }
-                // The call may have timed out waiting for a token. If there is still none, report that error instead.
+                // The call may have timed out waiting for a token. If no token is available yet, report the token error
+                // instead of the timeout.
                 Err(failed @ CallFailed::NotSent { .. }) => {
                     return Err(self.check_token().await.err().unwrap_or(failed));
                 }
@@ -145,8 +148,9 @@ impl Membership {
         }
     }
 
-    /// Whether to rejoin after a `stale_claim` refusal. A broker forgets a member after a long silence, a failover or a
-    /// lost connection. But `member_replaced` on the same connection means that another process took the name.
+    /// Whether to rejoin after a `stale_claim` refusal. Usually the broker has just forgotten the member, after a long
+    /// silence, a failover or a lost connection, and rejoining is right. The exception is `member_replaced` on an
+    /// unchanged connection, which means that another process took the member's name.
     fn may_join_again(&self, refused: &Refused, connection: Option<usize>) -> bool {
         let replaced = refused.reason.as_deref() == Some("member_replaced");
         matches!(self.state, State::In { .. })

@@ -51,7 +51,8 @@ pub struct Group {
     client: Client,
     names: Names,
     name: Text,
-    /// The only incarnation of the stream whose claims this handle settles.
+    /// If set, this handle settles only claims from this incarnation of the stream. A stream gets a new incarnation
+    /// when it is deleted and created again.
     incarnation: Option<u64>,
 }
 
@@ -114,8 +115,9 @@ impl Group {
         &self.names
     }
 
-    /// Returns a handle that settles claims only while the stream is the one that `origin` names. If the stream was
-    /// deleted and created again, they are `stale_claim`. A [`Job`] or [`Delivery`] does this itself.
+    /// Returns a handle that settles claims only on the incarnation of the stream that `origin` names. If the stream
+    /// has since been deleted and created again, settling fails with `stale_claim`. [`Job`] and [`Delivery`] use a
+    /// pinned handle automatically.
     #[must_use]
     pub fn pinned(&self, origin: Origin) -> Self {
         Self {
@@ -131,7 +133,7 @@ impl Group {
         hasher.finish() as u32
     }
 
-    /// How many shards its stream has.
+    /// The number of shards in the group's stream.
     pub async fn shards(&self) -> Result<u32, CallFailed> {
         Ok(self.client.stream_shards(self.names.stream()).await?.shards)
     }
@@ -164,7 +166,7 @@ impl Group {
     /// Acknowledges records durably. Returns the claims that are no longer valid.
     ///
     /// # Errors
-    /// [`CallFailed`]; some may have been finished.
+    /// [`CallFailed`]. Some of the records may have been acknowledged despite the error.
     pub async fn ack(
         &self,
         shard: u32,
@@ -221,8 +223,8 @@ impl Group {
         Ok((granted, unsettled(&extended.unsettled)))
     }
 
-    /// Makes records dead letters. If the request is retried after a lost answer, a record that is already finished
-    /// counts as set aside.
+    /// Turns records into dead letters. If the request is retried after a lost answer, a record that is already
+    /// finished is assumed to have been dead-lettered by the first attempt.
     pub async fn set_aside(
         &self,
         shard: u32,
@@ -273,8 +275,8 @@ impl Group {
     /// Queues the dead letters at `offsets` for redelivery, or all dead letters for `None`.
     ///
     /// # Errors
-    /// [`CallFailed`]. Without `offsets`, [`Unanswered`](CallFailed::Unanswered) means that they may have been moved.
-    /// The call is not retried then, because that would also move newer dead letters.
+    /// [`CallFailed`]. Without `offsets`, [`Unanswered`](CallFailed::Unanswered) means that the dead letters may have
+    /// been queued. The call is not retried, because a retry would also queue any newer dead letters.
     pub async fn redrive(
         &self,
         shard: u32,
@@ -306,7 +308,7 @@ impl Group {
     ///
     /// # Errors
     /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may have moved. The call is not
-    /// retried, because that would undo later progress.
+    /// retried, because a retry would undo any progress that the group has made since.
     pub async fn seek(&self, shard: u32, to: Start) -> Result<Position, CallFailed> {
         self.position(shard, to, false).await
     }
@@ -338,7 +340,7 @@ impl Group {
             Start::Latest => message::Start::Latest,
             Start::Earliest => message::Start::Earliest,
             Start::Offset(offset) => message::Start::Offset(offset),
-            // Validate the position by subscribing at it, which makes the broker check it.
+            // Subscribe at the position, so that the broker checks that it is still valid.
             Start::Position(position) => {
                 let checked = match self
                     .client
@@ -357,7 +359,7 @@ impl Group {
                 let found = self
                     .client
                     .offset_for_time(self.names.stream(), shard, time);
-                // No record is that recent, so start at the end.
+                // If no record is that recent, start at the end of the log.
                 found
                     .await?
                     .map_or(message::Start::Latest, message::Start::Offset)
@@ -375,8 +377,8 @@ impl Group {
     /// Deletes the group's position, claims and dead letters on a shard. Returns `false` if the group did not exist.
     ///
     /// # Errors
-    /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may be deleted. The call is not
-    /// retried, because that could delete a group that was created since.
+    /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may have been deleted. The call is
+    /// not retried, because that could delete a group that was created since.
     pub async fn delete(&self, shard: u32) -> Result<bool, CallFailed> {
         let group = self.name.clone();
         let ask = GroupDelete { shard, group };

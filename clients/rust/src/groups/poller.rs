@@ -24,7 +24,7 @@ pub(super) struct Poller {
     options: Arc<ConsumerOptions>,
     shard: u32,
     out: mpsc::Sender<Handed>,
-    /// Becomes true when the shard is to be given back.
+    /// Becomes true when the poller must stop and release its shard.
     stop: watch::Receiver<bool>,
 }
 

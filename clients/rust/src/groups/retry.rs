@@ -1,4 +1,4 @@
-//! A group's retry policy, and the calls that fail and release records.
+//! A group's retry policy, and the calls that report a failed attempt or release a record.
 
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ impl Group {
         Ok(self.ask(GroupPolicyGet { shard, group }).await?.policy)
     }
 
-    /// Sets the retry policy on a shard, or removes it. A new group begins at the oldest record.
+    /// Sets the retry policy on a shard, or removes it. If the group does not exist, it is created at the oldest
+    /// record.
     ///
     /// # Errors
     /// [`CallFailed`]; the reason is `bad_retry_policy` when [`RetryPolicy::check`] fails.
@@ -49,7 +50,7 @@ impl Group {
     }
 
     /// Returns records for immediate redelivery, without counting this delivery as an attempt. A broker that does not
-    /// support retry policies counts it anyway.
+    /// support retry policies counts the attempt anyway.
     pub async fn release(
         &self,
         shard: u32,

@@ -35,7 +35,8 @@ impl WorkerOptions {
         self
     }
 
-    /// Like [`run_until`](Self::run_until), stopping at SIGTERM or Ctrl-C. These signals no longer end the process.
+    /// Like [`run_until`](Self::run_until), stopping at SIGTERM or Ctrl-C. Once this has been called, those signals no
+    /// longer terminate the process.
     ///
     /// ```no_run
     /// # async fn example(client: felix_client::Client) -> Result<(), felix_client::CallFailed> {
@@ -55,7 +56,7 @@ impl WorkerOptions {
     }
 
     /// Calls `handler` for each job and renews the claim meanwhile. `Ok` finishes the job. An error or a panic fails
-    /// the attempt, with its text as the reason.
+    /// the attempt, and the error or panic message becomes the reason.
     ///
     /// After `stop`, handlers that outlast the [grace period](Self::grace) are cancelled, and their attempts do not count.
     ///
@@ -117,7 +118,7 @@ impl WorkerOptions {
     }
 
     /// Adjusts the options for concurrent handlers. Jobs of one batch run at the same time, so a batch must not contain
-    /// a key twice.
+    /// two jobs with the same key.
     fn for_concurrent_jobs(self) -> Self {
         if self.key_order == KeyOrder::WithinBatch {
             self.key_order(KeyOrder::OneAtATime)

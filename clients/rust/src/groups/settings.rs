@@ -13,12 +13,12 @@ impl Group {
         Ok(self.find_settings().await?.0)
     }
 
-    /// Changes the settings on every shard. Running workers follow within seconds. A new group begins at the oldest
-    /// record.
+    /// Changes the settings on every shard. Running workers pick up the change within seconds. If the group does not
+    /// exist, it is created at the oldest record.
     ///
     /// # Errors
-    /// [`CallFailed`]; the reason is `bad_group_settings` when [`GroupSettings::check`] fails. After another error,
-    /// some shards may have the new settings: call it again.
+    /// [`CallFailed`]; the reason is `bad_group_settings` when [`GroupSettings::check`] fails. After any other error,
+    /// only some shards may have the new settings, so call this method again.
     pub async fn set_settings(&self, settings: GroupSettings) -> Result<(), CallFailed> {
         let set = |shard| {
             self.ask(GroupSettingsSet {
@@ -42,7 +42,7 @@ impl Group {
         }
     }
 
-    /// The settings on the first shard that knows the group, and the shard count.
+    /// Returns the settings from the first shard on which the group exists, and the stream's shard count.
     async fn find_settings(&self) -> Result<(GroupSettings, u32), CallFailed> {
         let mut shard = 0;
         loop {

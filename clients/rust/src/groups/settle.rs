@@ -37,7 +37,7 @@ pub(super) struct Op {
     pub(super) outstanding: Outstanding,
 }
 
-/// Queues the settlements of one shard, and counts its outstanding records.
+/// Queues the settlements of one shard, and counts the records that are delivered but not yet settled (outstanding).
 #[derive(Debug, Default)]
 pub(super) struct Settler {
     state: Mutex<State>,
@@ -267,7 +267,7 @@ fn tell(ops: Vec<Op>, outcome: Result<Vec<Unsettled>, CallFailed>) {
     let unsettled = match outcome {
         Ok(unsettled) => unsettled,
         Err(failed) => {
-            tracing::warn!(%failed, records = ops.len(), "records were not settled");
+            tracing::warn!(%failed, records = ops.len(), "cannot settle a batch of records");
             for op in ops {
                 let _ = op.done.send(Err(failed.clone().into()));
             }

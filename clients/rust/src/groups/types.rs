@@ -40,31 +40,32 @@ impl Default for PollOptions {
 pub struct GroupRecord {
     /// The shard.
     pub shard: u32,
-    /// The record's offset in it.
+    /// The record's offset in its shard.
     pub offset: u64,
     /// The delivery attempt, starting at 1.
     pub attempts: u32,
     /// The number of offsets directly before this one that hold no deliverable record.
     pub skipped_before: u64,
-    /// When it was appended, Unix milliseconds; 0 if the broker does not report it.
+    /// When the record was appended, in Unix milliseconds; 0 if the broker does not report it.
     pub timestamp_ms: i64,
-    /// The record's key. Always `None` from a broker that speaks only the published protocol.
+    /// The record's key. Always `None` from a broker that speaks only the base Felix protocol.
     pub key: Option<Bytes>,
-    /// Its headers, in order.
+    /// The record's headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Its value; `None` for a deletion.
+    /// The record's value; `None` for a deletion.
     pub value: Option<Bytes>,
-    /// The group and stream that delivered it.
+    /// The group and stream that delivered the record.
     pub origin: Origin,
 }
 
-/// Identifies the group and stream that delivered a record. Offsets and attempts repeat in other groups, and in a
-/// stream that was deleted and created again.
+/// Identifies the group and stream that delivered a record. An offset and attempt number alone are ambiguous: the same
+/// pair can occur in another group, or in a stream that was deleted and created again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     /// A hash of the names of the group and its stream.
     pub group: u32,
-    /// The stream's incarnation; 0 if the broker does not report it.
+    /// The stream's incarnation, which changes when the stream is deleted and created again; 0 if the broker does not
+    /// report it.
     pub incarnation: u64,
 }
 
@@ -99,19 +100,19 @@ pub struct Unsettled {
 pub struct DeadLetter {
     /// The record's offset.
     pub offset: u64,
-    /// How often it was handed out; 0 if the broker does not report it.
+    /// How many times the record was delivered; 0 if the broker does not report it.
     pub attempts: u32,
-    /// Why it was set aside.
+    /// Why the record became a dead letter.
     pub reason: String,
-    /// When it was set aside, Unix milliseconds.
+    /// When the record became a dead letter, in Unix milliseconds.
     pub set_aside_at_ms: i64,
-    /// When it was appended, Unix milliseconds.
+    /// When the record was appended, in Unix milliseconds.
     pub timestamp_ms: i64,
-    /// Its key.
+    /// The record's key.
     pub key: Option<Bytes>,
-    /// Its headers, in order.
+    /// The record's headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Its value.
+    /// The record's value.
     pub value: Option<Bytes>,
 }
 
@@ -119,7 +120,7 @@ pub struct DeadLetter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LettersMoved {
-    /// How many were redriven or discarded.
+    /// How many dead letters were redriven or discarded.
     pub count: u64,
     /// The requested offsets that are not dead letters of the group.
     pub missing: Vec<u64>,
@@ -133,11 +134,11 @@ pub struct GroupStanding {
     pub committed: Option<u64>,
     /// The shard's next offset (exclusive end).
     pub tail: u64,
-    /// Records that were never handed out.
+    /// The number of records that have never been delivered.
     pub lag: u64,
-    /// Records that are currently claimed.
+    /// The number of records that are currently claimed.
     pub in_flight: u64,
-    /// Records waiting to be handed out again.
+    /// The number of records waiting for redelivery.
     pub owed: u64,
     /// The number of dead letters.
     pub dead_letters: u64,
@@ -149,7 +150,7 @@ pub struct GroupStanding {
 pub struct Position {
     /// All records below this offset are finished.
     pub offset: u64,
-    /// Whether the seek moved it.
+    /// Whether the seek changed the position.
     pub moved: bool,
 }
 

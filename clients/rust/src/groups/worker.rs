@@ -35,8 +35,8 @@ pub enum KeyOrder {
     OneAtATime,
     /// A batch may hold several jobs of a key, and the application processes it in order.
     WithinBatch,
-    /// Jobs do not wait for earlier jobs of their key. If such a worker creates the group, each shard is assigned to a
-    /// single worker.
+    /// Jobs do not wait for earlier jobs of their key. If a worker with this option creates the group, the group is not
+    /// shared: each shard is assigned to a single worker.
     Ignore,
 }
 
@@ -85,7 +85,7 @@ impl WorkerOptions {
         self
     }
 
-    /// How long the worker may be silent before its shards go to others; 10 s by default.
+    /// How long the worker may be silent before its shards are reassigned to other workers; 10 s by default.
     pub fn session(mut self, session: Duration) -> Self {
         self.session = session;
         self
@@ -162,7 +162,7 @@ pub struct Worker {
     assignment: Arc<Assignment>,
     heartbeats: JoinHandle<()>,
     close: oneshot::Sender<()>,
-    /// Each of these shards is in one of `ready`, `waiting` and `claiming`.
+    /// The shards that the worker is tracking. Each is in exactly one of `ready`, `waiting` and `claiming`.
     tracked: BTreeSet<u32>,
     /// Shards that may have a record.
     ready: VecDeque<u32>,
@@ -180,7 +180,8 @@ impl Worker {
     /// Waits for the next job, and keeps waiting while the broker is unreachable. Cancel-safe.
     ///
     /// # Errors
-    /// [`CallFailed`] when waiting will not help, for example without the permission. It may be called again.
+    /// [`CallFailed`] when waiting will not help, for example because the token lacks permission. The method may be
+    /// called again after an error.
     pub async fn next(&mut self) -> Result<Job, CallFailed> {
         self.first_of(1).await
     }
@@ -294,7 +295,8 @@ impl Worker {
         });
     }
 
-    /// Stops polling a shard until it has records. An unreachable shard stays paused, so it does not delay the others.
+    /// Stops polling a shard until it has records. An unreachable shard is not polled either, so it does not delay the
+    /// other shards.
     fn wait(&mut self, shard: u32, pause: Duration) {
         let group = self.options.group.clone();
         let wait = GroupWait {
@@ -307,7 +309,7 @@ impl Worker {
             ..How::new(Repeat::Always)
         };
         self.waiting.spawn(async move {
-            // Skip a zero pause, because even that would wait for the timer's next tick.
+            // Do not call `sleep` for a zero pause, because it would still wait for the timer's next tick.
             if !pause.is_zero() {
                 sleep(pause).await;
             }
@@ -319,8 +321,8 @@ impl Worker {
             {
                 tracing::debug!(%failed, shard, "waiting for records failed");
                 sleep(PAUSE).await;
-                // On a fatal error, go back to polling, which reports the error if it persists. This also covers
-                // brokers that do not support waiting.
+                // On a fatal error, go back to polling, which reports the error if it persists. A broker that does not
+                // support the wait call also takes this path.
                 if failed.retry() == Retry::Fatal {
                     break;
                 }

@@ -27,7 +27,8 @@ pub struct Cache {
 pub struct Entry {
     /// The value. Empty if values were not requested.
     pub value: Bytes,
-    /// The version of the write that set it. Versions increase within a shard. `None` if the broker does not report it.
+    /// The version of the write that set the value. Versions increase within a shard. `None` if the broker does not
+    /// report it.
     pub version: Option<u64>,
     /// The expiry time in Unix milliseconds. `None` if it never expires, or the broker does not report it.
     pub expires_at_ms: Option<u64>,
@@ -71,7 +72,7 @@ pub struct ListOptions {
 pub struct CachePage {
     /// The entries of all shards, in ascending key order.
     pub entries: Vec<KeyEntry>,
-    /// The `after` of the next page; `None` on the last one.
+    /// The value to pass as [`ListOptions::after`] for the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -97,7 +98,7 @@ impl Cache {
     }
 
     /// Reads many keys and returns their entries in the same order. This takes one request, or a few if the values are
-    /// large. A broker that speaks only the published protocol needs one request per key.
+    /// large. A broker that speaks only the base Felix protocol needs one request per key.
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -135,8 +136,8 @@ impl Cache {
     /// Sets a key with no expiry. Returns the new version, or `None` if the broker does not report it.
     ///
     /// # Errors
-    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the key may be set. An
-    /// unconditional put is not retried, because it could overwrite a later write.
+    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the key may have been set.
+    /// An unconditional put is not retried, because it could overwrite a later write.
     pub async fn put(
         &self,
         key: &str,

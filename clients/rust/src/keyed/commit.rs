@@ -134,7 +134,8 @@ impl Commit {
         self
     }
 
-    /// Commits to this shard instead of the entity's own. Needs a broker with the `requests` extension.
+    /// Commits to this shard instead of the one that the entity's key selects. Needs a broker with the `requests`
+    /// extension.
     pub fn on_shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
         self
@@ -185,7 +186,8 @@ impl IntoFuture for Commit {
 }
 
 impl State {
-    /// Reads from this shard instead of the entity's own. Needs a broker with the `requests` extension.
+    /// Reads from this shard instead of the one that the entity's key selects. Needs a broker with the `requests`
+    /// extension.
     #[must_use]
     pub fn on_shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);

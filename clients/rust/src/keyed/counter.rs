@@ -28,7 +28,7 @@ pub struct Added {
 pub struct CounterPage {
     /// Keys and sums of all shards, ascending by key.
     pub counters: Vec<(String, i64)>,
-    /// The `after` of the next page; `None` on the last one.
+    /// The value to pass as [`ListOptions::after`] for the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -58,8 +58,8 @@ impl Counter {
         value.ok_or_else(without_a_sum)
     }
 
-    /// Adds unless the same idempotency key (1 to 128 bytes) was used in the last ten minutes. The client retries until
-    /// it gets an answer. Needs a broker with the `requests` extension.
+    /// Adds to a counter, unless the same idempotency key (1 to 128 bytes) was used in the last ten minutes. The client
+    /// retries until it gets an answer. Needs a broker with the `requests` extension.
     pub async fn add_once(
         &self,
         key: &str,
@@ -87,8 +87,8 @@ impl Counter {
     /// Needs a broker with the `requests` extension.
     ///
     /// # Errors
-    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) it may have been
-    /// deleted. The call is not repeated, because that could delete later adds.
+    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the counter may have been
+    /// deleted. The call is not retried, because a retry could erase later adds.
     pub async fn delete(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
         let ask = CounterDelete { key: key.into() };
         Ok(self.0.ask(ask, Repeat::Unapplied).await?.value)

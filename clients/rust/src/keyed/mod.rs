@@ -1,4 +1,4 @@
-//! Access by key: caches, counters, watches, commits and entity state. Also scheduled records.
+//! Key-based access to caches, counters, watches, commits and entity state. This module also schedules records.
 
 mod cache;
 mod commit;

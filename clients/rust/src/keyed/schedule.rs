@@ -33,7 +33,7 @@ pub struct ScheduledRecord {
     pub id: String,
     /// The shard that the record will be appended to.
     pub shard: u32,
-    /// When it is due, Unix milliseconds on the broker's clock.
+    /// When the record is due, in Unix milliseconds on the broker's clock.
     pub due_ms: u64,
     /// Whether a record of this name was already scheduled. If so, the other fields describe that record.
     pub repeated: bool,
@@ -43,17 +43,17 @@ pub struct ScheduledRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiting {
-    /// Its name.
+    /// The name to pass to [`Schedule::cancel`].
     pub id: String,
     /// The shard that the record will be appended to.
     pub shard: u32,
-    /// When it is due, Unix milliseconds on the broker's clock.
+    /// When the record is due, in Unix milliseconds on the broker's clock.
     pub due_ms: u64,
-    /// Its key.
+    /// The record's key.
     pub key: Option<Bytes>,
-    /// Its headers, in order.
+    /// The record's headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Its value.
+    /// The record's value.
     pub value: Option<Bytes>,
     /// The recurrence, if the record recurs. `due_ms` is then its next run.
     pub recurrence: Option<Recurrence>,
@@ -107,11 +107,11 @@ impl Schedule {
     /// Appends a record at every run of `recurrence`, until it is [cancelled](Self::cancel). The header
     /// `felix-scheduled-at` holds the time of the run in Unix milliseconds.
     ///
-    /// It replaces the schedule of this name, so a program may call it at every start. The next run stays as it is,
-    /// unless the expression, the zone or the key's shard changes.
+    /// The call replaces any schedule with the same name, so a program may repeat it at every start. The time of the
+    /// next run is kept, unless the expression, the time zone or the key's shard changes.
     ///
     /// # Errors
-    /// [`CallFailed`]; the reason is `bad_recurrence` for a bad expression or zone.
+    /// [`CallFailed`]; the reason is `bad_recurrence` for a bad expression or time zone.
     pub async fn add_recurring(
         &self,
         id: &str,
@@ -182,7 +182,7 @@ impl Schedule {
         Ok(records)
     }
 
-    /// Fills in the recurrences of records of one shard.
+    /// Fills in the `recurrence` field of `records`, which must all belong to the same shard.
     async fn add_recurrences(&self, records: &mut [Waiting]) -> Result<(), CallFailed> {
         let shard = records.first().map_or(0, |record| record.shard);
         let listed = match self.ask(RecurringList { shard }, Repeat::Always).await {

@@ -80,15 +80,15 @@ pub enum WatchSignal {
         /// The number of current values.
         values: u64,
     },
-    /// The shard's current values are sent again. Keys that are missing from them may have been deleted. This happens
-    /// when undelivered history was compacted, the cache lost its contents, or the watch was interrupted while sending
+    /// The shard's current values are sent again. A key that is not among them may have been deleted. This happens when
+    /// undelivered history was compacted, the cache lost its contents, or the watch was interrupted while receiving
     /// current values.
     Resnapshot {
         /// The shard.
         shard: u32,
     },
-    /// The shard's log was truncated or recreated while the watch was disconnected, so delivered changes may be undone.
-    /// [`Resnapshot`](Self::Resnapshot) and the current values follow.
+    /// The shard's log was truncated or recreated while the watch was disconnected, so delivered changes may have been
+    /// undone. [`Resnapshot`](Self::Resnapshot) and the current values follow.
     Reset {
         /// The shard.
         shard: u32,
@@ -114,7 +114,7 @@ pub struct WatchStart {
 pub struct Watched {
     start: WatchStart,
     told: mpsc::Receiver<ShardEvent>,
-    /// The shards that are still sending current values, with the count so far.
+    /// The shards that are still sending current values, each with the number of values received so far.
     catching_up: BTreeMap<u32, u64>,
     /// The number of current values from the shards that have finished.
     values: u64,
@@ -128,8 +128,8 @@ pub struct Watched {
     tell: mpsc::WeakSender<ShardEvent>,
 }
 
-// Callers may rely on these traits. The `watch` field is only used to start tasks, so a panic cannot leave it half
-// changed.
+// Keep `Watched` unwind-safe, because callers may rely on that. The `watch` field is only used to start tasks, so a
+// panic cannot leave it half changed.
 impl std::panic::UnwindSafe for Watched {}
 impl std::panic::RefUnwindSafe for Watched {}
 
@@ -167,7 +167,8 @@ impl Watch {
         self.from(WatchFrom::Retained)
     }
 
-    /// Resumes at stored [positions](Watched::log_positions). A shard without one begins with its current values.
+    /// Resumes at stored [positions](Watched::log_positions). A shard with no stored position begins with its current
+    /// values.
     pub fn resume_at(mut self, positions: BTreeMap<u32, LogPosition>) -> Self {
         self.resume = positions;
         self.retained()

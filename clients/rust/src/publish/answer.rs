@@ -18,9 +18,9 @@ pub(crate) type Outcome = Result<Option<u64>, NotPublished>;
 /// Why one publish was not acknowledged.
 #[derive(Clone, Debug)]
 pub(crate) enum NotPublished {
-    /// The broker refused it with a code.
+    /// The broker refused the publish with an error code.
     Refused(Failure),
-    /// The broker rejected it because of the log's state, for example a gap in the producer's sequence.
+    /// The broker rejected the publish because of the log's state, for example a gap in the producer's sequence.
     OutOfPlace(RefusedReason, String),
     /// The stream ended before the answer arrived.
     Lost(Lost),
@@ -36,7 +36,7 @@ pub(crate) struct Lost {
     pub(crate) why: Arc<str>,
 }
 
-/// The receiver of a publish's outcome.
+/// The party that is waiting for a publish's outcome.
 pub(crate) enum Waiting {
     /// A caller that awaits the outcome.
     Caller(oneshot::Sender<Outcome>),

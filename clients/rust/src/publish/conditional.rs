@@ -11,10 +11,11 @@ use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
 impl Client {
-    /// Appends records of one key as one batch if the shard's next offset is `expected`, or not at all.
+    /// Appends records with the same key as one batch, but only if the shard's next offset is `expected`.
     ///
     /// # Errors
-    /// [`PublishFailed::OffsetMismatch`] names the next offset; nothing was appended then.
+    /// [`PublishFailed::OffsetMismatch`] if the offset differs. The error holds the actual next offset, and nothing was
+    /// appended.
     pub async fn publish_if<I>(
         &self,
         stream: &str,

@@ -1,9 +1,9 @@
-//! Tracks an idempotent producer's unacknowledged batches for one shard. Pure.
+//! Tracks an idempotent producer's unacknowledged batches for one shard. Does no I/O.
 //!
-//! A batch gets its sequence when it is accepted, and keeps it until it is acknowledged. After a retryable failure, all
-//! unacknowledged batches are resent in order with the same sequences. The broker detects the duplicates and answers
-//! with their offsets. Each round of resending is an *epoch*. A failure from an earlier epoch is ignored, but an
-//! acknowledgement always counts.
+//! A batch gets its sequence number when it is accepted, and keeps it until it is acknowledged. After a retryable
+//! failure, all unacknowledged batches are resent in order with the same sequence numbers. The broker detects the
+//! duplicates and answers with their offsets. Each round of resending is an *epoch*. A failure from an earlier epoch is
+//! ignored, but an acknowledgement always counts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use felix_wire::message::RefusedReason;
 use super::answer::NotPublished;
 use crate::error::{CallFailed, PublishFailed, Refused, Retry};
 
-/// The sequences and unacknowledged batches of one shard.
+/// The sequence numbers and unacknowledged batches of one shard.
 #[derive(Debug)]
 pub(crate) struct Lane<T> {
-    /// The sequence the next batch gets.
+    /// The sequence number for the next batch.
     next: u64,
     /// The unacknowledged batches in sequence order, with no gaps up to `next`.
     unanswered: VecDeque<Entry<T>>,
@@ -27,7 +27,7 @@ pub(crate) struct Lane<T> {
 #[derive(Debug)]
 struct Entry<T> {
     sequence: u64,
-    /// The batch, or `None` if it was acknowledged before an earlier one.
+    /// The batch, or `None` if it is already acknowledged and only waits for earlier batches to leave the queue.
     item: Option<T>,
 }
 
@@ -65,7 +65,8 @@ pub(crate) enum Step<T> {
         after: Duration,
         leader: Option<String>,
     },
-    /// The producer has ended for this shard. `first` fails with `refused`, and the other batches with `ProducerEnded`.
+    /// The producer has ended for this shard. The batch `first` fails with the error `refused`, and the other batches
+    /// fail with `ProducerEnded`.
     End {
         refused: PublishFailed,
         first: Option<T>,
@@ -84,10 +85,10 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Takes a batch and gives it its sequence.
+    /// Queues a batch and assigns it the next sequence number.
     ///
     /// # Errors
-    /// Gives the batch back when the lane has ended, with the reason.
+    /// If the producer has ended for this shard, returns the batch together with the reason.
     pub(crate) fn accept(&mut self, item: T) -> Result<Accepted, (T, PublishFailed)> {
         let accepted = match &self.phase {
             Phase::Flowing => Accepted::Send {
@@ -195,7 +196,8 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Gives up: no broker could be reached for too long.
+    /// Ends the producer for this shard, because no broker could be reached for too long. Returns the unacknowledged
+    /// batches.
     pub(crate) fn give_up(&mut self, why: &str) -> Vec<T> {
         self.phase = Phase::Ended {
             why: why.to_owned(),

@@ -22,9 +22,10 @@ pub(crate) use self::rich::batch_with;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ack {
-    /// Once it is handed to the transport. The broker sends no answer, not even a refusal.
+    /// The publish is done once it is handed to the transport. The broker sends no answer, not even a refusal.
     None,
-    /// Once the broker has acknowledged it. The stream's settings decide what an acknowledgement guarantees.
+    /// The publish is done once the broker has acknowledged it. The stream's settings decide what an acknowledgement
+    /// guarantees.
     #[default]
     Message,
     /// The same as [`Ack::Message`]. The protocol has both names, and both get one answer per batch.

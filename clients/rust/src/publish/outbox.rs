@@ -22,7 +22,7 @@ impl Outbox {
         self.bytes == 0
     }
 
-    /// Appends a copy.
+    /// Appends a copy of `bytes`.
     pub(crate) fn put(&mut self, bytes: &[u8]) {
         if self.scratch.capacity() - self.scratch.len() < bytes.len() {
             self.scratch.reserve(bytes.len().max(SCRATCH_BYTES));
@@ -42,7 +42,8 @@ impl Outbox {
         self.chunks.push(bytes.clone());
     }
 
-    /// Like [`Self::put_shared`], without the cost of sharing short bytes.
+    /// Like [`Self::put_shared`], for an owned buffer. A short buffer is copied without first being converted to
+    /// `Bytes`.
     pub(crate) fn put_owned(&mut self, bytes: BytesMut) {
         match bytes.len() < COPY_BYTES_MAX {
             true => self.put(&bytes),

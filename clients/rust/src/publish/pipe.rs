@@ -43,13 +43,13 @@ struct Shared {
 struct State {
     send: SendStream,
     outbox: Outbox,
-    /// The permits of `room` that `Ack::None` publishes in `outbox` hold. They are released once those publishes are
-    /// written.
+    /// The number of `room` permits held by the `Ack::None` publishes in `outbox`. The permits are released once those
+    /// publishes are written.
     unanswered_room: u32,
-    /// Publishes that wait for an answer, by consecutive ids from `first_id`.
+    /// The publishes that are waiting for an answer. Their request ids are consecutive, starting at `first_id`.
     pending: VecDeque<Pending>,
     first_id: u64,
-    /// The id of the first publish of which nothing was handed to the transport yet.
+    /// The id of the first publish that is still entirely unsent: none of its bytes have been handed to the transport.
     unsent_from: u64,
     /// Set while publishes without an ack arrive back to back, so that they are written together.
     busy: bool,
@@ -62,7 +62,7 @@ struct State {
 }
 
 struct Pending {
-    /// The receiver of the answer, or `None` if this publish was answered before an earlier one.
+    /// The waiter for the answer, or `None` if this publish is already answered but an earlier one is not.
     waiting: Option<Waiting>,
     room: u32,
     tick: u32,
@@ -114,7 +114,7 @@ impl Pipe {
         self.granted
     }
 
-    /// Whether both are the same stream.
+    /// Whether `self` and `other` are handles to the same stream.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
@@ -144,7 +144,7 @@ impl Pipe {
         })
     }
 
-    /// As [`Self::reserve`], for a publish that is never answered.
+    /// As [`Self::reserve`], for an `Ack::None` publish, which gets no answer.
     pub(crate) async fn reserve_unanswered(&self, bytes: usize) -> Result<Reserved<'_>, Lost> {
         Ok(Reserved {
             window: None,
@@ -245,12 +245,13 @@ impl Pipe {
         let _room = shared.room.acquire_many(shared.room_size).await;
         idle();
         self.end();
-        // Returns once the broker ends its side. By then it has read the publishes that get no ack.
+        // This `acquire` returns once the broker ends its side of the stream. By then the broker has read every
+        // `Ack::None` publish.
         let _ = shared.window.acquire().await;
     }
 
-    /// Waits until all submitted publishes are answered, and ends the stream. Publishes without an ack only need to
-    /// reach the broker's machine.
+    /// Waits until all submitted publishes are answered, and ends the stream. For `Ack::None` publishes, waits only
+    /// until the transport confirms their delivery.
     pub(crate) async fn finish(&self) {
         let _window = self
             .shared

@@ -18,8 +18,8 @@ use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 use crate::session::Granted;
 
-/// A batch for one shard in the form it will have on the wire. Cloning shares the payloads, so an idempotent
-/// producer keeps one until it is acknowledged.
+/// A batch for one shard in the form it will have on the wire. Clones share the payloads, so an idempotent producer can
+/// cheaply keep a batch until it is acknowledged.
 #[derive(Clone, Debug)]
 pub(crate) struct Prepared {
     form: Form,
@@ -229,7 +229,7 @@ impl Prepared {
         }
     }
 
-    /// The longest the frame can become, with every optional field.
+    /// An upper bound on the frame's size, assuming that every optional field is present.
     fn frame_bytes_max(&self, target: &Names) -> usize {
         const PREFIXES: usize = 9 + 16;
         match &self.form {

@@ -26,12 +26,12 @@ use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
 use crate::record::Record;
 
 /// Publishes to one stream so that every batch is appended exactly once and in order, even across lost connections and
-/// failovers. Unacknowledged batches are resent with the same sequence, and the broker detects duplicates. Up to 64
-/// batches per shard are in flight.
+/// failovers. Unacknowledged batches are resent with the same sequence numbers, and the broker detects duplicates. Up
+/// to 64 batches per shard are in flight.
 ///
-/// The guarantee covers only this producer: a new one gets a different id. A producer ends for a shard when the broker
-/// has forgotten it, a batch is refused with a fatal error, or the reconnect policy gives up. All unacknowledged and
-/// later batches to that shard then fail.
+/// The guarantee covers only this producer: a new producer gets a different id. A producer stops writing to a shard for
+/// good if the broker no longer knows its id, a batch is refused with a fatal error, or the reconnect policy gives up.
+/// All unacknowledged and later batches to that shard then fail.
 #[derive(Clone)]
 pub struct IdempotentProducer {
     shared: Arc<Shared>,
@@ -120,8 +120,8 @@ impl IdempotentProducer {
     /// Publishes one record and waits until it is in the log.
     ///
     /// # Errors
-    /// [`PublishFailed`]; after [`ProducerEnded`](PublishFailed::ProducerEnded) it may or may not have been
-    /// appended, but not twice.
+    /// [`PublishFailed`]; after [`ProducerEnded`](PublishFailed::ProducerEnded) the record may or may not have been
+    /// appended, but it is never appended twice.
     pub async fn publish(&self, record: impl Into<Record>) -> Result<Published, PublishFailed> {
         self.send(record).await?.await
     }
@@ -134,7 +134,8 @@ impl IdempotentProducer {
         self.send_batch(records).await?.await
     }
 
-    /// Sends one record as soon as the window has room. If this is cancelled before it returns, the record is not sent.
+    /// Sends one record as soon as the in-flight limits allow. If this is cancelled before it returns, the record is
+    /// not sent.
     ///
     /// # Errors
     /// When the record was not accepted for sending. The [`Receipt`] reports later failures.
@@ -142,7 +143,7 @@ impl IdempotentProducer {
         self.send_records(vec![record.into()]).await
     }
 
-    /// Publishes a batch as soon as there is room for it.
+    /// Sends a batch as soon as the in-flight limits allow, without waiting for the answer.
     pub async fn send_batch<I>(&self, records: I) -> Result<Receipt, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -213,7 +214,8 @@ impl Shared {
         Ok(width)
     }
 
-    /// The publish stream to the leader that a refusal named, or else the one on the shard's route.
+    /// Returns the publish stream to `leader`, the address from a redirect. If there is no such address or it is
+    /// unreachable, returns the publish stream on the shard's usual route.
     async fn pipe(&self, shard: u32, leader: Option<&str>) -> Result<Pipe, ConnectFailed> {
         let Inner {
             brokers, routes, ..
@@ -241,7 +243,8 @@ impl Shard {
     ) -> Result<Receipt, PublishFailed> {
         // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
         let permit = self.window.acquire().await.ok();
-        // An idle shard switches to the current route. A busy one keeps its stream until a batch fails.
+        // A shard with no unacknowledged batches switches to the current route. Otherwise it keeps its publish stream
+        // until a batch fails.
         let may_change = |state: &State| {
             shared.inner.brokers.is_direct() && !state.round && state.lane.is_empty()
         };

@@ -23,7 +23,7 @@ use crate::record::Record;
 /// one shard are appended in call order.
 ///
 /// [`publish`](Self::publish) waits for the answer. To keep many publishes in flight, use [`send`](Self::send), which
-/// only waits for room and returns a [`Receipt`] to await later.
+/// waits only until the in-flight limits allow another publish, and returns a [`Receipt`] to await later.
 ///
 /// If the connection is lost, publishes that were sent fail with an unknown outcome and are never resent. Unsent ones
 /// wait for the next connection. For retries without duplicates, use an
@@ -40,11 +40,11 @@ pub struct Publisher {
 }
 
 impl Client {
-    /// Publishes one record and waits for the answer. A [`Publisher`] is cheaper per record and can have many in
-    /// flight.
+    /// Publishes one record and waits for the answer. A [`Publisher`] is cheaper per record and can have many publishes
+    /// in flight.
     ///
     /// # Errors
-    /// [`PublishFailed`] says whether it may have been appended.
+    /// [`PublishFailed`] says whether the record may have been appended.
     pub async fn publish(
         &self,
         stream: &str,
@@ -53,10 +53,10 @@ impl Client {
         self.publisher_on(stream, 0)?.publish(record).await
     }
 
-    /// Publishes records of one key as one batch: contiguous offsets, one answer.
+    /// Publishes records with the same key as one batch, with contiguous offsets and one answer.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish); all of it is appended or nothing.
+    /// As [`publish`](Self::publish). Either the whole batch is appended, or none of it is.
     pub async fn publish_batch<I>(
         &self,
         stream: &str,
@@ -103,10 +103,10 @@ impl Publisher {
         self
     }
 
-    /// Publishes one record and waits until it counts as done.
+    /// Publishes one record and waits until the publish is done, as set by [`ack`](Self::ack).
     ///
     /// # Errors
-    /// [`PublishFailed`] says whether it may have been appended.
+    /// [`PublishFailed`] says whether the record may have been appended.
     pub async fn publish(&self, record: impl Into<Record>) -> Result<Published, PublishFailed> {
         self.send(record).await?.await
     }
@@ -115,7 +115,7 @@ impl Publisher {
     /// records must have the same key unless [`shard`](Self::shard) is set.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish); all of it is appended or nothing.
+    /// As [`publish`](Self::publish). Either the whole batch is appended, or none of it is.
     pub async fn publish_batch<I>(&self, records: I) -> Result<Published, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -123,11 +123,11 @@ impl Publisher {
         self.send_batch(records).await?.await
     }
 
-    /// Sends one record as soon as the window has room, in call order. If this is cancelled before it returns, nothing
-    /// is sent.
+    /// Sends one record as soon as the in-flight limits allow, in call order. If this is cancelled before it returns,
+    /// nothing is sent.
     ///
     /// # Errors
-    /// When nothing was sent. The [`Receipt`] reports later failures.
+    /// When the record could not be sent. The [`Receipt`] reports later failures.
     pub async fn send(&self, record: impl Into<Record>) -> Result<Receipt, PublishFailed> {
         let record = record.into();
         if record.is_rich() || self.shard.is_some() {
@@ -137,7 +137,7 @@ impl Publisher {
         self.submit(prepared).await
     }
 
-    /// Publishes a batch as soon as there is room for it. As [`send`](Self::send).
+    /// Like [`send`](Self::send), but sends several records as one batch.
     pub async fn send_batch<I>(&self, records: I) -> Result<Receipt, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -171,7 +171,7 @@ impl Publisher {
             match self.submit_on(&pipe, lease, &prepared).await {
                 Ok(receipt) => return Ok(receipt),
                 // Nothing was sent, so it is safe to retry on a new stream.
-                Err(lost) => tracing::debug!(why = %lost.why, "publishing on another stream"),
+                Err(lost) => tracing::debug!(why = %lost.why, "retrying an unsent publish"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Sends the calls of transactions, each to the broker that must answer it.
+//! Sends transaction calls to the right broker: the transaction's coordinator, or the shard's leader.
 
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ impl Coordinated for TransactionList {
 }
 
 impl Raw {
-    /// Sends a call to its transaction coordinator, which the client finds and remembers. A call that changes something
-    /// is repeated only while it is certain that nothing was applied. `TransactionOffsets` goes through [`Self::group`].
+    /// Sends a call to its transaction coordinator, which the client finds and remembers. A write is retried only if
+    /// the earlier attempt was certainly not applied. Send `TransactionOffsets` with [`Self::group`] instead.
     ///
     /// # Errors
     /// [`CallFailed`]; the coordinator's own errors are in the reply.
@@ -88,9 +88,9 @@ impl Raw {
 }
 
 impl RawStream {
-    /// Appends a batch of a transaction at the shard's leader, which the client finds and remembers. If the call names
-    /// the transaction's number, it is repeated after a lost answer, because the shard detects the duplicate. So wait
-    /// for the answer before you send the shard's next batch.
+    /// Appends a batch of a transaction at the shard's leader, which the client finds and remembers. If the call
+    /// includes the transaction's number, the shard can detect a duplicate, so the call is retried after a lost answer.
+    /// Wait for the answer before you send the shard's next batch, or that batch could overtake a retry.
     pub async fn transaction_append(
         &self,
         append: TransactionAppend,
@@ -102,7 +102,7 @@ impl RawStream {
         self.ask_leader(append.shard, append, repeat).await
     }
 
-    /// Like [`Self::send_append`], for a batch of a transaction. It is never repeated.
+    /// Like [`Self::send_append`], for a batch of a transaction. It is never retried.
     pub async fn send_transaction_append(
         &self,
         append: TransactionAppend,

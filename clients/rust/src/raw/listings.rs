@@ -8,29 +8,30 @@ use super::transactions::{ShardProducers, TransactionList, TransactionListing};
 use super::{Raw, RawStream};
 use crate::error::CallFailed;
 
-/// A transaction that holds back the readers of one shard.
+/// An open transaction. Readers of its shard cannot read past its first record until it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenTransaction {
     /// The shard.
     pub shard: u32,
-    /// The offset at which it began. Readers wait at the lowest one of their shard.
+    /// The offset at which the transaction began. Readers wait at the lowest such offset in their shard.
     pub offset: u64,
-    /// How many offsets the shard has from there on.
+    /// The number of offsets from `offset` to the committed end of the shard.
     pub held: u64,
-    /// When it began on this shard, in Unix milliseconds.
+    /// When the transaction began on this shard, in Unix milliseconds.
     pub started_ms: i64,
-    /// Its producer id.
+    /// The transaction's producer id.
     pub producer: u64,
-    /// Its transactional id. `None` if the caller may not use that id, or its coordinator does not answer or know it.
+    /// The transactional id. `None` if the caller may not use that id, or if the coordinator does not answer or does
+    /// not know the id.
     pub id: Option<String>,
-    /// Whether it is past its timeout, and no coordinator will end it.
+    /// Whether the transaction is past its timeout and no coordinator will end it.
     pub is_hanging: bool,
 }
 
 impl Raw {
-    /// Lists the transactional ids that the caller may use, by id: all of them, or only those whose transaction is
-    /// `unfinished`. It stops once it has more than `limit`.
+    /// Lists the transactional ids that the caller may use, sorted by id. With `unfinished`, lists only ids that have
+    /// an unfinished transaction. Stops fetching once it has more than `limit` ids.
     ///
     /// # Errors
     /// If any coordinator does not answer.
@@ -59,7 +60,7 @@ impl Raw {
 }
 
 impl RawStream {
-    /// Lists the open transactions on the stream's first `shards` shards, by shard and offset.
+    /// Lists the open transactions on the stream's first `shards` shards, sorted by shard and offset.
     ///
     /// # Errors
     /// If any of those shards does not answer.
@@ -81,7 +82,8 @@ impl RawStream {
             }));
         }
         if !open.is_empty() {
-            // A coordinator that is down is a likely cause of the delay, so it must not hide the list.
+            // Ignore an error here, and list the transactions without their ids. They may well be open because a
+            // coordinator is down, and that is when the operator needs the list.
             let known = self.raw.transactions(true, usize::MAX).await;
             let known = known.unwrap_or_default().into_iter();
             let ids: HashMap<_, _> = known.map(|it| (it.producer, it.id)).collect();

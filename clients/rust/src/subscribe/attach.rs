@@ -33,8 +33,8 @@ pub enum Start {
     Offset(u64),
     /// Starts with the first record appended at or after this time.
     Time(SystemTime),
-    /// At a stored [position](Subscription::log_position). Unlike a bare offset, it lets the broker detect that the
-    /// log was truncated or recreated: see [`Signal::Reset`](crate::Signal::Reset).
+    /// Starts at a stored [position](Subscription::log_position). Unlike a bare offset, it lets the broker detect that
+    /// the log was truncated or recreated: see [`Signal::Reset`](crate::Signal::Reset).
     Position(LogPosition),
 }
 
@@ -179,7 +179,7 @@ pub(super) struct Attached {
     pub(super) broker: String,
     /// The first offset that will be delivered; `None` on in-memory streams.
     pub(super) start: Option<u64>,
-    /// The log's end offset at the time of attaching; `None` on in-memory streams.
+    /// The log's end offset when the subscription started; `None` on in-memory streams.
     pub(super) live: Option<u64>,
     /// The id of the shard's log. `None` from a broker without the `positions` extension.
     pub(super) log: Option<LogId>,

@@ -12,8 +12,8 @@ use crate::error::CallFailed;
 
 /// One record of a stream, as it was published.
 ///
-/// The payload, key and headers are slices of their frame, and keep all of it in memory. Copy them to keep them for
-/// long.
+/// The payload, key and headers are slices of their frame, so they keep the whole frame in memory. Copy them if you
+/// keep them for long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
@@ -27,7 +27,7 @@ pub struct Event {
     pub key: Option<Bytes>,
     /// The record's headers. Set only with [`records`](crate::Subscribe::records).
     pub headers: Headers,
-    /// Whether the record says that its key is deleted. Only with [`records`](crate::Subscribe::records).
+    /// Whether the record is a tombstone, which deletes its key. Set only with [`records`](crate::Subscribe::records).
     pub is_tombstone: bool,
     /// The append or event time in Unix microseconds. Only with [`records`](crate::Subscribe::records) or
     /// [`timestamps`](crate::Subscribe::timestamps).
@@ -60,7 +60,7 @@ enum Body {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Signal {
-    /// Events.
+    /// A batch of events.
     Batch(Batch),
     /// The connection was lost, and reading resumed at offset `at` without a gap. An in-memory stream has no offsets,
     /// so it misses the records that were published meanwhile.
@@ -85,7 +85,7 @@ pub enum Signal {
     /// The stream was deleted. Nothing follows.
     Deleted,
     /// The log was truncated or recreated while the subscription was disconnected. Events that were read at or above
-    /// `at` are no longer in it. Reading continues at `at`, so offsets may repeat with different events.
+    /// `at` are no longer in the log. Reading continues at `at`, so offsets may repeat with different events.
     Reset {
         /// Whether the log was truncated or recreated.
         cause: ResetCause,
@@ -222,7 +222,7 @@ impl Batch {
         self.len() == 0
     }
 
-    /// Offset of the first event; `None` on in-memory streams, unless whole records are subscribed to.
+    /// Offset of the first event; `None` on in-memory streams, unless the subscription asked for whole records.
     #[must_use]
     pub fn first_offset(&self) -> Option<u64> {
         self.first

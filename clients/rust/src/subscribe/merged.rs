@@ -156,7 +156,7 @@ pub struct MergedSubscription {
     /// The shard to poll first. It rotates, so that a busy shard does not starve the others.
     turn: usize,
     each: Box<Subscribe>,
-    /// Subscribes to the additional shards of a recreated stream. At most one task.
+    /// The task, if any, that subscribes to the additional shards of a recreated stream.
     widening: JoinSet<Result<Vec<Subscription>, ReadFailed>>,
 }
 

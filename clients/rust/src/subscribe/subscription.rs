@@ -118,8 +118,8 @@ impl Subscription {
         }
     }
 
-    /// The next batch, or a notice about the subscription. Cancel-safe. It does not return the rest of a batch that
-    /// [`next`](Self::next) has started.
+    /// The next batch, or a notice about the subscription. Cancel-safe. If [`next`](Self::next) has read part of a
+    /// batch, this method does not return the rest of that batch.
     pub async fn next_signal(&mut self) -> Signalled {
         poll_fn(|cx| self.poll_signal(cx)).await
     }
@@ -150,13 +150,14 @@ impl Subscription {
         Some(LogPosition { log, offset })
     }
 
-    /// How often the log turned out to be truncated or recreated; see [`Signal::Reset`].
+    /// How many times the subscription found that the log was truncated or recreated; see [`Signal::Reset`].
     #[must_use]
     pub fn resets(&self) -> u64 {
         self.resets
     }
 
-    /// The log's end offset when the subscription began. Earlier records are history. `None` on in-memory streams.
+    /// The log's end offset when the subscription began. Records below it already existed at that time. `None` on
+    /// in-memory streams.
     #[must_use]
     pub fn live_offset(&self) -> Option<u64> {
         self.live
@@ -199,7 +200,8 @@ impl Subscription {
             let signal = match &mut self.source {
                 Source::Live(frames) => match ready!(frames.poll_frame(cx)) {
                     Ok(Some(frame)) => self.handle_frame(frame),
-                    // A clean end is final. A broker that wants the reader to resubscribe sends a message first.
+                    // A clean end of the event stream is final. If the broker wanted the client to resubscribe, it
+                    // would have sent a message first.
                     Ok(None) => self.end(Ok(None)),
                     Err(FramesEnded::Lost(_) | FramesEnded::Cut) => {
                         self.seek(Why::Disconnected, None, None);
@@ -241,8 +243,8 @@ impl Subscription {
                 self.seek(Why::Moved, moved.resume_from, moved.addr);
                 Ok(None)
             }
-            // The broker sent everything before `resume_from`, so resuming after the last event misses nothing that is
-            // still in the log.
+            // The broker has sent every event before the `resume_from` offset in its lag notice. So resuming after the
+            // last event received misses nothing that is still in the log.
             Ok(Decoded::Lagged) => {
                 self.seek(Why::Lagged { lost: 0 }, None, None);
                 Ok(None)

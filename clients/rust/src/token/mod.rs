@@ -1,9 +1,9 @@
 //! Supplies tokens: a fixed one, or fresh ones from a provider.
 //!
 //! All Felix clients follow the same rules. Each new stream asks the source for a token. The source calls the provider
-//! on first use, and again after two thirds of the token's life. Concurrent callers share one fetch. A slow fetch fails
-//! its waiters, but its result is still used when it arrives. A token that a broker refuses is dropped, and the request
-//! is retried once if there is a different token.
+//! on first use, and again after two thirds of the token's life. Concurrent callers share one fetch. If a fetch times
+//! out, the waiting callers fail, but its token is still cached when it arrives. A token that a broker refuses is
+//! dropped, and the request is retried once if there is a different token.
 
 mod policy;
 
@@ -120,7 +120,7 @@ impl TokenSource {
         }
     }
 
-    /// Reports failed fetches to `handler`, unless another client that shares this source set one before.
+    /// Reports failed fetches to `handler`, unless another client that shares this source has already set a handler.
     pub(crate) fn on_failure(&self, handler: FailureHandler) {
         if let Kind::Refreshing(refreshing) = &self.0 {
             let _ = refreshing.on_failure.set(handler);

@@ -12,7 +12,7 @@ use crate::limits::TOKEN_RETRY_MS;
 pub(crate) enum Wanted {
     /// Use the cached token.
     Use(Arc<str>),
-    /// Ask the provider; should that fail, `fallback` may still be used.
+    /// Ask the provider for a new token. If that fails, use `fallback`, if there is one.
     Fetch { fallback: Option<Arc<str>> },
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Policy {
 #[derive(Debug)]
 struct Held {
     token: Arc<str>,
-    /// `None` for a token without `exp`: it is good until a broker refuses it.
+    /// The token's lifetime. `None` for a token without an `exp` claim, which is used until a broker refuses it.
     life: Option<Life>,
 }
 

@@ -32,13 +32,14 @@ use crate::record::Record;
 /// The pause before a call to the coordinator is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a failed commit waits for its abort. If that fails, the id's next commit or the timeout aborts.
+/// How long to wait for the abort after a failed commit. If the abort fails too, the transaction is aborted later, by
+/// the next commit with the same id or by its timeout.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A shard's records are split into batches of about this size, far below the limit of a frame.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// The shard counts of streams, each with the time at which it is looked up again.
+/// The cached shard count of each stream, and when that entry expires.
 #[derive(Debug, Default)]
 pub(crate) struct Widths(Mutex<HashMap<Names, (Width, Instant)>>);
 
@@ -54,11 +55,12 @@ struct Commit<'a> {
     raw: Raw,
     session: &'a mut Session,
     timeout_ms: u32,
-    /// The time allowed for the writes, and again for learning the outcome.
+    /// The time limit for the writes. The same limit applies separately to finding out the outcome.
     patience: Duration,
 }
 
-/// Runs a commit to its end. It must not be cancelled, or its id is lost to the client.
+/// Runs a commit to completion. This future must not be cancelled, or its transactional id never returns to the
+/// client's pool.
 pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), TransactionFailed> {
     let inner = &options.client.inner;
     let plan = Plan {
@@ -68,7 +70,8 @@ pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), 
     };
     let pool = inner.transactional_ids.pool(&options.id);
     let (mut session, _permit) = pool.take().await?;
-    // Pause now, because an open transaction would keep its readers waiting.
+    // Wait out any quota delay before opening the transaction, because an open transaction blocks the readers of its
+    // streams.
     if let Some(until) = session.throttled_until.take() {
         sleep_until(until).await;
     }
@@ -102,13 +105,15 @@ async fn route(
             (Some(shard), _) => shard,
             (None, None) => 0,
             (None, Some(key)) => {
-                // One width for the whole transaction, or a key could go to two shards while its stream grows.
+                // Use one shard count for the whole transaction. Otherwise, if the stream gained shards meanwhile,
+                // records with the same key could go to different shards.
                 let width = match widths.get(&stream) {
                     Some(&width) => width,
                     None => Box::pin(width(inner, &stream)).await?,
                 };
                 widths.insert(stream.clone(), width);
-                // No stream has this shard, so the coordinator refuses it, and suggests similar names.
+                // If the stream does not exist, use an impossible shard number. The coordinator then refuses it, with
+                // an error that suggests similar stream names.
                 width.map_or(u32::MAX, |it| it.routing.shard(Some(key), it.shards).0)
             }
         };
@@ -117,7 +122,7 @@ async fn route(
     Ok(shards.into_iter().collect())
 }
 
-/// `None` if the stream does not exist.
+/// Returns the stream's shard count and routing, or `None` if the stream does not exist.
 async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, TransactionFailed> {
     let known = inner.widths.0.lock().get(stream).copied();
     if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
@@ -143,14 +148,15 @@ impl Commit<'_> {
                 "the coordinator or a shard did not answer in time".to_owned(),
             )),
         };
-        // Abort now, so that readers need not wait for the timeout.
+        // If the transaction may still be open, abort it now, so that readers need not wait for its timeout.
         let mut has_lost_id = false;
         if self.session.timeout_ms.is_none() && self.session.producer.is_some() {
             let aborted = timeout(ABORT_TIMEOUT, self.init()).await;
             has_lost_id = matches!(aborted, Ok(Err(TransactionFailed::Fenced(_))));
         }
         match outcome {
-            // The transaction timed out, or an operator aborted it.
+            // No other client took the id, so the producer was fenced because the transaction timed out or an operator
+            // aborted it.
             Err(TransactionFailed::Fenced(why)) if !has_lost_id => {
                 Err(TransactionFailed::Aborted(why))
             }
@@ -189,13 +195,14 @@ impl Commit<'_> {
         }
     }
 
-    /// Opens the transaction and appends its records. Returns its producer and its number.
+    /// Opens the transaction and appends its records. Returns the producer and the transaction's number.
     async fn write(&mut self, plan: &Plan) -> Result<(ProducerEpoch, Stamp), TransactionFailed> {
         let producer = match self.session.producer {
             Some(producer) if self.session.timeout_ms == Some(self.timeout_ms) => producer,
             _ => self.init().await?,
         };
-        // Until the coordinator decides, any failure needs a new epoch.
+        // Mark the epoch as unusable until the coordinator decides the transaction, so that any failure before then
+        // starts a new epoch.
         self.session.timeout_ms = None;
         let mut batches = Vec::new();
         for (shard, records) in &plan.shards {
@@ -248,7 +255,8 @@ impl Commit<'_> {
                 id: self.session.id.clone(),
                 producer: producer.id.0,
                 epoch: producer.epoch,
-                // Without the check, a late copy of this call could open a transaction after this one.
+                // Have the coordinator check the stamp. Otherwise a delayed duplicate of this call could open a new
+                // transaction after this one has ended.
                 checks_stamp: true,
                 stamp: self.session.stamp.map(Into::into),
                 streams: streams.clone(),
@@ -294,7 +302,8 @@ impl Commit<'_> {
                 caches: plan.caches.clone(),
                 claims: plan.claims.clone(),
             };
-            // `pending` must see every attempt, because each may have committed.
+            // Disable automatic retries. `pending` must see the result of every attempt, because any attempt may have
+            // committed.
             let answer = self.raw.ask_coordinator(end, Repeat::Never);
             let Ok(answer) = timeout_at(deadline, answer).await else {
                 break;
@@ -322,7 +331,7 @@ impl Commit<'_> {
     }
 
     /// Finds out whether the coordinator aborted the transaction when it fenced the producer. This works only for a
-    /// random id, whose latest transaction is always this client's.
+    /// random id: no other client uses it, so its latest transaction must be this client's.
     async fn look_up(&self, producer: ProducerEpoch) -> Option<Result<(), TransactionFailed>> {
         let id = self.session.is_random.then(|| self.session.id.clone())?;
         let described = self.raw.transaction(TransactionDescribe { id }).await;

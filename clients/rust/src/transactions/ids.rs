@@ -1,4 +1,4 @@
-//! Lends a client's transactional ids to its commits, one commit at a time for each id.
+//! Lends a client's transactional ids to its commits. Each id serves one commit at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,16 +14,18 @@ use tokio::time::Instant;
 
 use crate::error::CallFailed;
 
-/// The most random ids with one prefix. Further commits wait for a free one.
+/// The most random ids that share one prefix. When all are in use, further commits wait until an id is free.
 const RANDOM_IDS_MAX: usize = 64;
 
-/// The longest pause that a commit takes for a quota. If that is too short, the coordinator refuses it.
+/// The longest that a commit waits because of a quota. If the quota needs a longer wait, the coordinator refuses the
+/// commit.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// Each configured id or pattern has a pool. With more pools than this, the client frees the unused ones.
 const POOLS_MAX: usize = 1024;
 
-/// The client remembers the producers of at least this many freed ids, and of at most twice as many.
+/// When a fixed id's pool is freed, the client remembers the id's producer. It keeps at least this many such producers,
+/// and at most twice as many.
 const REMEMBERED: usize = 50_000;
 
 /// The transactional ids of one client.
@@ -32,9 +34,10 @@ pub(crate) struct Ids(Mutex<Pools>);
 
 #[derive(Debug, Default)]
 struct Pools {
-    /// By the id or pattern in the options.
+    /// The pools, keyed by the transactional id or pattern that the user configured.
     pools: HashMap<Arc<str>, Arc<Pool>>,
-    /// The producers of fixed ids whose pools were freed. Without them, a fenced client would take its id back.
+    /// The producers of fixed ids whose pools were freed. If a fenced client forgot its producer, it would start a new
+    /// epoch and take the id back from its new owner.
     recent: HashMap<Arc<str>, ProducerEpoch>,
     older: HashMap<Arc<str>, ProducerEpoch>,
 }
@@ -43,7 +46,7 @@ struct Pools {
 #[derive(Debug)]
 pub(super) struct Pool {
     pattern: Arc<str>,
-    /// The producer that a fixed id had in its previous pool.
+    /// For a fixed id whose earlier pool was freed, the producer that the id had then.
     remembered: Option<ProducerEpoch>,
     permits: Semaphore,
     idle: Mutex<Vec<Session>>,
@@ -53,11 +56,11 @@ pub(super) struct Pool {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: Text,
-    /// No other client uses a random id.
+    /// Whether the id is random, in which case no other client uses it.
     pub(super) is_random: bool,
     pub(super) producer: Option<ProducerEpoch>,
-    /// The timeout of the current epoch. `None` if the next commit needs a new epoch, because a transaction may be open
-    /// or a sequence may be wrong.
+    /// The transaction timeout that the current epoch was started with. `None` if the next commit needs a new epoch,
+    /// because a transaction may be open or a sequence may be wrong.
     pub(super) timeout_ms: Option<u32>,
     pub(super) stamp: Option<Stamp>,
     /// The next sequence of each shard in this epoch.
@@ -67,7 +70,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Notes the pause that an answer asks for.
+    /// Records the quota delay that the coordinator's answer asks for.
     pub(super) fn note_throttle(&mut self, answer: &TransactionAnswer) {
         let pause = answer.throttle_ms.map(Duration::from_millis);
         let until = pause.map(|pause| Instant::now() + pause.min(THROTTLE_MAX));
@@ -167,7 +170,7 @@ mod tests {
         epoch: 3,
     };
 
-    /// Uses an id as a commit does. Returns the producer that it had before.
+    /// Takes an id and gives it back, as a commit does. Returns the id's previous producer.
     async fn commit(ids: &Ids, id: &str) -> Option<ProducerEpoch> {
         let pool = ids.pool(&id.into());
         let (mut session, _permit) = pool.take().await.unwrap();

@@ -1,7 +1,8 @@
 //! Transactions: publishes, cache writes and acknowledgements that take effect together, or not at all.
 //!
-//! A transaction collects its writes in memory (`writes`), so it holds nothing back until it commits. The commit takes
-//! a transactional id (`ids`), talks to the coordinator and the shards (`commit`), and finds the result (`outcome`).
+//! A transaction collects its writes in memory (`writes`), so it blocks no readers until its commit begins. The commit
+//! takes a transactional id (`ids`), talks to the coordinator and the shards (`commit`), and finds the result
+//! (`outcome`).
 
 mod commit;
 mod ids;
@@ -42,12 +43,12 @@ impl Client {
 }
 
 impl Transactions {
-    /// Sets the transactional id, on which the client needs `transaction.use`.
+    /// Sets the transactional id, for which the client needs the permission `transaction.use`.
     ///
     /// A trailing `*` stands for a random suffix. The client then reuses up to 64 such ids, one for each concurrent
     /// commit. The default is `felix-client-*`. A fixed id commits one transaction at a time, and its first commit
     /// [fences](TransactionFailed::Fenced) every client that used the id before. A client remembers its last 50,000
-    /// fixed ids, and takes an older one anew.
+    /// fixed ids. It treats an older id as new, so it fences other clients again when it next uses that id.
     pub fn id(mut self, id: &str) -> Self {
         self.id = id.into();
         self
@@ -60,7 +61,7 @@ impl Transactions {
         self
     }
 
-    /// How often [`run`](Self::run) tries at most; 20 by default. It also starts no attempt after a minute.
+    /// The most attempts that [`run`](Self::run) makes; 20 by default. It also stops retrying after a minute.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
         self
@@ -73,7 +74,8 @@ impl Transactions {
     }
 
     /// Calls `body` with a new transaction, and commits it if `body` succeeds. After a conflict, a failed condition or
-    /// a passing fault, it waits briefly and calls `body` again. So `body` must change nothing outside the transaction.
+    /// a transient fault, it waits briefly and calls `body` again. So `body` must change nothing outside the
+    /// transaction.
     ///
     /// ```no_run
     /// # async fn example(client: felix_client::Client) -> Result<(), felix_client::TransactionFailed> {
@@ -85,7 +87,7 @@ impl Transactions {
     /// ```
     ///
     /// # Errors
-    /// The error of `body`, or of the last commit. It never calls `body` again if a commit may have happened.
+    /// The error of `body`, or of the last commit. `body` is never called again if the commit may have succeeded.
     pub async fn run<T, E, F>(&self, mut body: impl FnMut(Transaction) -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>>,

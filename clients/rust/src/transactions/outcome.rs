@@ -1,4 +1,4 @@
-//! Works out whether a transaction committed, from the answers to its commit and to the repeats. Pure.
+//! Works out whether a transaction committed, from the answers to its commit request and to any retries. Does no I/O.
 
 use felix_model::transaction::Stamp;
 use felix_wire::extension::transactions::{TransactionAnswer, TransactionError};
@@ -8,7 +8,8 @@ use crate::error::{CallFailed, TransactionFailed};
 /// The state of one commit whose outcome is not known yet.
 #[derive(Debug)]
 pub(super) struct Pending {
-    /// The stamp to send: the transaction's number, or the position of its decision.
+    /// The stamp to send with the commit. It starts as the transaction's number. If the coordinator has already decided
+    /// the transaction, it becomes the position of that decision.
     pub(super) stamp: Stamp,
     /// An earlier attempt may have committed the transaction.
     is_in_doubt: bool,
@@ -16,13 +17,13 @@ pub(super) struct Pending {
 
 #[derive(Debug)]
 pub(super) enum Next {
-    /// Send the commit again. The text says why.
+    /// Send the commit again. The string is the reason.
     Repeat(String),
-    /// The coordinator decided, and the id is ready for its next transaction at this stamp.
+    /// The coordinator decided the transaction. The id's next transaction must send this stamp.
     Decided(Result<(), TransactionFailed>, Option<Stamp>),
     /// The transaction did not commit, and may still be open.
     Failed(TransactionFailed),
-    /// The transaction may have committed, and repeating the commit will not tell.
+    /// The transaction may have committed, and retrying the commit will not reveal whether it did.
     Unknown(String),
 }
 
@@ -52,8 +53,9 @@ impl Pending {
             stamp_of(answer),
         ) {
             (Some(TransactionError::Busy), _) => self.doubt(answer.message.to_string()),
-            // Only this transaction's decision can raise the stamp within the epoch. A lower stamp means that the
-            // coordinator lost the transaction, and a repeat would get the outcome of the one before.
+            // A higher stamp means that this transaction was decided, because nothing else raises the stamp within an
+            // epoch. Retry with it to get the outcome. A lower stamp means that the coordinator lost the transaction,
+            // so a retry would return the previous transaction's outcome.
             (Some(TransactionError::StaleStamp), Some(stamp)) if stamp > self.stamp => {
                 self.stamp = stamp;
                 self.doubt(answer.message.to_string())
@@ -78,7 +80,8 @@ impl Pending {
         Next::Repeat(why)
     }
 
-    /// Any passing fault leaves doubt, because a coordinator may lose its shard after it has written the decision.
+    /// Handles a failed commit call. After a transient fault the outcome is in doubt, because the coordinator may have
+    /// written its decision and then lost leadership of its shard.
     fn on_refusal(&mut self, failed: CallFailed) -> Next {
         // An answer that cannot be read may have been a success.
         self.is_in_doubt |= matches!(failed, CallFailed::Protocol { .. });

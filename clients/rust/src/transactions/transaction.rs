@@ -18,7 +18,8 @@ use crate::groups::{Claim, Group, GroupRecord, Origin};
 use crate::keyed::Condition;
 use crate::record::Record;
 
-/// The waits between attempts. They start short, because a conflict lasts as long as one commit.
+/// The waits between attempts. They start short, because a conflict ends as soon as the other transaction's commit
+/// does.
 const RERUNS: ReconnectPolicy = ReconnectPolicy {
     first: Duration::from_millis(10),
     longest: Duration::from_secs(1),
@@ -37,7 +38,7 @@ pub struct Transaction {
     attempt: u32,
     first_began: Instant,
     backoff: Backoff,
-    /// [`Transactions::run`] commits it, so this handle must not.
+    /// Set when [`Transactions::run`] commits the transaction, in which case this handle must not commit it.
     is_borrowed: bool,
 }
 
@@ -103,7 +104,7 @@ impl Transaction {
         let names = group.names();
         let invalid = |message| TransactionFailed::refused(Code::InvalidRequest.name(), message);
         if names.tenant() != self.options.client.inner.brokers.config.tenant.as_str() {
-            let message = "the group belongs to another tenant than the transaction";
+            let message = "the group and the transaction belong to different tenants";
             return Err(invalid(message.to_owned()));
         }
         if origin.group != group.fingerprint() {
@@ -123,8 +124,8 @@ impl Transaction {
     }
 
     /// Reads a key, or returns this transaction's own write to it. The commit fails with
-    /// [`TransactionFailed::ConditionFailed`] if the key changes meanwhile. Until then, two keys may be from different
-    /// moments.
+    /// [`TransactionFailed::ConditionFailed`] if the key changes meanwhile. Reads are not a snapshot: until the commit
+    /// succeeds, values of different keys may be inconsistent with each other.
     pub async fn get(&self, cache: &str, key: &str) -> Result<Option<Bytes>, TransactionFailed> {
         let key = self.key(cache, key)?;
         if let Some(value) = self.edit(|writes| writes.value(&key))? {
@@ -210,7 +211,7 @@ impl Transaction {
     /// Waits briefly and begins the next attempt, as [`Transactions::run`] does after a failed commit.
     ///
     /// # Errors
-    /// `failed` itself, if another attempt is unsafe or useless, or none is left.
+    /// Returns `failed` unchanged if another attempt would be unsafe or useless, or if no attempts are left.
     pub async fn retry(&self, failed: TransactionFailed) -> Result<Self, TransactionFailed> {
         let is_refused = matches!(failed, TransactionFailed::Call(_));
         if is_refused || failed.retry() != Retry::Retry || self.attempt >= self.options.attempts {

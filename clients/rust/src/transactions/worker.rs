@@ -25,7 +25,8 @@ impl WorkerOptions {
     /// each job takes effect exactly once, although [`Transactions::run`](crate::Transactions::run) may call the
     /// handler several times.
     ///
-    /// For other than the default options, run the transaction yourself, and set [`handler_acks`](Self::handler_acks).
+    /// This method uses the default transaction options. For other options, run the transaction yourself, and set
+    /// [`handler_acks`](Self::handler_acks).
     pub async fn run_in_transactions_until<F, E>(
         self,
         stop: impl Future<Output = ()>,

@@ -1,4 +1,4 @@
-//! Collects the reads and writes of one transaction, and merges those of the same key. Pure.
+//! Collects the reads and writes of one transaction, and merges operations on the same key. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct Writes {
 #[derive(Debug)]
 pub(super) struct Publish {
     pub(super) stream: Names,
-    /// `None` for the shard of the record's key.
+    /// The target shard, or `None` to route the record by its key.
     pub(super) shard: Option<u32>,
     pub(super) record: Record,
 }
@@ -69,12 +69,13 @@ impl Writes {
             && self.claims.is_empty()
     }
 
-    /// The key's value as this transaction sees it; `None` if it must be read.
+    /// The key's value as this transaction sees it; `None` if the key must first be read from the broker.
     pub(super) fn value(&self, key: &Key) -> Option<Option<Bytes>> {
         self.entries.get(key)?.value.clone()
     }
 
-    /// Records a read, and returns the value that the transaction sees. A write made meanwhile wins.
+    /// Records a read, and returns the value that the transaction sees. If the transaction wrote the key while the read
+    /// was in flight, returns the written value.
     pub(super) fn read(&mut self, key: Key, got: TransactionGot) -> Option<Bytes> {
         let (condition, value) = match got.entry {
             Some(found) => (Condition::Version(found.version), Some(found.value)),
@@ -102,7 +103,7 @@ impl Writes {
     pub(super) fn add(&mut self, key: Key, delta: i64) -> Result<(), TransactionFailed> {
         let sum = self.counters.entry(key).or_default();
         *sum = sum.checked_add(delta).ok_or_else(|| {
-            let message = "the transaction's adds to one counter overflow 64 bits".to_owned();
+            let message = "the transaction's total for a counter overflows 64 bits".to_owned();
             TransactionFailed::refused(Code::InvalidRequest.name(), message)
         })?;
         Ok(())

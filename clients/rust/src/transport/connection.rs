@@ -39,7 +39,7 @@ pub(crate) enum RecvStream {
 #[error("{why}")]
 pub(crate) struct StreamLost {
     why: String,
-    /// The broker only stopped reading. It may still send its reason.
+    /// Set if the broker only stopped reading the stream. It may still send its reason in the other direction.
     pub(crate) is_stopped: bool,
 }
 
@@ -148,14 +148,14 @@ impl Connection {
         }
     }
 
-    /// Returns the traffic counters. While sent data is unacknowledged, a live broker makes `received` increase within
-    /// a round trip.
+    /// Returns the traffic counters. If the broker is alive, its acknowledgement of any sent data increases `received`
+    /// within a round trip.
     pub(crate) fn traffic(&self) -> Traffic {
         match self {
             Self::Quic(quic) => {
                 let stats = quic.stats();
                 Traffic {
-                    // A probe after a loss carries IMMEDIATE_ACK instead of PING when the peer supports it.
+                    // Count `IMMEDIATE_ACK` frames too: if the peer supports them, loss probes send them, not `PING`.
                     sent: stats.frame_tx.stream
                         + stats.frame_tx.ping
                         + stats.frame_tx.immediate_ack,
@@ -192,7 +192,7 @@ fn certificate_alert(number: u64) -> Option<CertificateRefused> {
         46 => "it is not acceptable",
         48 => "no authority that the broker trusts has signed it",
         49 => "it may not be used here",
-        // A different authority with the same name signed it, or the private key does not match.
+        // A different authority with the same name signed the certificate, or the private key does not match.
         51 => "its signature is invalid",
         _ => return None,
     };

@@ -12,7 +12,7 @@ use super::{Asked, Asking};
 use crate::calls::answer;
 use crate::error::CallFailed;
 
-/// Defines a request about one record, whose answer has no content.
+/// Defines a method that sends a request about one record and expects an empty answer.
 macro_rules! about_record {
     ($function:ident, $message:ident, $needs:ident, $name:literal) => {
         pub(super) async fn $function(
@@ -315,7 +315,8 @@ impl Asking<'_> {
     }
 }
 
-/// Returns the code of a refusal that concerns only one item. Any other error fails the whole batch.
+/// Returns the error code if the broker refused just this item of a batch. Any other error is returned as `Err`, and
+/// fails the whole batch.
 fn refusal_of_one(outcome: Result<(), CallFailed>) -> Result<Option<u16>, CallFailed> {
     match outcome {
         Ok(()) => Ok(None),

@@ -1,7 +1,7 @@
 //! Translates binary calls into JSON messages of the base ("published") Felix protocol, for brokers without the
 //! `requests` extension.
 //!
-//! A call that has no such message fails with [`CallFailed::Unsupported`] before anything is sent.
+//! A call that has no JSON equivalent fails with [`CallFailed::Unsupported`] before anything is sent.
 
 mod groups;
 
@@ -37,7 +37,8 @@ struct Asking<'a> {
 
 type Asked = Result<Reply, CallFailed>;
 
-/// The future is boxed so that it is compiled once, in this crate, and not in every crate that awaits it.
+/// Sends a call as JSON messages. The future is boxed so that it is compiled once, in this crate, and not in every
+/// crate that awaits it.
 #[inline(never)]
 pub(super) fn ask<'a>(
     brokers: &'a Arc<Brokers>,
@@ -176,7 +177,8 @@ impl<'a> Asking<'a> {
     ) -> Result<Message, CallFailed> {
         let mut call = MessageCall::new(self.brokers, request).needs(features, name);
         call.how = self.how;
-        // Do not retry a lost answer here. The outer retry loop does, and handles a condition that then fails.
+        // Leave retrying after a lost answer to the outer retry loop. Only that loop handles a condition that fails on
+        // the retry because the first attempt was applied.
         if call.how.repeat == Repeat::Conditional {
             call.how.repeat = Repeat::Unapplied;
         }

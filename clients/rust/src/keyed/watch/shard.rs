@@ -69,7 +69,8 @@ pub(super) struct Started {
 struct Progress {
     /// The first change that has not been delivered.
     from: WatchFrom,
-    /// The watcher may hold deleted values, so it must get `Resnapshot` before current values are sent again.
+    /// Set when the watcher may still hold values of deleted keys. It must then get `Resnapshot` before the current
+    /// values are sent again.
     outdated: bool,
     told_caught_up: bool,
     /// The log that was watched last.
@@ -77,7 +78,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Restarts from the current values, because history is missing.
+    /// Restarts the watch from the current values, because some changes can no longer be read.
     fn begin_anew(&mut self) {
         self.from = WatchFrom::Retained;
         self.outdated = true;
@@ -230,7 +231,7 @@ impl Follow {
                 Phase::Retained { left, .. } => {
                     *left -= 1;
                     // If the stream is lost now, the broker resends the current values but omits keys deleted
-                    // meanwhile. The watcher must then be told to discard what it has.
+                    // meanwhile. The watcher must then be told to discard the values it has received.
                     place.outdated = true;
                     true
                 }
@@ -244,8 +245,8 @@ impl Follow {
             {
                 return Ended::WatcherGone;
             }
-            // Current values are not in offset order, so a watch that is interrupted among them restarts from the
-            // beginning.
+            // Current values are not in offset order, so a watch that is interrupted while it receives them must start
+            // them again.
             if matches!(phase, Phase::Live) {
                 place.from = WatchFrom::Offset(next);
             }
@@ -384,7 +385,7 @@ fn decode_event(frame: Result<Option<Incoming>, FramesEnded>) -> Result<CacheEve
     };
     match Message::decode(&payload) {
         Ok(Message::CacheEvent(event)) => Ok(event),
-        // Resuming after the last delivered change misses nothing, so the offset in these messages is not needed.
+        // Restart after the last delivered change. That misses nothing, so the offset in these messages is not needed.
         Ok(Message::CacheWatchLagged(_) | Message::ShardMoved(_)) => Err(Ended::Again),
         Ok(Message::StreamDeleted(_)) => Err(Ended::Deleted),
         Ok(Message::Error(failure)) => Err(refused(failure)),
@@ -407,7 +408,8 @@ fn refused(failure: Failure) -> Ended {
     }
 }
 
-/// Whether the cache was deleted. A new cache with the same name is a different cache.
+/// Whether this error code means that the cache was deleted. A cache that is created later under the same name counts
+/// as a different cache.
 fn is_gone(code: &str) -> bool {
     code == Code::NotFound.name()
 }

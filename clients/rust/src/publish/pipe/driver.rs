@@ -87,7 +87,8 @@ impl Driver {
                 Poll::Pending => break,
                 Poll::Ready(frame) if is_notice(&frame) => {}
                 Poll::Ready(frame) => match answer_in(frame) {
-                    // This publish and all later ones were not applied, so they can be sent again with a new token.
+                    // The token expired. The broker applied neither this publish nor any later one, so they can be sent
+                    // again with a new token.
                     Ok((_, Err(NotPublished::Refused(failure))))
                         if is_token_expired(&failure) && !self.key.source.is_fixed() =>
                     {
@@ -172,8 +173,8 @@ impl Driver {
     }
 }
 
-/// Whether a frame only warns that the token will expire. The token renewal stream gets the same warning and handles
-/// it.
+/// Whether a frame only warns that the token will expire. The token renewal stream gets the same warning, so the driver
+/// can ignore it.
 fn is_notice(frame: &Result<Option<Incoming>, FramesEnded>) -> bool {
     matches!(frame, Ok(Some(Incoming::Extension(frame))) if frame.kind == Kind::Expiring.number())
 }
