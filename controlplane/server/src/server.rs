@@ -312,7 +312,7 @@ impl ControlPlane {
             app.into_authority().ended().await;
         };
         if tokio::time::timeout(DRAIN_TIME, ended).await.is_err() {
-            tracing::warn!("shutdown timed out with requests still in progress");
+            tracing::warn!("shutdown timed out; requests in progress were cut off");
         }
     }
 
