@@ -43,9 +43,9 @@ pub struct Api {
 /// The result of a create request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Created {
-    /// The server created it.
+    /// The server created the item.
     New,
-    /// It already existed with the same settings.
+    /// The item already existed with the same settings.
     Unchanged,
 }
 
@@ -93,8 +93,8 @@ impl Api {
         })
     }
 
-    /// Makes the client get a new token from `source` if the server refuses the first one. The token's signing key may
-    /// have been retired, or the session may have gained roles since.
+    /// Makes the client get a new token from `source` if the server refuses its current token. A new token can help if
+    /// the old signing key was retired, or if the session has gained roles since the old token was issued.
     #[must_use]
     pub fn renewed_by(mut self, source: Arc<Source>) -> Self {
         self.renewal = Some(source);
@@ -156,7 +156,7 @@ impl Api {
         Err(Failure::failed(message))
     }
 
-    /// Reads a listing that is not paged: `{items: […]}`, or the items alone.
+    /// Reads a listing that is not paged. The response is either `{items: […]}` or a bare array.
     pub(crate) async fn items<T>(&self, route: Route<T>) -> Result<Vec<Value>, Failure> {
         let mut answer = self.call(route).await?;
         let items = match answer.get_mut("items") {
@@ -197,7 +197,7 @@ impl Api {
                     Some(wait) => tokio::time::sleep(wait).await,
                     None => return Err(failure),
                 },
-                // The server checks the credential first, so a retry is safe.
+                // The server checks the credential before it changes anything, so a retry is safe.
                 Some("unauthorized" | "revoked" | "forbidden") => match renewal.take() {
                     Some(source) => match Box::pin(source.next_token()).await {
                         Ok(another) if Some(&another) != token.as_ref() => token = Some(another),
@@ -310,7 +310,7 @@ pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts 
 /// Chooses the hint for a failed connection.
 pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
     if reason.contains("UnknownIssuer") || reason.contains("BadSignature") {
-        "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE` with a context that works, such as a member's"
+        "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE` with a working context, such as the one on a control plane member"
     } else if reason.contains("not valid for name") {
         "use an address that is in the server's certificate"
     } else if reason.contains("UDP") {

@@ -40,7 +40,7 @@ pub enum ContextsRefused {
     Unknown {
         /// The name asked for.
         name: String,
-        /// Names close to it.
+        /// Existing names that are similar to the requested name.
         matches: Vec<String>,
     },
     /// A context of this name already exists.
@@ -162,7 +162,7 @@ impl Contexts {
             })
     }
 
-    /// Adds a context. It is selected if no other is.
+    /// Adds a context, and selects it if no context is selected yet.
     ///
     /// # Errors
     /// When the name is invalid, or is in use and `taken` is [`Taken::Refuse`].

@@ -129,7 +129,7 @@ impl Failure {
         self
     }
 
-    /// Adds the close matches of a name that was not found. They replace those in the server's message.
+    /// Adds suggestions for a name that was not found. They replace any "did you mean" in the server's message.
     #[must_use]
     pub fn with_matches(mut self, matches: Vec<String>) -> Self {
         if let Some(at) = self

@@ -22,8 +22,8 @@ pub(crate) fn start(command: &Command, verbose: u8) {
     let _ = logging.try_init();
 }
 
-/// Warns about environment variables that `dev` ignores. Other commands run in any shell, so they warn only about
-/// likely typos.
+/// Warns about unknown Felix environment variables. `dev` warns about all of them. Other commands may run in a shell
+/// that has variables for other programs, so they warn only about likely typos.
 pub(crate) fn warn_of_unknown_variables(command: &Command) {
     let is_dev = matches!(command, Command::Dev(_));
     if matches!(command, Command::DevBroker { .. }) {

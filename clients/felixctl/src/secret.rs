@@ -1,3 +1,3 @@
-//! The type of tokens, keys and passwords. They are written only to files that only their owner may read.
+//! The type that holds tokens, keys and passwords. Secrets are written only to files that other users cannot read.
 
 pub use felix_login::Secret;

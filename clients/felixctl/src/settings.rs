@@ -151,8 +151,9 @@ impl Given {
 }
 
 impl Settings {
-    /// Merges the flags and environment with the named context, or else with either the credentials file or the
-    /// selected context. Those two are not combined, because they could belong to different clusters.
+    /// Merges the flags and environment with the named context. If no context is named, uses the credentials file, or
+    /// else the selected context. The credentials file and the selected context are never combined, because they could
+    /// belong to different clusters.
     ///
     /// # Errors
     /// When a context was named that does not exist, or the credentials file cannot be used.
@@ -332,7 +333,7 @@ impl Settings {
         self.connection.namespace.as_deref().unwrap_or("default")
     }
 
-    /// The name expected in the brokers' certificates, if it is not the address that is dialled.
+    /// The name expected in the brokers' certificates, if it differs from the address that the client connects to.
     #[must_use]
     pub fn server_name(&self) -> Option<&str> {
         self.connection.server_name.as_deref()
@@ -388,8 +389,8 @@ impl Settings {
     /// The trusted authorities and the client certificate for the control plane.
     pub fn controlplane_tls(&self) -> Result<Tls, Failure> {
         let own = self.connection.controlplane_ca_file.as_deref();
-        // Trust the machine's authorities unless one was configured for the control plane, because it may have a public
-        // certificate.
+        // The control plane may have a publicly trusted certificate. So trust the system's authorities, unless an
+        // authority was configured specifically for the control plane.
         let system_roots = match self.credentials() {
             Some(file) if self.origin("controlplane_ca_file") == Origin::Credentials => {
                 file.system_roots

@@ -12,7 +12,7 @@ use crate::exit::Failure;
 /// Files for connections to an `https` listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The authority that signed its certificate, if the machine does not already trust it.
+    /// The authority that signed the listener's certificate, if the machine does not already trust that authority.
     pub ca_file: Option<PathBuf>,
     /// Whether to trust the machine's authorities as well as that file.
     pub system_roots: bool,
@@ -75,7 +75,7 @@ fn unusable(error: &tls::TlsRefused) -> Failure {
     )
 }
 
-/// Trusts the brokers that this file's authorities have signed.
+/// Trusts the brokers whose certificates were signed by an authority in this file.
 pub(crate) fn trust_brokers(
     client: felix_client::Builder,
     file: &Path,

@@ -28,7 +28,7 @@ impl BrokerPlan {
         &self,
         [client, controlplane, node]: [Held; 3],
     ) -> Result<Broker, Failure> {
-        // Quotas and ack settings come from the environment, as for a separate broker.
+        // Read the quotas and ack settings from the environment, as a separately deployed broker does.
         let from_environment =
             felix_broker::Config::load(None).map_err(|error| Failure::usage(error.to_string()))?;
         let broker = felix_broker::Config {
@@ -71,7 +71,7 @@ impl BrokerPlan {
         Ok(Broker::start(broker, (kafka, embedding)).await?)
     }
 
-    /// The planned ports, with those that the system chose filled in.
+    /// Returns the planned ports, with each port 0 replaced by the port that the system chose.
     pub(super) fn ports_of(&self, running: &Broker) -> BrokerPorts {
         BrokerPorts {
             broker: running.broker.address(),

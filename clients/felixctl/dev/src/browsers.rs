@@ -13,9 +13,9 @@ use rust_embed::RustEmbed;
 use super::provider::CLIENT_ID;
 use super::seed;
 
-/// The gateway's scope definition for a board.
+/// The gateway's scope file, which defines what a browser may do on a whiteboard.
 const SCOPE: &str = include_str!("board.toml");
-/// Name of the template that makes boards.
+/// The name of the template that creates the streams and caches of each whiteboard.
 const TEMPLATE: &str = "board";
 /// The prefix of the names of a board's streams and caches.
 const PREFIX: &str = "board-";

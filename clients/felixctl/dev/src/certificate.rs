@@ -1,5 +1,5 @@
-//! Manages the development node's certificates. The authority is kept in the data directory, so clients still trust
-//! it after a restart. The server certificate is new at every start.
+//! Manages the development node's certificates. The certificate authority (CA) is kept in the data directory, so
+//! clients still trust it after a restart. The server certificate is new at every start.
 
 use std::fs;
 use std::io;
@@ -14,7 +14,7 @@ use felix_process::write_private;
 
 /// The names in the server certificate. All are loopback names.
 const NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The authority's name, which clients show when they reject it.
+/// The CA's name, which a client shows when it does not trust the CA.
 const AUTHORITY: &str = "Felix development CA (this machine only)";
 
 /// Why the certificates could not be prepared.
@@ -42,7 +42,7 @@ impl CertificateFailed {
 /// The paths of the certificate files.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Files {
-    /// The authority, which clients trust.
+    /// The CA certificate, which clients trust.
     pub ca: PathBuf,
     /// The server's certificate.
     pub certificate: PathBuf,
@@ -50,7 +50,7 @@ pub struct Files {
     pub key: PathBuf,
 }
 
-/// Creates the authority if the directory has none, and always issues a new server certificate.
+/// Creates a CA if the directory has none, and always issues a new server certificate.
 ///
 /// # Errors
 /// When files cannot be read or written, or the authority's key is damaged.
@@ -74,8 +74,8 @@ pub fn prepare(directory: &Path) -> Result<Files, CertificateFailed> {
     Ok(files)
 }
 
-/// Loads or creates the authority. Only its key is read back, because the rest of its certificate is the same on
-/// every development node.
+/// Loads or creates the CA. Only the key is read from disk. The other certificate parameters are constants, so they are
+/// rebuilt here.
 fn authority(ca: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, CertificateFailed> {
     let mut params = CertificateParams::default();
     params

@@ -1,13 +1,14 @@
 //! Runs the brokers of `felixctl dev --nodes N` as separate processes.
 //!
-//! A broker may be started again by hand, so it cannot rely on being a child. The processes share a directory instead:
+//! A user may restart a broker by hand, so a broker is not always a child of `felixctl dev`. The processes therefore
+//! coordinate through files in a shared directory:
 //!
 //! | file | meaning |
 //! |---|---|
 //! | `parent.lock` | locked by `felixctl dev`; brokers stop when it is released, even by kill -9 |
 //! | `brokers.lock` | locked by every broker, so that `felixctl dev` can wait for all of them |
 //! | `tokens.json` | the current tokens |
-//! | `NAME.json`, `NAME.pid` | a broker's plan, and its process once it serves |
+//! | `NAME.json`, `NAME.pid` | a broker's settings, and its process id once it is serving |
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ pub(super) const POLL: Duration = Duration::from_millis(100);
 /// How long brokers get to stop cleanly.
 const STOP_TIME: Duration = Duration::from_secs(30);
 
-/// The broker processes. Dropping this kills those that it started.
+/// The broker processes. Dropping the `Cluster` kills the processes that it started.
 #[derive(Debug)]
 pub(super) struct Cluster {
     directory: PathBuf,
@@ -57,7 +58,7 @@ impl Cluster {
         authority: &Authority,
     ) -> Result<(Self, Vec<ReadyNode>), Failure> {
         fs::create_dir_all(&directory)?;
-        // The brokers of a killed parent may still be stopping.
+        // If an earlier `felixctl dev` was killed, its brokers may still be stopping.
         brokers_stopped(&directory).await?;
         let parent_lock = File::create(directory.join(PARENT_LOCK))?;
         parent_lock.lock()?;
@@ -112,7 +113,7 @@ impl Cluster {
                 if let Err(error) = write() {
                     tracing::warn!(
                         error = error.message,
-                        "the brokers did not get their new tokens"
+                        "cannot write the new tokens for the brokers"
                     );
                 }
             }
@@ -129,7 +130,7 @@ impl Cluster {
             .args(command.iter().skip(1))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            // Ctrl-C reaches only the parent, which stops the gateway first.
+            // A separate process group keeps Ctrl-C from the broker, so the parent can stop the gateway first.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
@@ -203,8 +204,8 @@ pub async fn run_broker(
     Ok(timeout(STOP_TIME, broker.stop()).await.map_err(late)??)
 }
 
-/// Assigns the existing streams to the first broker as soon as it registers. It has the single node's directory, so
-/// no other broker holds data.
+/// Assigns the existing streams to the first broker as soon as it registers. That broker inherits the data directory
+/// from when the node had a single broker, so no other broker holds data.
 async fn adopt(authority: Authority) {
     let mut changes = authority.watch();
     let first = seed::broker_name(0);
@@ -219,7 +220,7 @@ async fn adopt(authority: Authority) {
             .await
         && !authority.catalogue().cluster().is_formed()
     {
-        tracing::error!(%error, "the existing streams have no broker");
+        tracing::error!(%error, "cannot assign the existing streams to the first broker");
     }
 }
 
@@ -231,7 +232,7 @@ async fn brokers_stopped(directory: &Path) -> Result<(), Failure> {
         }
     };
     timeout(STOP_TIME, free).await.map_err(|_| {
-        Failure::failed("a broker does not stop").with_hint(format!(
+        Failure::failed("a broker did not stop in time").with_hint(format!(
             "it may be paused; the .pid files in {} name the processes",
             directory.display()
         ))

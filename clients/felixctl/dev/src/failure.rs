@@ -4,7 +4,7 @@
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// Decides the exit status.
+    /// The kind of failure, which decides the exit status.
     pub kind: FailureKind,
     /// The error message.
     pub message: String,

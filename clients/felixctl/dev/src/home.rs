@@ -12,7 +12,7 @@ use super::BOOTSTRAP_SECRET_FILE;
 /// Bytes of randomness in the bootstrap secret.
 const SECRET_BYTES: usize = 24;
 
-/// The directory of one node. An ephemeral one is removed when this is dropped.
+/// The directory of one node. A temporary directory is removed on drop.
 #[derive(Debug)]
 pub struct Home {
     path: PathBuf,
@@ -62,7 +62,7 @@ impl Home {
         (!self.ephemeral).then_some(self.path.as_path())
     }
 
-    /// Frees a piece of the space that the broker has reserved, and returns whether there was one.
+    /// Deletes one of the files with which the broker reserves disk space. Returns whether a file was deleted.
     pub(crate) fn release_ballast(&self) -> bool {
         let pieces = self.path().join("broker/reserve").read_dir();
         let mut pieces = pieces.into_iter().flatten().flatten();
@@ -93,7 +93,7 @@ impl Home {
 impl Drop for Home {
     fn drop(&mut self) {
         if self.ephemeral {
-            // The node has stopped, so there is no later chance to retry.
+            // Ignore a failure: the node has stopped, so there is no later chance to retry.
             let _ = fs::remove_dir_all(&self.path);
         }
     }

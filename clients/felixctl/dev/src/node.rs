@@ -35,7 +35,7 @@ pub struct Node {
     brokers: Brokers,
     controlplane: ControlPlane,
     url_file: PathBuf,
-    // Last, so that an ephemeral directory is removed after everything in it was closed.
+    // Fields drop in order. This field is last, so a temporary directory is removed only after its files are closed.
     _home: Home,
 }
 
@@ -49,7 +49,7 @@ impl Node {
         Self::start_with(home, ports, None).await
     }
 
-    /// Like [`Self::start`], with this many brokers. `None` runs as many as the directory has.
+    /// Like [`Self::start`], but with a given number of brokers. `None` starts as many as the directory already has.
     pub async fn start_with(
         home: Home,
         ports: &Ports,
@@ -173,14 +173,14 @@ impl Node {
         (self.kept.client.clone(), self.kept.controlplane.clone())
     }
 
-    /// Stops the broker, which answers accepted requests and flushes, and then the control plane.
+    /// Stops the broker and then the control plane. The broker first answers accepted requests and flushes its logs.
     ///
     /// # Errors
     /// When accepted records could not be flushed.
     pub async fn stop(self) -> Result<(), Failure> {
         // The URL is valid only while the node runs.
         let _ = fs::remove_file(&self.url_file);
-        // Stop the front servers first, so that the broker still answers the requests that they forwarded.
+        // Stop the gateway and the provider first, so that the broker can still answer requests already forwarded.
         self.gateway.shutdown().await;
         self.provider.shutdown().await;
         let stopped = match self.brokers {
@@ -193,7 +193,7 @@ impl Node {
     }
 }
 
-/// How many brokers to run. Leaving out a registered one would leave its shards unserved.
+/// Decides how many brokers to run. Every registered broker must run, or its shards would not be served.
 fn broker_count(controlplane: &ControlPlane, asked: Option<u16>) -> Result<u16, Failure> {
     let catalogue = controlplane.authority().catalogue();
     let is_registered = |index: &u16| {
@@ -215,8 +215,8 @@ fn broker_count(controlplane: &ControlPlane, asked: Option<u16>) -> Result<u16, 
     Ok(asked.unwrap_or(least))
 }
 
-/// Token lifetimes and allowed providers come from the environment, as for a separate control plane. This process
-/// sets the addresses and directories.
+/// Builds the control plane's configuration. Token lifetimes and allowed providers come from the environment, as they
+/// do for a separately deployed control plane. This process sets the addresses and directories.
 fn controlplane_config(
     home: &Home,
     ports: &Ports,

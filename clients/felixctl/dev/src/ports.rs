@@ -9,7 +9,7 @@ use crate::failure::Failure;
 /// The addresses of a development node. Port 0 lets the system choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// Clients (QUIC and TCP).
+    /// The broker's listener for clients (QUIC and TCP).
     pub broker: SocketAddr,
     /// The broker's metrics and administration.
     pub broker_admin: SocketAddr,
@@ -19,11 +19,11 @@ pub struct Ports {
     pub bootstrap: SocketAddr,
     /// The control plane's metrics.
     pub controlplane_metrics: SocketAddr,
-    /// Kafka clients.
+    /// The Kafka listener.
     pub kafka: SocketAddr,
     /// The Kafka listener's metrics.
     pub kafka_admin: SocketAddr,
-    /// Browsers.
+    /// The gateway, which browsers connect to.
     pub gateway: SocketAddr,
     /// The development identity provider.
     pub provider: SocketAddr,
@@ -36,7 +36,7 @@ pub(super) struct BrokerPorts {
     pub broker_admin: SocketAddr,
     pub kafka: SocketAddr,
     pub kafka_admin: SocketAddr,
-    /// Other brokers; `None` for a standalone one.
+    /// The listener for other brokers, or `None` for a standalone broker.
     pub peer: Option<SocketAddr>,
 }
 
@@ -89,9 +89,9 @@ impl Ports {
         })
     }
 
-    /// Assigns ports to each broker. The first broker keeps the single node's ports. The remaining ports are
-    /// consecutive, starting nine above its client port. They are never 0, because a restarted broker must get the
-    /// same ones.
+    /// Assigns ports to each broker. The first broker gets the ports that a single broker would have. The remaining
+    /// ports are consecutive, starting at its client port plus nine. A cluster never uses port 0, because a restarted
+    /// broker must get the same ports again.
     pub(super) fn of_brokers(&self, count: u16) -> Result<Vec<BrokerPorts>, Failure> {
         let Self {
             broker,
@@ -139,7 +139,7 @@ impl Ports {
     }
 }
 
-/// Unused ports below the system's ephemeral range, so that they stay free while a broker is down.
+/// Returns unused ports below the ephemeral range, so that the system does not hand them out while a broker is down.
 ///
 /// They are reserved in blocks. The first port of each block stays bound until this process ends, which keeps other
 /// clusters out.

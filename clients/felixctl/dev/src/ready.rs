@@ -1,4 +1,4 @@
-//! Describes a running node in the ready file.
+//! Writes the ready file, a JSON file that tells scripts how to connect to the running node.
 
 use std::path::{Path, PathBuf};
 
@@ -15,9 +15,9 @@ use felix_process::write_private;
 pub struct Ready {
     /// Addresses for clients, `host:port`.
     pub brokers: Vec<String>,
-    /// File with the authority to trust.
+    /// The file with the CA certificate to trust.
     pub ca_file: PathBuf,
-    /// Name in the certificate.
+    /// The server name in the broker's certificate.
     pub server_name: String,
     /// The tenant.
     pub tenant: String,
@@ -52,26 +52,26 @@ pub struct Ready {
 /// One broker in the ready file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReadyNode {
-    /// Its name, as `felixctl shard ls` shows it.
+    /// The broker's name, as `felixctl shard ls` shows it.
     pub name: String,
-    /// Its address for clients.
+    /// The broker's address for clients.
     pub address: String,
-    /// The address of its Kafka listener.
+    /// The address of the broker's Kafka listener.
     pub kafka_address: String,
-    /// Its metrics and administration listener.
+    /// The URL of the broker's metrics and administration listener.
     pub admin_url: String,
-    /// The id of its latest process.
+    /// The id of the broker's most recent process.
     pub pid: u32,
-    /// The directory that holds its logs.
+    /// The directory that holds the broker's logs.
     pub data_dir: PathBuf,
-    /// The arguments that start it again, program first.
+    /// The command that restarts the broker: the program, then its arguments.
     pub command: Vec<String>,
     #[serde(skip)]
     pub(crate) pid_file: Option<PathBuf>,
 }
 
 impl ReadyNode {
-    /// A broker in this process.
+    /// Describes a broker that runs in this process.
     pub(super) fn new(plan: &BrokerPlan, command: Vec<String>) -> Self {
         Self {
             name: plan.name.clone(),
@@ -92,7 +92,8 @@ pub(super) fn own_command() -> Vec<String> {
         .collect()
 }
 
-/// The arguments that run felixctl, which another program may embed as its subcommand `felixctl`.
+/// Returns the command that runs felixctl. If another program embeds felixctl, the command is that program followed by
+/// the subcommand `felixctl`.
 pub(super) fn program() -> std::io::Result<Vec<String>> {
     let mut program = vec![std::env::current_exe()?.display().to_string()];
     program.extend(

@@ -71,7 +71,7 @@ fn groupings(issuer: &str) -> [Grouping; 3] {
     ]
 }
 
-/// Development issuers from earlier runs on other ports.
+/// Returns the development issuers that earlier runs registered on other ports.
 fn outdated(controlplane: &ControlPlane, issuer: &str) -> Vec<String> {
     let catalogue = controlplane.authority().catalogue();
     let entry = catalogue.tenant(TENANT);

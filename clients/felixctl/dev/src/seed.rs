@@ -46,11 +46,11 @@ pub enum SeedFailed {
 
 /// The tokens of a development node.
 pub(super) struct Tokens {
-    /// For clients of the broker.
+    /// The token that clients present to the broker.
     pub client: String,
-    /// For callers of the control plane, with every right in it.
+    /// The token for calling the control plane, with full rights.
     pub controlplane: String,
-    /// For the broker itself, to follow the catalogue.
+    /// The token with which the broker follows changes to the catalogue.
     pub node: String,
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn people(
         Err(refused) => return Err(refused.into()),
     }
     super::roles::give(controlplane, &tenant, issuer).await?;
-    // A standalone broker does not register, so it needs no such right.
+    // Let each broker register itself. A standalone broker does not register, so it needs no `node.manage` right.
     for index in (0..brokers).filter(|_| brokers > 1) {
         let policy = Policy {
             subject: BROKER.to_owned(),
@@ -115,7 +115,8 @@ pub(super) fn tokens(mint: &DevTokens) -> Result<Tokens, SeedFailed> {
     })
 }
 
-/// The developer administers the tenant and operates the cluster. The broker may only view the cluster.
+/// Returns the tenant's initial rights. The developer administers the tenant and operates the cluster. The broker may
+/// only view the cluster.
 pub fn initialize_spec() -> InitializeSpec {
     let policy = |subject: &str, action: &str| Policy {
         subject: subject.to_owned(),
@@ -207,7 +208,8 @@ pub(super) fn broker_name(index: u16) -> String {
     numbered("dev", index)
 }
 
-/// `name`, `name-2`, `name-3`: the first broker keeps the name and directory of the single node.
+/// Returns `name`, `name-2`, `name-3` and so on. The first broker has no suffix, so it keeps its name and directory
+/// when a single broker grows into a cluster.
 pub(super) fn numbered(name: &str, index: u16) -> String {
     match index {
         0 => name.to_owned(),

@@ -10,11 +10,11 @@ use super::seed;
 /// process, so minting them needs no refresh token.
 #[derive(Debug)]
 pub(super) struct Kept {
-    /// For clients of the broker.
+    /// The token that clients present to the broker.
     pub client: Held,
-    /// For callers of the control plane.
+    /// The token for calling the control plane.
     pub controlplane: Held,
-    /// For the servers that follow the catalogue.
+    /// The token with which the servers follow changes to the catalogue.
     pub node: Held,
     keeping: JoinHandle<()>,
 }
@@ -67,7 +67,7 @@ impl Kept {
     /// Stops renewing. The control plane can shut down once this returns.
     pub(super) async fn end(mut self) {
         self.keeping.abort();
-        // The error only reports the cancellation.
+        // Ignore the join error, which only says that the task was cancelled.
         let _ = (&mut self.keeping).await;
     }
 }

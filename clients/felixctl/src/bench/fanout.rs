@@ -1,5 +1,5 @@
-//! Measures deliveries a second from one publisher to many subscribers. The publisher stays at most one window of
-//! batches ahead of the slowest subscriber.
+//! Measures deliveries per second from one publisher to many subscribers. The publisher stays at most a fixed number of
+//! batches (the window) ahead of the slowest subscriber.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,9 +42,9 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// The most acknowledgements that the publisher leaves outstanding. This does not set its rate; the window does.
+/// The maximum number of unacknowledged publishes. The publisher's rate is limited by the window, not by this value.
 const ACKS_OUTSTANDING: usize = 64;
-/// The records in flight to all subscribers together. The default window is derived from it.
+/// The total number of records in flight across all subscribers. The default window is derived from it.
 const RECORDS_IN_FLIGHT: u64 = 64 * 1024;
 
 /// The state that the publisher and the subscribers share.
@@ -210,7 +210,7 @@ fn stamp(payload: &Bytes) -> (u64, u64) {
 }
 
 impl Shared {
-    /// Counts one more subscriber that received this batch. After the last subscriber, another batch may be published.
+    /// Notes that a subscriber received this batch. Once all subscribers have it, another batch may be published.
     fn has(&self, number: u64) {
         let slot = usize::try_from(number % self.have.len() as u64).unwrap_or_default();
         let Some(have) = self.have.get(slot) else {

@@ -147,7 +147,7 @@ impl Work {
                 .collect();
             let unsettled = self.group.ack(0, &claims, None).await?;
             if !unsettled.is_empty() {
-                return Err(Failure::failed("a claim lapsed during the measurement"));
+                return Err(Failure::failed("a claim expired during the measurement"));
             }
             let done = claims.len() as u64;
             self.left.fetch_sub(done, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Measures acknowledged records a second from several publishers, each with a bounded number of batches in flight.
+//! Measures acknowledged records per second from several publishers, each with a bounded number of batches in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -52,7 +52,7 @@ struct Shared {
     base: Instant,
     measuring: AtomicBool,
     fanout: u64,
-    /// When the record in flight was due, in nanoseconds since `base`.
+    /// When the record in flight was due to be sent, in nanoseconds since `base`.
     due: AtomicU64,
     /// Records received by all subscribers together.
     arrived: AtomicU64,
@@ -209,8 +209,8 @@ impl Pace {
     fn report(&self, args: &Latency, records: u64, seconds: f64) -> Report {
         let each = self.shared.each.lock().percentiles();
         let pacing = match self.interval {
-            None => "closed loop: the next record goes out when all have this one",
-            Some(_) => "steady rate: waiting for the record before counts as latency",
+            None => "closed loop: each record is sent once every subscriber has the previous one",
+            Some(_) => "steady rate: time spent waiting for the previous record counts as latency",
         };
         let mut report = json!({
             "publishes_per_second": (records as f64 / seconds).round(),

@@ -125,7 +125,7 @@ async fn connect(app: &App, settings: &Settings, connections: usize) -> Result<C
     Ok(builder.connect().await?)
 }
 
-/// Clients with one connection each, because all calls of one client share a connection.
+/// A set of clients with one connection each. One client would send all its calls over a single connection.
 struct Clients(Vec<Client>);
 
 impl Clients {

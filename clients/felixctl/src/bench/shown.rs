@@ -16,7 +16,7 @@ pub(super) const fn rounded(name: &'static str) -> Field {
     })
 }
 
-/// A large number with spaces between its thousands.
+/// A large number, with spaces as thousands separators.
 pub(super) const fn thousands(name: &'static str) -> Field {
     Field::shown(name, |value| {
         let Some(number) = value.as_f64() else {

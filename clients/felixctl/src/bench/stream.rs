@@ -75,8 +75,8 @@ impl Stream {
         })
     }
 
-    /// Deletes the stream or cache if the benchmark created it. A failure only warns, because the results are still
-    /// valid.
+    /// Deletes the stream or cache if the benchmark created it. A failed delete is only a warning, because the results
+    /// are still valid.
     pub(super) async fn close(self) {
         if let Some(all) = self.own
             && let Err(failure) = all.delete(&self.name).await

@@ -69,8 +69,8 @@ pub struct Latency {
     /// Connections the subscribers share
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub sub_connections: usize,
-    /// Publish at this steady rate, and count time spent waiting for the previous record as latency (0 = send each
-    /// record once the last is delivered)
+    /// Publish this many records per second, and count time spent waiting for the previous record as latency (0 = send
+    /// each record once the previous one is delivered)
     #[arg(long, default_value_t = 0, value_name = "PER_SECOND")]
     pub rate: u64,
     /// Measure on a durable stream
@@ -108,7 +108,7 @@ pub struct Ingest {
     /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
-    /// Publishers
+    /// Number of publishers
     #[arg(long, default_value_t = 64, value_name = "N")]
     pub publishers: usize,
     /// Connections the publishers share
@@ -160,7 +160,7 @@ pub struct CounterBench {
     /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
-    /// Clients
+    /// Number of clients
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub clients: usize,
     /// Connections the clients share
@@ -189,7 +189,7 @@ pub struct GroupBench {
     /// Records a worker asks for at a time
     #[arg(long, default_value_t = 32, value_name = "N")]
     pub poll: u32,
-    /// Records published before the measurement; it ends early when they are all done
+    /// Records to publish beforehand; the measurement ends early if the workers finish them all
     #[arg(long, default_value_t = 2_000_000, value_name = "N")]
     pub records: u64,
 }

@@ -23,7 +23,7 @@ pub enum StreamCommand {
     Create(StreamCreate),
     /// Change a stream
     Set(StreamSet),
-    /// Delete all records of a stream; its settings, groups and state stay, and offsets continue
+    /// Delete all records of a stream; its settings, groups and state are kept, and offsets are not reset
     Purge {
         /// The stream
         stream: String,
@@ -69,8 +69,7 @@ pub struct StreamCreate {
         value_name = "GUARANTEE"
     )]
     pub delivery: String,
-    /// When written records are flushed to the disk; periodic is four times a second
-    /// [default: periodic]
+    /// When written records are flushed to the disk; periodic flushes four times a second [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// How an in-memory stream handles a reader that cannot keep up [default: drop_new]
@@ -92,7 +91,7 @@ pub struct StreamCreate {
     /// Largest record, headers included [default: 1MiB]
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
-    /// How a key chooses its shard; murmur2 agrees with Kafka's clients [default: modulo]
+    /// How keys are mapped to shards; murmur2 matches Kafka's clients [default: modulo]
     #[arg(long, value_parser = ["modulo", "jump_hash", "murmur2"], value_name = "HOW")]
     pub routing: Option<String>,
     /// Region the stream lives in
@@ -112,13 +111,14 @@ pub struct StreamSet {
     /// How many bytes a shard may keep; "default" removes the limit
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
-    /// Let retention remove old events from a stream with commits, which older releases kept; state is not removed
+    /// Let retention remove old events from a stream that an older release exempted because it has commits; state is
+    /// kept
     #[arg(long)]
     pub retention_covers_commits: bool,
-    /// Copies of each shard; new ones are filled while the stream is in use
+    /// Copies of each shard; new copies are built while the stream stays in use
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Consistency level to record; at either level, a majority of the copies stores each write
+    /// Consistency level recorded with the stream; at either level, a majority of the copies stores each write
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
     /// Delivery guarantee recorded with the stream
@@ -201,7 +201,7 @@ pub enum NamespaceCommand {
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Manage templates, which define the streams and caches of a room
+    /// Manage templates, which define the streams and caches of a room, such as one chat or whiteboard
     #[command(subcommand)]
     Template(TemplateCommand),
 }
@@ -231,14 +231,14 @@ pub enum CacheCommand {
     },
     /// Create a cache
     Create(CacheCreate),
-    /// Change how a cache is replicated; `put` sets a key
+    /// Change how a cache is replicated (to set a key, use `put`)
     Set {
         /// The cache
         cache: String,
-        /// Copies of each shard; new ones are filled while the cache is in use
+        /// Copies of each shard; new copies are built while the cache stays in use
         #[arg(long, value_name = "N", required_unless_present = "consistency")]
         replication: Option<u32>,
-        /// Consistency level to record; at either level, a majority of the copies stores each write
+        /// Consistency level recorded with the cache; at either level, a majority of the copies stores each write
         #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
         consistency: Option<String>,
     },
@@ -288,13 +288,13 @@ pub struct CacheCreate {
     /// Keep entries in a log on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// When writes are flushed to the disk; periodic is four times a second [default: periodic]
+    /// When writes are flushed to the disk; periodic flushes four times a second [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// Memory that each shard of an in-memory cache may use before it evicts keys [default: 64MiB]
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub memory_size: Option<u64>,
-    /// Largest key and value together [default: 1MiB]
+    /// Largest combined size of a key and its value [default: 1MiB]
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
 }

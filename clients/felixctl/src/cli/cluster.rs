@@ -24,8 +24,9 @@ Examples:
     CanStop(CanStop),
     /// Move a broker's shards to other brokers, so that it can be stopped
     #[command(after_help = "\
-Followers stay if there is no spare broker for them. In-memory streams and caches restart empty
-elsewhere. The broker stays drained, even after a restart, until `felixctl broker restore`.
+Follower replicas stay on the broker if no spare broker can take them. In-memory streams and caches
+restart empty elsewhere. The broker stays drained, even after a restart, until
+`felixctl broker restore`.
 
 Examples:
   felixctl broker drain dev-2 --wait")]
@@ -51,7 +52,7 @@ Examples:
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Give a broker the streams and caches that were created before the cluster
+    /// Assign to a broker the streams and caches that existed before the cluster was formed
     #[command(after_help = "\
 A new cluster waits for the standalone broker that holds the existing data. Use this only if there
 is no such broker: the streams and caches start empty.")]
@@ -72,7 +73,7 @@ pub struct CanStop {
     /// Wait until the other copies have caught up
     #[arg(long)]
     pub wait: bool,
-    /// Accept that shards with one or two copies are unavailable while it is stopped
+    /// Accept that shards with one or two copies are unavailable while the broker is stopped
     #[arg(long)]
     pub accept_downtime: bool,
 }
@@ -94,7 +95,8 @@ pub enum ShardCommand {
     Info(ShardName),
     /// Make another broker a shard's leader, copying the shard to it if needed
     #[command(after_help = "\
-If the broker has no copy, it replaces the old leader's copy. An in-memory shard restarts empty.
+If the destination has no copy of the shard, it gets one in place of the old leader's copy. An
+in-memory shard restarts empty.
 
 Examples:
   felixctl shard move orders --shard 2 --to dev-3 --wait")]
@@ -113,7 +115,7 @@ Examples:
     Moves,
     /// Cancel a shard's move
     Cancel(ShardName),
-    /// Stop starting moves for drains, lost brokers and rebalancing
+    /// Pause automatic moves: those for drains, lost brokers and rebalancing
     Pause,
     /// Let moves start again
     Resume,
@@ -145,7 +147,7 @@ pub struct ShardName {
     /// The shard
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub shard: u32,
-    /// The name is a cache
+    /// Treat the name as a cache instead of a stream
     #[arg(long)]
     pub cache: bool,
 }
@@ -157,8 +159,8 @@ pub struct Replication {
     /// 1]
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Consistency level to record; at either level, a majority of the copies stores each write [default: quorum
-    /// with several copies, else leader]
+    /// Consistency level recorded with the stream or cache; at either level, a majority of the copies stores each write
+    /// [default: quorum with several copies, else leader]
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
 }

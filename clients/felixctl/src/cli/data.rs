@@ -93,14 +93,14 @@ pub enum AckWord {
     Message,
     /// When each batch is stored; fastest with many records
     Batch,
-    /// The same as batch, so that a refusal is noticed
+    /// Treated as batch, because without acknowledgements a refusal would go unnoticed
     None,
 }
 
 /// How records are printed.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Presentation {
-    /// Print each record like this: %o offset, %k key, %v value, %h headers, %T time, %p shard..
+    /// Format of each record: %o offset, %k key, %v value, %h headers, %T time, %p shard, and more
     #[arg(short = 'f', long, value_name = "FORMAT")]
     pub format: Option<Format>,
     /// Only this shard [default: all]

@@ -32,7 +32,7 @@ pub struct GroupClaims {
     /// The shard
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub shard: u32,
-    /// The consumer name that they were polled under, if any
+    /// The consumer name that the records were polled under, if any
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
 }
@@ -68,7 +68,7 @@ pub enum GroupCommand {
     },
     /// Show or change how a group retries failed jobs
     Policy(GroupPolicy),
-    /// Show or change whether workers share shards, and how many jobs they may start
+    /// Show or change whether workers share shards, and how many jobs the workers may start
     Settings(GroupSettingsArgs),
     /// List a group's workers and their shards
     Members {
@@ -150,7 +150,7 @@ pub struct GroupPolicy {
     /// Each delay is this many times the one before
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub multiplier: Option<u32>,
-    /// Shorten each delay at random by up to this share
+    /// Shorten each delay by a random amount, up to this percentage
     #[arg(long, value_name = "PERCENT", allow_negative_numbers = true)]
     pub jitter: Option<u32>,
     /// Go back to the defaults
@@ -172,13 +172,13 @@ pub struct GroupSettingsArgs {
     pub stream: String,
     /// The group
     pub group: String,
-    /// Let every worker take jobs from every shard, in order for each key
+    /// Let every worker take jobs from every shard; jobs with the same key still run in order
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub shared: Option<bool>,
-    /// The most jobs that run at once
+    /// Maximum number of jobs that run at once
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub max_running: Option<u32>,
-    /// The most jobs that start in a period, such as 10/s or 500/15m
+    /// Maximum number of jobs that start in a period, such as 10/s or 500/15m
     #[arg(long, value_parser = rate, value_name = "N/TIME")]
     pub rate: Option<Rate>,
     /// Remove the limits that this command does not set
@@ -214,7 +214,7 @@ pub struct GroupPoll {
     /// At most this many records
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub max: u32,
-    /// How long to wait for the first one
+    /// How long to wait for the first record
     #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
     pub wait: Option<Duration>,
     /// How long the claims last [default: the broker's, 30s]
@@ -261,19 +261,19 @@ pub struct GroupConsume {
     /// Whether to acknowledge printed records
     #[arg(long, value_enum, default_value_t = AckMode::Auto, value_name = "WHEN")]
     pub ack: AckMode,
-    /// Run this with the shell for each record; when it fails the record is retried
+    /// Run this shell command for each record; if the command fails, the record is retried
     #[arg(long, value_name = "COMMAND", conflicts_with = "ack")]
     pub exec: Option<String>,
     /// Retry a failed job after this long [default: the backoff of the group's policy]
     #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
     pub delay: Option<Duration>,
-    /// End a job that runs longer; it counts as a failed attempt [default: no limit]
+    /// Stop a job that runs longer than this, and count a failed attempt [default: no limit]
     #[arg(long, value_parser = crate::parse::duration, requires = "exec", value_name = "TIME")]
     pub job_timeout: Option<Duration>,
     /// How long a job has to end after a signal, before it is killed
     #[arg(long, value_parser = crate::parse::duration, default_value = "10s", value_name = "TIME")]
     pub grace: Duration,
-    /// Length of the claim, which is renewed while the job runs
+    /// How long a claim lasts; it is renewed while the job runs
     #[arg(long, value_parser = crate::parse::duration, default_value = "30s", value_name = "TIME")]
     pub visibility: Duration,
     /// Stop after this many records

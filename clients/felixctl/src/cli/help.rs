@@ -19,7 +19,7 @@ Pipeline commands (each has its own --help):
   migrate  Convert a StreamForge file
   schema   Print the JSON Schema of pipeline files";
 
-/// Adds examples to each command's help, and hides the global options. Only `felixctl --help` lists those.
+/// Adds examples to each command's help, and hides the global options, which only `felixctl --help` lists.
 #[must_use]
 pub fn with_short_help(root: Command) -> Command {
     // Hide the global options by giving each command a hidden copy. clap does not add a global option to a command that

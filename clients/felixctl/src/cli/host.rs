@@ -36,7 +36,7 @@ administrator, and prints the commands for the next two hosts.")]
         #[command(flatten)]
         host: NewHost,
     },
-    /// Print the command with which one more machine can join
+    /// Print a command that adds one more machine to the cluster
     #[command(
         after_help = "Examples:\n  felixctl cluster invite\n  felixctl cluster invite --replace kestrel"
     )]
@@ -44,7 +44,8 @@ administrator, and prints the commands for the next two hosts.")]
         /// Replace this lost host; the new machine takes its name and its role
         #[arg(long, value_name = "NAME")]
         replace: Option<String>,
-        /// A member also runs the control plane and gets the authority's key [default: member, until there are three]
+        /// The new host's role; a member also runs the control plane and gets the certificate authority's key [default:
+        /// member, until there are three]
         #[arg(long, value_parser = ["member", "broker"], conflicts_with = "replace")]
         role: Option<String>,
         /// How long the token is valid, at most 7 days
@@ -79,12 +80,12 @@ every credentials file and every copy of ca.pem.")]
         #[arg(long, conflicts_with = "finish")]
         cancel: bool,
     },
-    /// Save the administrator's context of this host again
+    /// Recreate the administrator's context from this host's files
     Connect(HostDir),
-    /// Turn on the features that need every broker, after an upgrade
+    /// After an upgrade, turn on the features that every broker must support
     #[command(after_help = "Older releases cannot join the cluster afterwards.")]
     Finalize {
-        /// Only show what would be turned on, and which brokers lack it
+        /// Only show which features would be turned on, and which brokers lack them
         #[arg(long)]
         dry_run: bool,
     },
@@ -115,7 +116,7 @@ every credentials file and every copy of ca.pem.")]
 /// Describes a machine that becomes a host.
 #[derive(Clone, Debug, Args)]
 pub struct NewHost {
-    /// The DNS name or IP address at which clients and other hosts reach this one; NAME:PORT moves all its ports
+    /// The DNS name or IP address at which clients and other hosts reach this host; NAME:PORT shifts all its ports
     #[arg(long, env = "FELIX_HOST_ADDRESS")]
     pub address: Option<String>,
     /// The broker's name [default: the machine's]

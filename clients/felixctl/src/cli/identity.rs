@@ -34,10 +34,10 @@ pub struct Login {
     /// Scopes to ask for, separated by spaces [default: openid profile email]
     #[arg(long, value_name = "SCOPES")]
     pub scope: Option<String>,
-    /// Ask for an access token for this audience, and exchange that
+    /// Ask for an access token for this audience, and exchange it for a Felix token
     #[arg(long, value_name = "AUDIENCE")]
     pub audience: Option<String>,
-    /// The token to exchange [default: access-token with --audience, else id-token]
+    /// Which provider token to exchange for a Felix token [default: access-token with --audience, else id-token]
     #[arg(long, value_enum, value_name = "WHICH")]
     pub exchange: Option<Upstream>,
     /// Redirect address [default: http://127.0.0.1:8250/callback, then ports 8251 and 8252]
@@ -54,7 +54,7 @@ pub struct Login {
 /// Commands on rules and roles.
 #[derive(Debug, Subcommand)]
 pub enum RbacCommand {
-    /// List the actions that rules can allow, their objects, and the ready roles that include them
+    /// List the actions that rules can allow, their objects, and the ready (built-in) roles that include them
     Actions,
     /// Manage the rules that say what each role may do
     #[command(subcommand)]
@@ -159,10 +159,10 @@ pub struct IdpAdd {
     /// Accept tokens for this audience (repeatable)
     #[arg(long = "audience", required = true, value_name = "AUDIENCE")]
     pub audiences: Vec<String>,
-    /// URL of its discovery document [default: ISSUER/.well-known/openid-configuration]
+    /// URL of the provider's discovery document [default: ISSUER/.well-known/openid-configuration]
     #[arg(long, value_name = "URL")]
     pub discovery_url: Option<String>,
-    /// URL of its signing keys [default: from the discovery document]
+    /// URL of the provider's signing keys [default: from the discovery document]
     #[arg(long, value_name = "URL")]
     pub jwks_url: Option<String>,
     /// Claim that identifies the user
@@ -200,10 +200,10 @@ The old key stays trusted, so no token is refused; retire it once the last token
 has expired, 15 minutes later by default. With --emergency one new key replaces all the others
 at once: use it when a key was stolen. Sessions get new tokens; all other tokens stop working.")]
     Rotate {
-        /// Retire the old keys at once, which refuses every token they signed
+        /// Retire the old keys at once, so that every token they signed is refused
         #[arg(long)]
         emergency: bool,
-        /// How long to wait for brokers to learn the new key before it signs
+        /// How long to wait for brokers to learn the new key before signing with it
         #[arg(long, value_parser = crate::parse::duration, default_value = "10s", value_name = "TIME")]
         settle: Duration,
         /// Do not ask for confirmation
@@ -267,7 +267,7 @@ pub struct AccountCreate {
     /// Name shown to people [default: the account's name]
     #[arg(long, value_name = "TEXT")]
     pub display_name: Option<String>,
-    /// Give it this role: role:publisher, role:worker, role:viewer or your own (repeatable)
+    /// Give the account this role: role:publisher, role:worker, role:viewer or your own (repeatable)
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
     /// Options for the new key.
@@ -292,7 +292,7 @@ pub struct NewKey {
 /// Commands on a credentials file.
 #[derive(Debug, Subcommand)]
 pub enum CredentialsCommand {
-    /// Rewrite its certificates and addresses from the current context, and keep its key
+    /// Rewrite a file's certificates and addresses from the current context, and keep its key
     Renew {
         /// The credentials file
         file: PathBuf,
@@ -307,7 +307,7 @@ pub enum CredentialsCommand {
     },
 }
 
-/// A family of Kafka clients that share their settings.
+/// A family of Kafka clients that use the same setting names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum KafkaClient {
     /// kcat, and Confluent's clients for Python, Go and .NET
@@ -375,7 +375,7 @@ fn revoked_kind() -> impl TypedValueParser<Value = RevokedKind> {
     PossibleValuesParser::new(kinds).try_map(|name| name.parse::<RevokedKind>())
 }
 
-/// Arguments for revoking the tokens issued so far that match an id.
+/// The arguments of `revoke`, which revokes all existing tokens that match an id.
 #[derive(Clone, Debug, Args)]
 pub struct Revoke {
     /// The kind of id whose tokens are revoked
@@ -383,7 +383,7 @@ pub struct Revoke {
     pub kind: RevokedKind,
     /// The id of the principal, session, token (jti), role, issuer or tenant
     pub id: String,
-    /// Why, for the audit log
+    /// The reason to record in the audit log
     #[arg(
         long,
         default_value = "",

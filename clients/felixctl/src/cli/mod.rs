@@ -199,7 +199,7 @@ pub struct Connection {
     )]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controlplane_token_file: Option<PathBuf>,
-    /// Certificate authority of the control plane [default: --ca-file and the machine's own]
+    /// Certificate authority of the control plane [default: --ca-file and the system's authorities]
     #[arg(
         long,
         global = true,
@@ -221,7 +221,7 @@ pub struct Connection {
         skip_serializing_if = "Option::is_none"
     )]
     pub client_cert_file: Option<PathBuf>,
-    /// Private key (PEM) of that certificate
+    /// Private key (PEM) of the client certificate
     #[arg(long, visible_alias = "client-key", global = true, env = "FELIX_CLIENT_KEY_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, alias = "client_key", skip_serializing_if = "Option::is_none")]
     pub client_key_file: Option<PathBuf>,
@@ -287,7 +287,7 @@ pub enum Command {
     /// List and abort transactions
     #[command(subcommand)]
     Transaction(TransactionCommand),
-    /// Run pipelines with felix-pipeline, on this connection
+    /// Run pipelines with felix-pipeline, using the current connection settings
     #[command(after_help = help::PIPELINE_COMMANDS)]
     Pipeline(Passed),
     /// Set up, grow, back up and restore a cluster
@@ -361,7 +361,7 @@ pub enum Command {
     Completions {
         /// The shell
         shell: Shell,
-        /// Print the names that can follow these words; the scripts call this
+        /// Print the names that can follow these words; used by the completion scripts
         #[arg(last = true, hide = true)]
         words: Vec<String>,
     },

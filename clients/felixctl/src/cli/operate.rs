@@ -37,8 +37,8 @@ pub struct Dev {
 /// Create the first tenant and credentials of a development installation.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Needs a control plane with FELIX_BOOTSTRAP_DEV_TOKENS=true on this machine, because such tokens
-work only there. Existing items are kept, so it is safe to run again.")]
+Needs a control plane with FELIX_BOOTSTRAP_DEV_TOKENS=true on this machine, because development
+tokens work only locally. Existing items are kept, so it is safe to run again.")]
 pub struct Install {
     /// The directory for the credentials and certificates
     pub directory: PathBuf,
@@ -73,7 +73,7 @@ pub struct Install {
 The node keeps serving. Each shard in the copy is a prefix of what was acknowledged, and the
 catalogue in it names every stream the copy has data for. The directory is on the node's machine.")]
 pub struct Backup {
-    /// New directory to copy into; it must not exist or be empty
+    /// Directory to copy into; it must be new or empty
     pub to: PathBuf,
 }
 
@@ -85,7 +85,7 @@ directory is only created if all checks pass. Start the node with --data-dir on 
 pub struct Restore {
     /// Directory that `felixctl backup` wrote
     pub from: PathBuf,
-    /// Data directory to create; it must not exist or be empty
+    /// Data directory to restore into; it must be new or empty
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Only check the backup
@@ -109,18 +109,18 @@ pub enum MembersCommand {
     Ls,
     /// Add a member; it must be running on an empty directory
     Add {
-        /// Its number (raft_node_id)
+        /// The member's number (raft_node_id)
         member: u64,
-        /// Its peer address, host:port
+        /// The member's peer address, host:port
         address: String,
-        /// Do not wait until it becomes a voter
+        /// Do not wait for the member to become a voter
         #[arg(long)]
         no_wait: bool,
     },
     /// Remove a member
     #[command(visible_alias = "remove")]
     Rm {
-        /// Its number
+        /// The member's number
         member: u64,
         /// Do not ask for confirmation
         #[arg(long)]
@@ -159,7 +159,7 @@ pub enum ContextCommand {
 pub struct ContextAdd {
     /// Name of the context
     pub name: String,
-    /// Also select it (the first context is always selected)
+    /// Also select the new context (the first context is always selected)
     #[arg(long = "use")]
     pub select: bool,
     /// Replace a context of this name

@@ -144,7 +144,7 @@ Examples:
 pub struct Commit {
     /// The stream
     pub stream: String,
-    /// The entity; its key routes to a shard
+    /// The entity's key, which also determines the shard
     pub entity: String,
     /// The event [default: standard input]
     pub event: Option<String>,
@@ -190,7 +190,7 @@ pub enum StateCommand {
     },
 }
 
-/// Commands on scheduled records. `pub --at` and `pub --in` make them.
+/// Commands on scheduled records, which `pub --at` and `pub --in` create.
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
     /// Publish a record on a cron schedule
@@ -204,7 +204,7 @@ pub enum ScheduleCommand {
         /// Minute, hour, day, month and weekday, or a name such as @daily
         #[arg(long, value_name = "EXPRESSION")]
         cron: String,
-        /// The IANA time zone of the expression
+        /// The IANA time zone of the cron expression
         #[arg(
             long,
             alias = "timezone",
@@ -213,7 +213,7 @@ pub enum ScheduleCommand {
             value_name = "ZONE"
         )]
         time_zone: String,
-        /// Runs missed during an outage: once (make up the latest), skip or all
+        /// What to do about runs missed during an outage: once (run only the latest), skip or all
         #[arg(long, default_value = "once", value_name = "CHOICE")]
         missed: felix_client::MissedRuns,
         /// The key of each record

@@ -10,7 +10,7 @@ pub enum TemplateCommand {
     /// List the templates of the namespace
     #[command(visible_alias = "list")]
     Ls,
-    /// Show one template, as JSON that `set --file` takes
+    /// Show one template, as JSON that `set --file` accepts
     #[command(visible_alias = "info")]
     Show {
         /// The template
@@ -25,7 +25,7 @@ pub enum TemplateCommand {
         /// The room: letters, digits, `_` and `-`
         scope: String,
     },
-    /// Remove a template; its rooms stay
+    /// Remove a template; rooms created from it are kept
     Rm {
         /// The template
         template: String,
@@ -55,13 +55,13 @@ pub struct TemplateSet {
     /// A durable stream of each room (repeatable)
     #[arg(long = "stream", value_name = "NAME")]
     pub streams: Vec<String>,
-    /// A stream of each room that is kept in memory
+    /// An in-memory stream of each room
     #[arg(long = "memory-stream", value_name = "NAME")]
     pub memory_streams: Vec<String>,
-    /// A durable cache of each room; counters live in caches, too
+    /// A durable cache of each room; caches also hold counters
     #[arg(long = "cache", value_name = "NAME")]
     pub caches: Vec<String>,
-    /// A cache of each room that is kept in memory
+    /// An in-memory cache of each room
     #[arg(long = "memory-cache", value_name = "NAME")]
     pub memory_caches: Vec<String>,
     /// The most rooms that may exist at a time [default: 1000]

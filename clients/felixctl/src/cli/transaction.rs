@@ -5,7 +5,7 @@ use clap::Subcommand;
 /// The commands for transactions.
 #[derive(Debug, Subcommand)]
 pub enum TransactionCommand {
-    /// List open transactions, or those that hold back the readers of a stream
+    /// List open transactions, or only those that block the readers of a stream
     Ls {
         /// Show the transactions that are open on this stream's shards
         #[arg(long, conflicts_with = "all")]
@@ -22,7 +22,7 @@ pub enum TransactionCommand {
         /// The transactional id
         #[arg(required_unless_present = "hanging")]
         id: Option<String>,
-        /// Instead, abort the transactions on this stream that no coordinator will end
+        /// Abort this stream's hanging transactions, which no coordinator will end
         #[arg(long, value_name = "STREAM", conflicts_with = "id")]
         hanging: Option<String>,
         /// Do not ask for confirmation

@@ -180,7 +180,7 @@ fn exact(permissions: &Permissions, request: &Permission, resource: &Resource<'_
     }
 }
 
-/// Checks access to a pattern. A single grant must cover all of it.
+/// Checks access to a pattern. A single grant must cover every resource that the pattern matches.
 fn pattern(permissions: &Permissions, request: &Permission) -> Answer {
     let grants = permissions.grants();
     let gives = |grant: &&Permission| {

@@ -35,7 +35,7 @@ const LONGEST: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct Manifest {
     /// Version of the layout.
     pub format: u32,
-    /// When it was complete, in Unix milliseconds.
+    /// When the backup was completed, in Unix milliseconds.
     pub taken_at_ms: i64,
     /// The broker's description of its copy.
     pub broker: Shards,
@@ -46,7 +46,7 @@ pub(super) struct Manifest {
     pub contents: Contents,
 }
 
-/// A broker's copy. Fields that this program does not need are not kept.
+/// The broker's part of a backup. Fields that this program does not need are dropped.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Shards {
     /// The node that was copied.
@@ -56,14 +56,14 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// The records of streams and caches.
+    /// The total number of records in streams and caches.
     pub(super) fn records(&self) -> u64 {
         let lengths = self.shards.iter().map(|it| it.end.saturating_sub(it.start));
         lengths.sum()
     }
 }
 
-/// One log of a copy.
+/// One shard's log in a backup.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Shard {
     /// `tenant/namespace/stream`, or `cache tenant/namespace/cache`.
@@ -80,10 +80,10 @@ pub(super) struct Shard {
     pub bytes: u64,
 }
 
-/// A control plane's copy.
+/// The control plane's part of a backup.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Catalogue {
-    /// The newest entry in the copy.
+    /// The revision of the newest catalogue change in the backup.
     pub revision: u64,
 }
 
@@ -137,7 +137,8 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
     };
     let answer = api.call(route).await.map_err(|failure| {
         if failure.exit == Exit::OutcomeUnknown {
-            // Do not report an unknown outcome. An unconfirmed copy is useless, and trying again is safe.
+            // Report `Unavailable` instead of an unknown outcome: an unconfirmed backup is useless, and a retry is
+            // safe.
             unusable(Failure {
                 exit: Exit::Unavailable,
                 ..failure

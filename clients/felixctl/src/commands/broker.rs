@@ -66,7 +66,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
         BrokerCommand::Restore { name } => {
             let patch = json!({ "lifecycle": "live" });
             api.call(routes::update_broker(&name, &patch)).await?;
-            app.output.say(&format!("Broker {name} takes shards again. Run `felixctl shard rebalance` to move shards to it now."))?;
+            app.output.say(&format!("Broker {name} can be assigned shards again. Run `felixctl shard rebalance` to move shards to it now."))?;
         }
         BrokerCommand::Remove { name, yes } => {
             confirm::destroy(

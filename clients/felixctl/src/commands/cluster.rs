@@ -101,7 +101,7 @@ pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Resul
 async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
     let host_url = |url: &str| {
         let url = reqwest::Url::parse(url.trim()).ok()?;
-        // A URL without a port names a load balancer. Assume then that the hosts use the default ports.
+        // A URL without a port names a load balancer. In that case, assume that the hosts use the default ports.
         let port = url.port().unwrap_or(CONTROL_PLANE_PORT);
         let port = port.checked_add(HOST_PORT - CONTROL_PLANE_PORT)?;
         let host = url.host_str().filter(|_| url.scheme() == "https")?;

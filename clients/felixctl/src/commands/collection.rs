@@ -18,7 +18,8 @@ pub(crate) struct Collection {
 }
 
 impl Collection {
-    /// `kind` is `stream`, `cache` or `template`. It names both the route and the field with an item's name.
+    /// Opens the collection of one `kind`: `stream`, `cache` or `template`. `kind` selects the route, and is also the
+    /// JSON field that holds an item's name.
     pub(crate) async fn open(
         app: &App,
         settings: &Settings,
@@ -41,7 +42,7 @@ impl Collection {
         self.api.all(self.routes.list(self.kind)).await
     }
 
-    /// Reads one item. The error for a missing one suggests close names.
+    /// Reads one item. If the item does not exist, the error suggests similar names.
     pub(super) async fn find(&self, name: &str) -> Result<Value, Failure> {
         match self.get(name).await {
             Err(failure) if failure.exit == Exit::NotFound => {

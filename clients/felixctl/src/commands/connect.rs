@@ -36,7 +36,7 @@ pub(crate) async fn connect(app: &App, settings: &Settings) -> Result<Client, Fa
     connect_with(app, settings, ReconnectPolicy::default()).await
 }
 
-/// As [`connect`], with a policy for lost connections and refused writes.
+/// Like [`connect`], but with a given policy for lost connections and refused writes.
 pub(super) async fn connect_with(
     app: &App,
     settings: &Settings,
@@ -90,7 +90,8 @@ pub(crate) async fn builder(
     settings: &Settings,
 ) -> Result<felix_client::Builder, Failure> {
     let (mut builder, output) = (Client::builder(), app.output);
-    // Leave brokers from a credentials file to the client. It reads the file itself, and so notices new brokers.
+    // Do not pass on broker addresses from a credentials file. The client reads that file itself, so it notices when
+    // brokers are added.
     if settings.origin("brokers") != Origin::Credentials {
         builder = builder.brokers(settings.brokers()?.iter().cloned());
     }
@@ -170,7 +171,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ),
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
-        // The broker words these for a write, but this request was a read.
+        // The broker's messages for these codes describe a write, but this request was a read.
         ("quorum_timeout" | "leadership_lost", Exit::Unavailable) => Failure {
             message: "a majority of the shard's replicas did not answer".into(),
             ..failure.with_hint("nothing was changed; `felixctl broker ls` shows which are down")
@@ -182,7 +183,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
     }
 }
 
-/// For a failed condition, the version or offset that the broker found instead, with its JSON field name.
+/// If a conditional write failed, returns the actual version or offset that the broker found, with its JSON field name.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "only these errors report a failed condition"
@@ -248,7 +249,7 @@ pub(super) fn is_unknown_name(failure: &Failure) -> bool {
     failure.exit == Exit::NotFound && failure.code.as_deref() == Some("not_found")
 }
 
-/// Retries while the name does not exist, for up to the time of `--wait`.
+/// Retries while the stream or cache does not exist, for as long as `--wait` allows.
 pub(crate) async fn waiting<T, F: Future<Output = Result<T, Failure>>>(
     wait: Option<Duration>,
     what: &str,

@@ -86,8 +86,8 @@ impl App {
         Ok(Tokens::Renewed(Arc::new(source)))
     }
 
-    /// The store for a key's tokens. Without a home directory there is none, so each command exchanges the key
-    /// again.
+    /// Returns the store for a service account key's tokens. Without a home directory there is no store, so each
+    /// command exchanges the key again.
     fn key_store(&self, settings: &Settings, key: &ServiceKey) -> Result<Option<Store>, Failure> {
         let tenant = settings.tenant()?;
         let name = format!("key-{tenant}.{}", key.key_id);
@@ -96,7 +96,7 @@ impl App {
     }
 
     /// After a `forbidden` error, marks the saved broker token for renewal, because the permission may have been
-    /// granted since. Returns whether the next attempt will have a new token.
+    /// granted after the token was issued. Returns whether the next attempt will have a new token.
     pub(crate) async fn expire_refused_token(&self, outcome: &Result<(), Failure>) -> bool {
         let is_forbidden = |failure: &Failure| failure.code.as_deref() == Some("forbidden");
         if !outcome.as_ref().is_err_and(is_forbidden) {

@@ -45,8 +45,8 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
         .collect();
     let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
     let mut members = told.controlplane;
-    // If the context uses TLS, drop `http` addresses. Members report those when they are behind a proxy that terminates
-    // TLS.
+    // If the context uses TLS, drop `http` addresses. A control plane member reports an `http` address when it is
+    // behind a proxy that terminates TLS.
     members.retain(|url| url.starts_with("https://") || !uses_tls);
     let mut file = CredentialsFile::default();
     file.tenant = settings.tenant()?.to_owned();
@@ -107,7 +107,7 @@ fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
 
 async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
     let (old, settings) = (read_credentials(path)?, app.settings()?);
-    // Test the key first. If it fails, the context may belong to another cluster.
+    // Test the key before changing the file. If the key is refused, the context may belong to another cluster.
     let exchange = Exchange {
         tenant: old.tenant.clone(),
         ..app.exchange(&settings)?
@@ -140,7 +140,7 @@ async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
     Ok(app.output.report(&report)?)
 }
 
-/// Replaces a file atomically. It keeps the owner and mode, so that the program that uses it can still read it.
+/// Replaces a file atomically. The owner and mode are preserved, so that the application can still read the file.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let path = path.canonicalize()?;
     let before = path.metadata()?;
@@ -161,7 +161,7 @@ async fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<
     if file.kafka.is_empty() {
         let message = format!("{} names no Kafka listener", path.display());
         return Err(Failure::new(Exit::NotFound, message).with_hint(
-            "set `kafka = [\"HOST:9092\"]` in it; brokers of a cluster announce theirs with `kafka_advertise`",
+            "set `kafka = [\"HOST:9092\"]` in it; in a cluster, each broker announces its listener with `kafka_advertise`",
         ));
     }
     // The file must be a regular file, because Kafka clients read the certificates from it themselves.

@@ -21,7 +21,8 @@ use crate::settings::Settings;
 
 /// The largest clock skew that `doctor` accepts. Token checks tolerate about a minute.
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
-/// A certificate lasts 90 days and is renewed daily, so fewer days than this mean that renewal is failing.
+/// The fewest days of validity that a certificate should have left. Certificates last 90 days and are renewed daily, so
+/// fewer days mean that renewal is failing.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
 const CHECK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -216,7 +217,7 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
             Status::Problem,
             check,
             detail,
-            "run a time service, such as systemd-timesyncd, on both",
+            "run a time service, such as systemd-timesyncd, on both machines",
         );
     }
     let days = number("certificate_days_left");

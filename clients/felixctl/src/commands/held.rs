@@ -1,4 +1,4 @@
-//! Tells the user what transactions hide from readers, and what they add to counts.
+//! Tells the user when open transactions hide records from readers, and when transaction markers inflate counts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,12 +9,13 @@ use tokio::task::JoinSet;
 
 use crate::output::{Output, counted};
 
-/// The offsets of a stream that wait for open transactions.
+/// The offsets of a stream that open transactions hide from readers.
 pub(super) struct Held {
     stream: String,
-    /// From the stable mark to the committed mark of each shard that answered.
+    /// For each shard that answered, the range from the last stable offset to the committed offset.
     shards: BTreeMap<u32, Range<u64>>,
-    /// Whether a shard knows a transactional or Kafka producer. Its list does not say which kind.
+    /// Whether any shard lists a producer. The list does not distinguish transactional producers from other Kafka
+    /// producers, so the stream may or may not contain transaction markers.
     pub(super) may_have_markers: bool,
     failed: Option<CallFailed>,
 }
@@ -48,23 +49,24 @@ impl Held {
                     held.shards.insert(shard, listed.stable..listed.committed);
                 }
                 Err(failed) if failed.retry().is_safe() => held.failed = Some(failed),
-                // An older broker has no transactions, and a token for one group may not ask.
+                // Ignore other errors: an older broker has no transactions, and a token limited to one group may lack
+                // the right to list producers.
                 Err(_) => {}
             }
         }
         held
     }
 
-    /// The offset at which the readers of a shard stop.
+    /// The shard's last stable offset, at which its readers stop.
     pub(super) fn stable(&self, shard: u32) -> Option<u64> {
         self.shards.get(&shard).map(|offsets| offsets.start)
     }
 
-    /// Warns if records are hidden, at offsets below `until`.
+    /// Warns if an open transaction hides records at offsets below `until`.
     pub(super) fn warn(&self, output: Output, until: Option<u64>) {
         let stream = &self.stream;
         let see = format!("see `felixctl transaction ls --stream {stream}`");
-        // The first offset holds the transaction's `Begin`, which is no record.
+        // Skip the first offset, which holds the transaction's `Begin` marker and not a record.
         let hides = |offsets: &&Range<u64>| {
             offsets.start.saturating_add(1) < offsets.end.min(until.unwrap_or(u64::MAX))
         };
@@ -83,7 +85,7 @@ impl Held {
     }
 }
 
-/// Says that a number in a table counts offsets.
+/// Prints a note that `field` counts offsets, and so may include transaction markers and aborted records.
 pub(super) fn note_markers(output: Output, field: &str, stream: &str) {
     output.note(&format!(
         "note: `{field}` of stream {stream} counts offsets, including any transaction markers and aborted records"

@@ -17,7 +17,7 @@ use crate::parse::show_time;
 use crate::settings::Settings;
 use crate::text::read_bytes;
 
-/// Largest value taken from a file or standard input. No record is larger.
+/// The largest value that is read from a file or standard input. A larger value would not fit in any record.
 const VALUE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 const ENTRY_FIELDS: &[Field] = &[
@@ -239,7 +239,7 @@ pub(super) async fn keys(app: &App, args: &CacheKeys) -> Result<(), Failure> {
     open.done(app, listed).await
 }
 
-/// Prints a range of keys. `page` fetches some rows, and the key after which the next page starts.
+/// Prints a range of keys. `page` fetches one page, and returns its rows and the key after which the next page starts.
 pub(super) async fn list<F>(
     app: &App,
     mut listing: Listing,
@@ -255,7 +255,7 @@ where
         let options = ListOptions {
             prefix: range.prefix.clone(),
             after,
-            // One key beyond the limit shows that there are more.
+            // Fetch one key more than the limit, to find out whether the list is truncated.
             limit: u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX),
             values: false,
         };

@@ -69,8 +69,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
             (argument.and_then(clap::Arg::get_env), setting.value)
             && setting.origin > Origin::Default
             && !setting.setting.contains("token")
-            // Do not pass on settings from a credentials file to a broker client. It reads the file itself, and notices
-            // when the file changes.
+            // A program that connects to brokers reads the credentials file itself, and notices when the file changes.
+            // So do not pass on settings that came from that file.
             && (setting.origin != Origin::Credentials
                 || audience == Audience::ControlPlane
                 || setting.setting == "namespace")
@@ -87,8 +87,8 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
         Ok(Credential::Token(secret)) => command.env(token, secret.reveal()),
         Ok(Credential::TokenFile(file)) => command.env(token_file, file),
         Ok(Credential::ServiceAccount(file)) => command.env(KEY_VARIABLE, file),
-        // The program finds these credentials through the context or the credentials file. If there is no credential
-        // and it needs one, it reports that itself.
+        // The program finds these credentials through the context or the credentials file. If the program needs a
+        // credential and finds none, it reports the error itself.
         Ok(Credential::SignIn(_) | Credential::File(_)) | Err(_) => &mut command,
     };
     command.envs(

@@ -14,9 +14,9 @@ use crate::sign_in::{self, Chosen, Flow, SignIn};
 
 /// The name of the context that the first sign-in creates, unless the user names one.
 const FIRST_CONTEXT: &str = "default";
-/// If a context has its own credential, `login` signs in to a copy of it whose name has this suffix.
+/// If a context already has a credential, `login` copies the context and adds this suffix to the copy's name.
 const LOGIN_SUFFIX: &str = "-login";
-/// A token is valid either for brokers or for the control plane.
+/// Each token is valid either for brokers or for the control plane, so `login` asks for one of each.
 const AUDIENCES: [Audience; 2] = [Audience::Broker, Audience::ControlPlane];
 
 /// The context and settings that a sign-in will use.
@@ -187,8 +187,8 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
     Chosen::among(tokens, sign_in.upstream())
 }
 
-/// Adds a hint to a refused sign-in. Usually the user has no role yet, so the hint names the principal to give one
-/// to.
+/// Adds a hint to a refused sign-in. Usually the user has no role yet, so the hint names the principal that needs a
+/// role.
 fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failure {
     // The control plane's message already gives the reason.
     if failure.message.contains("no permissions:") {

@@ -61,7 +61,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
     }
 }
 
-/// The control plane has no route for one namespace, so the listing is searched.
+/// Finds a namespace by searching the listing, because the control plane has no route for a single namespace.
 async fn find(api: &Api, tenant: &TenantRoutes, namespace: &str) -> Result<Value, Failure> {
     let all = api.all(tenant.namespaces()).await?;
     pick(&all, "namespace", namespace, "namespace")

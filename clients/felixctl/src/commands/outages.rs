@@ -8,10 +8,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::output::Output;
 
-/// The pause between checks, and how long a new connection may take before it counts as an outage.
+/// The pause between checks. A reconnect that takes longer than this counts as an outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports each outage and its end, until the result is dropped. Drop it before closing the client.
+/// Reports when an outage starts and ends, until the returned `JoinSet` is dropped. Drop it before closing the client.
 pub(super) fn report(output: Output, client: &Client) -> JoinSet<()> {
     let (client, mut task) = (client.clone(), JoinSet::new());
     task.spawn(async move {
@@ -19,7 +19,8 @@ pub(super) fn report(output: Output, client: &Client) -> JoinSet<()> {
         loop {
             sleep(CHECK_INTERVAL).await;
             if client.broker().is_none() {
-                // The client replaces its default broker only when a request needs one.
+                // Send a request to trigger a reconnect. The client picks a new default broker only when a request
+                // needs it.
                 let _ = timeout(CHECK_INTERVAL, client.topology()).await;
             }
             let broker = client.broker();

@@ -143,8 +143,8 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    /// Subscribes to the named shard, or to all. Asks for whole records, and falls back to values with timestamps if
-    /// the broker does not support them.
+    /// Subscribes to the named shard, or to all shards. Asks for whole records, with keys and headers. If the broker
+    /// does not support that, falls back to values with timestamps.
     pub(super) async fn open(
         app: &App,
         settings: &Settings,
@@ -212,8 +212,8 @@ impl Reader {
     }
 }
 
-/// Runs a request on a stream. If the stream does not exist, waits as `--wait` says, and then fails with suggestions
-/// for the name.
+/// Runs a request on a stream. If the stream does not exist, waits for as long as `--wait` allows, and then fails and
+/// suggests similar names.
 pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
     app: &App,
     settings: &Settings,
@@ -230,7 +230,7 @@ pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
     }
 }
 
-/// Like [`named`], for a command that has no `--wait` to suggest.
+/// Like [`named`], but for a command without `--wait`, so the error does not suggest that flag.
 pub(super) async fn existing<T, F: Future<Output = Result<T, Failure>>>(
     app: &App,
     settings: &Settings,

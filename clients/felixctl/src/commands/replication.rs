@@ -22,7 +22,7 @@ pub(super) fn is_in_memory(record: &Value) -> bool {
     record.get("durable") == Some(&Value::Bool(false))
 }
 
-/// Warns if a stream or cache asks for copies that brokers do not make.
+/// Warns if an in-memory stream or cache asks for several copies, because brokers keep only one.
 pub(super) fn warn_of_unused_copies(output: Output, record: &Value) {
     let copies = record.get("replication_factor").and_then(Value::as_u64);
     if let Some(copies @ 2..) = copies.filter(|_| is_in_memory(record)) {
@@ -33,7 +33,7 @@ pub(super) fn warn_of_unused_copies(output: Output, record: &Value) {
 }
 
 impl Replication {
-    /// Adds both settings to the body that creates the stream or cache `name`.
+    /// Adds the replication factor and the consistency level to the request that creates the stream or cache `name`.
     pub(super) async fn complete(
         &self,
         all: &Collection,

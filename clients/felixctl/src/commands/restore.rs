@@ -135,8 +135,8 @@ fn must_be_empty(directory: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The directory for the unfinished restore. It is inside the data directory if that exists, because that may be a
-/// mounted volume.
+/// Returns the scratch directory for a restore. If the data directory exists, the scratch directory goes inside it. The
+/// data directory may be a mounted volume, and a rename cannot cross file systems.
 fn scratch(data_dir: &Path) -> Result<PathBuf, Failure> {
     let data_dir = std::path::absolute(data_dir)?;
     if data_dir.exists() {

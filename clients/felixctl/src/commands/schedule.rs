@@ -51,7 +51,7 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
     Ok(Some(due))
 }
 
-/// The list in which `pub` prints a [`row`] for each record that it schedules.
+/// Creates the listing in which `pub` prints one [`row`] per scheduled record.
 pub(super) fn listing(app: &App) -> Listing {
     Listing::new(app.output, "felixctl.pub.scheduled/1", SCHEDULED_FIELDS)
 }
@@ -134,7 +134,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
 /// The result of a schedule command.
 enum Done {
     Added(ScheduledRecord),
-    /// The records and the limit. One record beyond the limit shows that there are more.
+    /// The records and the limit. If there are more records than the limit, the list is truncated.
     Listed(Vec<Waiting>, usize),
     Cancelled(bool),
 }

@@ -57,7 +57,7 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
                     .as_deref()
                     .is_none_or(|name| full == name || full.rsplit('/').next() == Some(name))
             };
-            // A broker's own list needs neither the control plane nor a token.
+            // Listing a broker's own logs needs neither the control plane nor a token.
             let assigned = if local {
                 Vec::new()
             } else {
@@ -214,8 +214,8 @@ fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
     ))
 }
 
-/// A shard's health. A control plane of an older release does not report health, so it is then derived from the brokers
-/// that are down.
+/// Returns a shard's health. An older control plane does not report health, so in that case it is derived from which
+/// brokers are down.
 pub(super) fn health_of(assignment: &Value) -> Value {
     if let Some(health) = assignment.get("health") {
         return health.clone();

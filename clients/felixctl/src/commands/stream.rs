@@ -110,7 +110,7 @@ impl Streams<'_> {
         let limit = felix_broker::STREAM_RECORD_BYTES_MAX;
         if stream.get("max_record_bytes").and_then(Value::as_u64) > Some(limit.into()) {
             self.app.output.warn(&format!(
-                "the largest record is {limit} bytes, which leaves room in a frame to deliver it"
+                "records are limited to {limit} bytes, because a record must fit in one frame when it is delivered"
             ));
         }
         warn_of_unused_copies(self.app.output, &stream);
@@ -182,8 +182,8 @@ fn create_body(create: &StreamCreate) -> Value {
     body
 }
 
-/// Builds the body for `stream set`. The server replaces both retention limits together, so an unchanged limit is sent
-/// again.
+/// Builds the body for `stream set`. The server replaces both retention limits together, so the body also includes the
+/// limit that is not being changed.
 fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     let mut body = Map::new();
     if set.retention_age.is_some() || set.retention_size.is_some() {
@@ -236,7 +236,7 @@ pub(super) fn put(body: &mut Map<String, Value>, name: &str, value: Option<impl 
     }
 }
 
-/// `at-least-once` as the control plane spells it: `AtLeastOnce`.
+/// Converts a word to the control plane's spelling, such as `at-least-once` to `AtLeastOnce`.
 pub(super) fn pascal(word: &str) -> String {
     word.split('-')
         .map(|part| {

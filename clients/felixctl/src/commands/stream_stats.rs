@@ -12,7 +12,7 @@ use super::{App, tail};
 use crate::output::Shape;
 use crate::parse::show_time;
 
-/// The fewest offsets that a shard skips after an accepted loss.
+/// The minimum number of offsets that a shard skips after an operator accepts data loss.
 const OFFSETS_SKIPPED: u64 = 1_000_000_000;
 
 const RECORDS_MEANS: &str = "offsets from the oldest record to the newest, including transaction markers and aborted or compacted records";
@@ -74,7 +74,8 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
     }
 }
 
-/// Adds one stream's figures. Stops early, and keeps those it has, if a request is refused or a shard cannot answer.
+/// Adds one stream's statistics. If a request is refused or a shard cannot answer, stops and keeps the statistics
+/// gathered so far.
 async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let ask = describe(namespace, &name)?;
@@ -114,7 +115,7 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
     Some(())
 }
 
-/// Says how transactions make a stream's `records` too low or too high.
+/// Warns if transactions make a stream's `records` count too low or too high.
 async fn explain(app: &App, client: &Client, namespace: &str, stream: &Map<String, Value>) {
     let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(0);
     let name = stream.get("stream").and_then(Value::as_str);
@@ -126,8 +127,8 @@ async fn explain(app: &App, client: &Client, namespace: &str, stream: &Map<Strin
     }
 }
 
-/// Counts by subtracting offsets. It leaves out the start records before the first record, and the offsets that were
-/// skipped after accepted losses.
+/// Counts a shard's records by subtracting offsets. The count excludes control records before the first real record,
+/// and the offsets that were skipped after an operator accepted data loss.
 async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -> Option<u64> {
     let limits = PageLimits {
         records: 1,
@@ -140,8 +141,8 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
             from = Some(page.next_offset).filter(|next| *next > from)?;
             continue;
         };
-        // Move on by the smallest size of a jump in offsets. If a jump begins before the new `from`, `from` lies inside
-        // it.
+        // Advance by the smallest possible offset gap. This cannot step over a whole gap, so if a gap begins before the
+        // new `from`, then `from` lies inside that gap.
         from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
         let mut end = from;
         if from < offsets.end {

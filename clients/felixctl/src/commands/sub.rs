@@ -15,7 +15,7 @@ use crate::parse::{ReadFrom, Start};
 use crate::progress::{self, Unit};
 use crate::settings::Settings;
 
-/// Follows a stream until enough was printed, it is deleted, or Ctrl-C.
+/// Follows a stream until enough records are printed, the stream is deleted, or the user presses Ctrl-C.
 pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     if args.show.count == Some(0) {
         return Ok(());
@@ -90,7 +90,8 @@ async fn bounds(
     let mut ends = named(app, settings, &args.stream, args.show.wait, ask).await?;
     let shards = ends.keys().copied();
     let held = Held::ask(client, settings.namespace(), &args.stream, shards).await;
-    // A transaction may have ended between the two answers. It causes no warning, so read its records too.
+    // A transaction may have ended between the two requests above. The user then gets no warning about hidden records,
+    // so extend the range to include the transaction's records.
     for (shard, end) in &mut ends {
         *end = held.stable(*shard).unwrap_or(0).max(*end);
     }

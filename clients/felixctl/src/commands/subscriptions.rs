@@ -13,7 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::parse::{ReadFrom, Start};
 use crate::settings::Settings;
 
-/// Readers with the names of their streams. The one that delivered last is at the back.
+/// Readers with the names of their streams. The reader that delivered most recently is at the back.
 pub(super) struct Subscriptions(VecDeque<(String, Reader)>);
 
 impl Subscriptions {

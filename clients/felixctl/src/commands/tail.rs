@@ -15,8 +15,8 @@ pub(super) async fn starts(
     let (mut newest, mut starts) = (Vec::new(), BTreeMap::new());
     for (&shard, &end) in ends {
         let (records, reached) = search(client, stream, (shard, end), count).await?;
-        // By default, start where the search stopped. That is before any open transaction; a later start would show
-        // only part of it.
+        // If none of this shard's records are among the newest, start where the search stopped. That offset is before
+        // any open transaction. A later start would show only part of the transaction.
         starts.insert(shard, reached);
         // Producers may set any timestamp, so keep times from going backwards within a shard. That preserves the log's
         // order.
@@ -32,8 +32,8 @@ pub(super) async fn starts(
     Ok(starts)
 }
 
-/// Offset and time in microseconds of the last records of a shard. Not every offset holds a
-/// record, so the search widens until it has enough.
+/// Returns the offsets and times (in microseconds) of a shard's last records. Not every offset holds a record, so the
+/// search widens until it has found enough records.
 pub(super) async fn last_records(
     client: &Client,
     stream: &str,
@@ -66,7 +66,7 @@ async fn search(
                     (next, from_start) = (oldest, true)
                 }
                 Err(failed) => return Err(failed),
-                // An open transaction holds back the rest.
+                // An open transaction hides the remaining records.
                 Ok(page) if page.records.is_empty() && page.next_offset <= next => break,
                 Ok(page) => {
                     records.extend(

@@ -55,7 +55,7 @@ pub(super) fn complete(mut template: Value, copies: u32) -> Result<TemplateSpec,
     Ok(serde_json::from_value(template)?)
 }
 
-/// Stores one setting under the control plane's name for it.
+/// Stores one setting in `part`, under the field name that the control plane uses.
 fn set(part: &mut Map<String, Value>, name: &str, value: Value) -> Result<(), Box<dyn Error>> {
     let text = value
         .as_str()

@@ -51,7 +51,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
     }
 }
 
-/// The control plane has no route for one tenant, so the listing is searched.
+/// Finds a tenant by searching the listing, because the control plane has no route for a single tenant.
 async fn find(api: &Api, tenant_id: &str) -> Result<Value, Failure> {
     let all = api.all(routes::tenants()).await?;
     pick(&all, "tenant_id", tenant_id, "tenant")

@@ -82,7 +82,7 @@ async fn list(
     let found = client.raw().transactions(!all, limit).await?;
     if let Some((missing, has_some)) = missing_permission(app, settings).await {
         if found.is_empty() && !has_some {
-            let message = "the token may list no transactional id";
+            let message = "the token is not allowed to list any transactional id";
             return Err(Failure::new(Exit::Refused, message)
                 .with_code("forbidden")
                 .with_hint(format!("listing all of them needs {missing}")));
@@ -100,8 +100,8 @@ async fn list(
     Ok(())
 }
 
-/// The permission for every id, if the token lacks it, and whether the token has it for some ids. Coordinators leave
-/// the other ids out without an error.
+/// Checks whether the token may use every transactional id. If not, returns the missing permission and whether the
+/// token may use at least some ids. Coordinators silently omit the ids that a token may not use.
 async fn missing_permission(app: &App, settings: &Settings) -> Option<(String, bool)> {
     let token = app.tokens(settings, Audience::Broker).ok()?.token().await;
     let claims = Claims::decode(token.ok()?.reveal()).ok()?;
@@ -128,7 +128,7 @@ fn row(listing: &TransactionListing) -> Value {
         "started": (listing.started_ms >= 0).then(|| show_time(listing.started_ms)),
         "timeout": show_duration(Duration::from_millis(listing.timeout_ms.into())),
         "shards": shards.collect::<Vec<_>>(),
-        // JSON readers round numbers of this size.
+        // Print the id as a string, because JSON parsers round integers this large.
         "producer": listing.producer.to_string(),
         "epoch": listing.epoch,
     })
@@ -220,7 +220,7 @@ async fn abort_hanging(
     hanging.retain(|transaction| transaction.is_hanging);
     let count = hanging.len();
     if count == 0 {
-        let message = format!("no transaction is known to hang on stream {stream}");
+        let message = format!("no hanging transaction was found on stream {stream}");
         let hint = format!(
             "`felixctl transaction ls --stream {stream}` lists the open ones; abort those by id."
         );

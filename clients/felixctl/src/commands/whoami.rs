@@ -35,8 +35,8 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
     ];
     let mut claims = Vec::new();
     let mut refused = None;
-    // Show only the credentials with the highest precedence. If one token was given on the command line, the rights of
-    // the context's other token must not appear as its own.
+    // Show only the credentials with the highest precedence. For example, if a broker token was given on the command
+    // line, the rights of the context's control plane token must not be mixed in with it.
     let audiences = [Audience::Broker, Audience::ControlPlane];
     let origin = |audience| {
         settings

@@ -43,7 +43,7 @@ impl Exchange {
         issued(api.call(route).await?)
     }
 
-    /// Uses a refresh token. The result holds the next one.
+    /// Redeems a refresh token for a new token. The result also holds the next refresh token.
     ///
     /// # Errors
     /// When the control plane cannot be reached or refuses; a refusal is final.

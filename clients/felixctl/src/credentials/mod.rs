@@ -27,8 +27,8 @@ use crate::secret::Secret;
 
 /// The file format's version. A file with another version is refused.
 pub const VERSION: u16 = 1;
-/// A token is renewed this many seconds before two thirds of its lifetime have passed. The client library asks for a
-/// new token at exactly two thirds, and must not get the old one again.
+/// How many seconds early a token is renewed. The client library asks for a new token after exactly two thirds of the
+/// lifetime. Renewing slightly earlier ensures that the library does not get the old token again.
 const EARLIER_SECONDS: u64 = 5;
 
 /// The saved tokens of one context.
@@ -39,7 +39,7 @@ pub struct Credentials {
     pub version: u16,
     /// The control plane that issued the tokens, without a trailing slash.
     pub controlplane_url: String,
-    /// The tenant they act in.
+    /// The tenant that the tokens are for.
     pub tenant: String,
     /// The user who signed in.
     #[serde(default)]
@@ -70,9 +70,9 @@ pub struct Person {
 pub struct Issued {
     /// The Felix token.
     pub token: Secret,
-    /// When it arrived.
+    /// When the token was received.
     pub issued_at: u64,
-    /// When it expires (exclusive).
+    /// When the token expires (exclusive).
     pub expires_at: u64,
     /// The single-use refresh token. Absent when the session has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ impl Issued {
     pub fn is_fresh(&self, now: u64) -> bool {
         let life = self.expires_at.saturating_sub(self.issued_at);
         let due = (life * 2 / 3).saturating_sub(EARLIER_SECONDS.min(life / 6));
-        // If the token seems to be issued in the future, the clock was set back, so renew it.
+        // An issue time in the future means that the clock was set back, so the token is renewed.
         now >= self.issued_at && now < self.issued_at + due
     }
 
@@ -123,7 +123,7 @@ impl Credentials {
         self.tokens.insert(audience.name().to_owned(), issued);
     }
 
-    /// Whether these belong to this tenant of this control plane. It is enough that one address matches.
+    /// Whether these credentials belong to the given tenant and control plane. One matching address is enough.
     #[must_use]
     pub fn are_for(&self, controlplane_url: &str, tenant: &str) -> bool {
         let is_ours = |url: &str| Addresses::split(&self.controlplane_url).any(|own| own == url);

@@ -28,10 +28,10 @@ pub enum BadServiceKey {
     NotPrivate {
         /// The file.
         file: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It does not look like `fsk_TENANT.KEY.SECRET`.
+    /// The file's content does not look like `fsk_TENANT.KEY.SECRET`.
     #[error("{file} does not contain a service account key", file = file.display())]
     Malformed {
         /// The file.
@@ -59,7 +59,7 @@ impl From<BadServiceKey> for Failure {
 pub struct ServiceKey {
     /// The whole key, as it is sent to the control plane.
     pub text: Secret,
-    /// The tenant it is for.
+    /// The tenant that the key belongs to.
     pub tenant: String,
     /// The key's id, which is not secret.
     pub key_id: String,

@@ -1,4 +1,4 @@
-//! Supplies a valid token: the saved one, or a new one when that is due for renewal.
+//! Supplies a valid token. The saved token is reused until it is due for renewal.
 
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -13,7 +13,7 @@ use super::{Credentials, Exchange, Issued, ServiceKey, Store, now_seconds};
 use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 
-/// The delay before learning the control plane's addresses. Most commands finish sooner and never need them.
+/// The delay before discovering the control plane's other addresses. Most commands finish sooner and never need them.
 const LEARN_DELAY: Duration = Duration::from_secs(1);
 
 /// The owner of the tokens.
@@ -35,8 +35,8 @@ pub struct Source {
     exchange: Exchange,
     /// Saves tokens between commands. `None` when there is no home directory, as in some containers.
     store: Option<Store>,
-    /// The token that was last returned. Without a store, it is reused until it is due. `next_token` tries to return a
-    /// different one.
+    /// The token that was last returned. Without a store, it is reused until it is due for renewal. `next_token` tries
+    /// to return a different token.
     last: Mutex<Option<Issued>>,
 }
 
@@ -69,8 +69,8 @@ impl Source {
         Ok(last.insert(issued).token.clone())
     }
 
-    /// Like [`Self::token`], for a caller whose last token was refused or is due. It returns a different token if it
-    /// can get one.
+    /// Like [`Self::token`], but tries to return a different token than last time. Call this when the last token was
+    /// refused or is due for renewal.
     pub async fn next_token(&self) -> Result<Secret, Failure> {
         let mut last = self.last.lock().await;
         let refused = last.as_ref().map(|issued| issued.token.clone());
@@ -78,8 +78,8 @@ impl Source {
         Ok(last.insert(issued).token.clone())
     }
 
-    /// Marks the saved token as due, so that the next command gets a new one. Returns whether there was a saved
-    /// token.
+    /// Marks the saved token as due for renewal, so that the next command gets a new one. Returns whether there was a
+    /// saved token.
     pub(crate) async fn expire(&self) -> Result<bool, Failure> {
         let Some(store) = &self.store else {
             return Ok(false);
@@ -94,7 +94,7 @@ impl Source {
         Ok(true)
     }
 
-    /// Keeps learning the control plane's members for as long as the source is in use.
+    /// Periodically refreshes the addresses of the control plane's members, for as long as the source is in use.
     pub(crate) async fn follow_members(source: Weak<Self>) {
         sleep(LEARN_DELAY).await;
         while let Some(this) = source.upgrade() {
@@ -175,8 +175,8 @@ impl Source {
             (Some(Ok(issued)), _) => return Ok(issued),
             (Some(Err(failure)), Holder::Person) => return Err(failure),
             (None, Holder::Person) => return Err(self.no_session(held)),
-            // If the refresh was refused or got no answer, the refresh token may be used up, so open a new session with
-            // the key. Return any other failure.
+            // If the refresh was refused or got no answer, the refresh token may be used up, so the arms below open a
+            // new session with the key. This arm returns every other failure.
             (Some(Err(failure)), _)
                 if ![Exit::Refused, Exit::OutcomeUnknown].contains(&failure.exit) =>
             {

@@ -14,15 +14,15 @@ const FILE_BYTES_MAX: u64 = 256 * 1024;
 /// Why credentials could not be read or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsRefused {
-    /// Others could have read or changed it, so it is not trusted.
+    /// Other users could have read or changed the file, so it is not trusted.
     #[error("{file} may be read or written by others (mode {mode:03o})", file = file.display())]
     NotPrivate {
         /// The file.
         file: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It is not a valid credentials file, or has another version.
+    /// The file is not a valid credentials file, or has an unsupported version.
     #[error("{file} is invalid: {why}", file = file.display())]
     Malformed {
         /// The file.
@@ -30,7 +30,7 @@ pub enum CredentialsRefused {
         /// The reason, which never quotes the file.
         why: String,
     },
-    /// It could not be read, written or locked.
+    /// The file could not be read, written or locked.
     #[error("{file}: {source}", file = file.display())]
     Io {
         /// The file.
@@ -144,7 +144,8 @@ impl Store {
         }
     }
 
-    /// Waits until no other process is renewing these credentials. The holder's request timeout bounds the wait.
+    /// Locks these credentials, waiting while another process renews them. That process's request timeout bounds the
+    /// wait.
     ///
     /// # Errors
     /// When the lock file cannot be created.

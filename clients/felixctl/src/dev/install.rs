@@ -20,7 +20,7 @@ use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::trust::Tls;
 
-/// Name of the users' service account.
+/// The name of the service account that users of the installation share.
 const ACCOUNT: &str = "felixctl";
 /// The servers that get their own credential. These names are also the file names.
 const NODES: [&str; 2] = ["broker", "kafka"];

@@ -140,7 +140,7 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
         ));
     }
     if ready.nodes.len() > 1 {
-        text.push_str("\nRun `felixctl stream create payments` and `felixctl shard ls payments`. Kill its leader, and watch another take over:\n\n");
+        text.push_str("\nRun `felixctl stream create payments` and `felixctl shard ls payments`. Kill the shard's leader, and watch another broker take over:\n\n");
         for node in &ready.nodes {
             let command: Vec<_> = node.command.iter().map(|word| shell_word(word)).collect();
             let kill = style.bold(&format!("kill -9 {}", node.pid));
@@ -158,11 +158,11 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
 /// The result of saving the context.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContextState {
-    /// It was written and selected.
+    /// The context was written and selected.
     Selected,
     /// `--no-context` was given.
     Skipped,
-    /// It could not be written. The node still runs.
+    /// The context could not be written. The node still runs.
     Failed(String),
 }
 

@@ -45,7 +45,7 @@ fn escape_where(bytes: &[u8], keeps: impl Fn(char) -> bool) -> String {
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             // Keep a zero-width joiner or non-joiner after a non-ASCII character, because Persian, Indic scripts and
-            // emoji need them. After an ASCII character, it could only make different texts look alike.
+            // emoji need them. After an ASCII character, its only effect is to make different texts look alike.
             let joins = matches!(c, '\u{200c}' | '\u{200d}')
                 && text.ends_with(|last: char| !last.is_ascii() && !is_dangerous(last));
             if keeps(c) || joins || !is_dangerous(c) {

@@ -53,7 +53,7 @@ impl Listing {
         self.print()?;
         if self.table.is_cut {
             self.output
-                .note("Cut to fit the terminal; -o wide shows everything.");
+                .note("The table was cut to fit the terminal; -o wide shows everything.");
         }
         Ok(())
     }

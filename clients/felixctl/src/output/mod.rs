@@ -63,7 +63,7 @@ impl Output {
         }
     }
 
-    /// Whether results are JSON, so that errors should be as well.
+    /// Whether results are printed as JSON. If so, errors should be JSON too.
     #[must_use]
     pub fn is_json(&self) -> bool {
         matches!(self.shape, Shape::Json | Shape::Ndjson)
@@ -120,8 +120,8 @@ impl Output {
         ));
     }
 
-    /// Formats a name for `-o name`. In a pipe the name is printed exactly, unless it has a line break and would look
-    /// like two names. Otherwise it is escaped.
+    /// Formats a name for `-o name`. On a terminal the name is escaped. In a pipe it is printed exactly, unless it has
+    /// a line break, which would make it look like two names.
     #[must_use]
     pub fn name(&self, name: &str) -> String {
         if !self.terminal {

@@ -8,7 +8,7 @@ use crate::parse::{show_duration, show_size, show_time};
 
 type Show = fn(&Value) -> String;
 
-/// A field's heading, and how to show its values if its name ends with a unit.
+/// Returns a field's heading. If the field's name ends with a unit, also returns a formatter for its values.
 pub(super) fn column(name: &'static str) -> (&'static str, Option<Show>) {
     let units: [(&str, Show); 4] = [
         ("_bytes", bytes),

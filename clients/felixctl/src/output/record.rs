@@ -7,29 +7,29 @@ use serde_json::{Map, Value};
 
 use crate::parse::show_time;
 
-/// Schema of the JSON of one record. Fields are only ever added under this name.
+/// The schema name of a record's JSON. While this name stays the same, fields may be added but not changed or removed.
 pub const RECORD_SCHEMA: &str = "felixctl.record/1";
 
 /// A record that was read, with its stream, shard and offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The stream it was read from.
+    /// The stream that the record was read from.
     pub stream: String,
-    /// The shard it was read from.
+    /// The shard that the record was read from.
     pub shard: u32,
-    /// Its offset. An in-memory stream has none.
+    /// The record's offset. Records of an in-memory stream have none.
     pub offset: Option<u64>,
-    /// When the broker appended it, in Unix milliseconds, if the broker reports that.
+    /// When the broker appended the record, in Unix milliseconds, if the broker reports that.
     pub timestamp_ms: Option<i64>,
-    /// Its key, when it has one.
+    /// The record's key, if any.
     pub key: Option<Bytes>,
-    /// Its value; `None` is a tombstone.
+    /// The record's value, or `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// Its headers in order; a header may have no value.
+    /// The record's headers, in order. A header may have no value.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// How many offsets just before it hold no record for readers.
+    /// The number of offsets just before this record that hold nothing visible to readers.
     pub skipped_before: u64,
-    /// The principal that published it, if the broker reports that.
+    /// The principal that published the record, if the broker reports that.
     pub publisher: Option<String>,
 }
 

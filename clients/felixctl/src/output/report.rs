@@ -95,7 +95,7 @@ impl Report {
         self.page(&mut Table::default(), style)
     }
 
-    /// Prepares it for a terminal: fewer columns, and units in the cells instead of the headings.
+    /// Prepares the report for a terminal: drops some columns, and moves units from the headings into the cells.
     pub(super) fn make_readable(&mut self, shape: Shape) {
         self.fields
             .retain(|field| !field.is_wide || self.one || shape == Shape::Wide);

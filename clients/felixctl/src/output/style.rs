@@ -9,7 +9,7 @@ pub struct Style {
 }
 
 impl Style {
-    /// Decorates when `on`.
+    /// Creates a style that decorates text if `on` is true.
     #[must_use]
     pub fn new(on: bool) -> Self {
         Self { on, width: None }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 /// A set of line numbers. The first line is 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineSet {
-    /// Sorted; no two overlap or touch.
+    /// Sorted ranges that neither overlap nor adjoin.
     ranges: Vec<RangeInclusive<u64>>,
 }
 
@@ -54,7 +54,8 @@ impl FromStr for LineSet {
                 _ => return Err("write line numbers and ranges, such as 1-500,502"),
             }
         }
-        // `--skip-lines 500` could mean line 500 or the first 500. A wrong guess would publish duplicates.
+        // Refuse a lone number: `--skip-lines 500` could mean line 500 or the first 500 lines. A wrong guess would
+        // publish duplicates.
         if text.trim().parse().is_ok_and(|line: u64| line > 1) {
             return Err("write 1-N for the first N lines, or N-N for line N alone");
         }

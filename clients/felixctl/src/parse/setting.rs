@@ -1,4 +1,4 @@
-//! Checks the settings of a new stream or cache, and names their limits in the user's units.
+//! Validates the settings of a new stream or cache. Errors state the limits in the units that the user types.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use felix_model::limits::{RECORD_BYTES_MAX, RECORD_BYTES_MIN};
 
 use super::{duration, show_size, size};
 
-/// Reads how long records are kept. It needs a unit: `7` taken as seconds would delete the data.
+/// Parses a retention age. A unit is required, because reading `7` as seven seconds would delete the data.
 ///
 /// # Errors
 /// When it has no unit, or is below one second.
@@ -21,7 +21,7 @@ pub fn retention_age(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Reads the size of the largest record.
+/// Parses a record size limit.
 ///
 /// # Errors
 /// When no stream can have this limit.
@@ -37,7 +37,7 @@ pub fn record_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Checks a name of the kind `N`.
+/// Checks that `text` is a valid name of type `N`.
 ///
 /// # Errors
 /// Names the character that is not allowed.

@@ -20,23 +20,23 @@ pub enum Start {
     Position(LogPosition),
     /// The first record at or after this moment, in Unix milliseconds.
     At(i64),
-    /// The first record at or after this long ago.
+    /// The first record at or after the current time minus this duration.
     Ago(Duration),
 }
 
 /// Why a start position could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadStart {
-    /// It starts with `-`, but the rest is not a duration.
+    /// The text starts with `-`, but the rest is not a duration.
     #[error(transparent)]
     Ago(#[from] BadDuration),
-    /// It looks like a date, but is invalid.
+    /// The text looks like a date, but is invalid.
     #[error(transparent)]
     Time(#[from] BadTime),
-    /// It has an `@`, but is not a valid position.
+    /// The text has an `@`, but is not a valid position.
     #[error(transparent)]
     Position(#[from] BadPosition),
-    /// It matches no known form.
+    /// The text matches no known form.
     #[error(
         "{text:?} is not a position; write latest, earliest, an offset, -10m or \
          2026-11-30T09:15:00Z"

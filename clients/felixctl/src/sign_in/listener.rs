@@ -1,8 +1,8 @@
 //! Receives the browser's redirect on this machine.
 //!
-//! Any page in the user's browser can send a request here, so a wrong path, method, host or `state` is refused and
-//! has no effect. The browser that delivers the code is redirected at once to a URL without it, which keeps the code
-//! out of its history and `Referer`.
+//! Any page in the user's browser can send a request here, so a wrong path, method, host or `state` is refused and has
+//! no effect. After the browser delivers the authorization code, it is redirected at once to a URL without the code.
+//! This keeps the code out of the browser's history and `Referer` header.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::secret::Secret;
 const PORTS: [u16; 4] = [8250, 8251, 8252, 0];
 /// The default redirect address.
 const REDIRECT: &str = "http://127.0.0.1/callback";
-/// The largest request head that is read. A code is far shorter.
+/// The largest request head that is read. A head that carries an authorization code is far smaller.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// How many connections are read at once. Browsers open idle connections in advance, so reading one at a time would
 /// be too slow.
@@ -37,7 +37,7 @@ const DONE: &str = "/done";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
     host: String,
-    /// `0` for the first free one of [`PORTS`].
+    /// The port, or `0` to use the first free port in [`PORTS`].
     port: u16,
     path: String,
 }
@@ -163,7 +163,7 @@ impl Listener {
                 respond(&mut browser, "404 Not Found", None, "Not found.").await;
             }
         };
-        // The timeout only means that the browser was closed.
+        // Ignore a timeout, which only means that the browser was closed.
         let _ = tokio::time::timeout(LAST_PAGE_WAIT, last_page).await;
     }
 
@@ -228,7 +228,7 @@ impl Listener {
         let outcome = match (code, error) {
             (Some(code), None) => Ok(code.into()),
             (None, Some(error)) => Err((error, description.unwrap_or_default())),
-            _ => return Err("There must be a code or an error."),
+            _ => return Err("The redirect must contain either a code or an error."),
         };
         Ok(Returned { issuer, outcome })
     }

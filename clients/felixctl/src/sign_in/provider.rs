@@ -63,7 +63,9 @@ async fn device_flow(provider: &Provider) -> Result<Tokens, ProviderFailed> {
     let code = shown(&device.user_code);
     match device.verification_uri_complete.as_deref().map(shown) {
         Some(page) => {
-            eprintln!("Open this page on any machine, and compare the code {code}:\n\n  {page}\n");
+            eprintln!(
+                "Open this page on any machine, and check that it shows the code {code}:\n\n  {page}\n"
+            );
         }
         None => eprintln!(
             "Open this page on any machine and type the code {code}:\n\n  {}\n",

@@ -12,7 +12,7 @@ use crate::secret::Secret;
 pub struct Chosen {
     /// The token.
     pub token: Secret,
-    /// Its unverified claims, for display.
+    /// The token's unverified claims, for display.
     pub claims: Claimed,
 }
 

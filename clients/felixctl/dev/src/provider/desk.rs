@@ -13,14 +13,14 @@ use super::request::Grantable;
 const CODE_SECONDS: u64 = 60;
 /// How many seconds an unused refresh token stays valid.
 const REFRESH_SECONDS: u64 = 30 * 24 * 3600;
-/// The most codes that are kept. Adding another drops the oldest.
+/// The maximum number of stored codes. When the limit is reached, a new code replaces the oldest.
 const CODES_MAX: usize = 256;
-/// The most sign-ins that can be refreshed. Adding another drops the oldest.
+/// The maximum number of refreshable sign-ins. When the limit is reached, a new sign-in replaces the oldest.
 const SIGN_INS_MAX: usize = 4096;
 /// A code verifier has from 43 to 128 characters (RFC 7636 section 4.1).
 const VERIFIER_CHARS: std::ops::RangeInclusive<usize> = 43..=128;
 
-/// Why a code or a refresh token was refused. The client gets the same error code for all (RFC 6749 section 5.2).
+/// Why a code or a refresh token was refused. Every variant maps to the same OAuth error code (RFC 6749 section 5.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoTokens {
     #[error("the code is unknown, already used, or older than {CODE_SECONDS} s")]
@@ -47,7 +47,7 @@ pub(super) struct SignedIn {
 #[derive(Debug)]
 enum CodeState {
     Waiting(Box<Code>),
-    /// The code was used. This holds the id of its sign-in.
+    /// The code was already used. The string is the id of the sign-in that it started.
     Spent(String),
 }
 
@@ -61,7 +61,7 @@ struct Code {
 #[derive(Debug)]
 struct Session {
     signed_in: SignedIn,
-    /// The hash of the only valid refresh token.
+    /// The hash of the session's current refresh token. Earlier tokens are invalid.
     digest: [u8; 32],
     until: u64,
 }
@@ -76,7 +76,7 @@ pub(super) struct Desk {
 }
 
 impl Desk {
-    /// Records a code that is sent to a browser. `code` and `sign_in` are random.
+    /// Stores an authorization code that is being sent to a browser. `code` and `sign_in` must be random.
     pub(super) fn give_code(
         &mut self,
         code: &str,

@@ -56,8 +56,8 @@ pub(super) fn router(state: AppState) -> Router {
         .with_state(state)
 }
 
-/// Refuses requests for another host name, and adds security headers to every response. The host check stops DNS
-/// rebinding: another site's page still sends its own name as `Host`.
+/// Refuses requests whose `Host` is not a loopback name, and adds security headers to every response. The host check
+/// stops DNS rebinding, because a page from another site still sends that site's name as `Host`.
 async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
@@ -93,7 +93,7 @@ async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) ->
     response
 }
 
-/// Returns the request's origin if it is on this machine. Only those pages may read responses.
+/// Returns the request's origin if it is on this machine. CORS lets only pages from these origins read responses.
 fn own_origin(headers: &HeaderMap) -> Option<HeaderValue> {
     let origin = headers.get(ORIGIN)?;
     loopback(origin.to_str().ok()?).map(|_| origin.clone())

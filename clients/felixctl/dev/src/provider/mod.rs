@@ -31,8 +31,8 @@ use tokio::task::JoinHandle;
 
 pub(super) use people::{ADMINS, PEOPLE};
 
-/// The only client id, shared by the pages, the gateway and `felixctl`. It has no secret, because they could not
-/// keep one.
+/// The only client id, shared by the web pages, the gateway and `felixctl`. The client has no secret, because these
+/// programs could not keep it private.
 pub const CLIENT_ID: &str = "felix-dev";
 
 /// An ID token's lifetime in seconds. It is short, so that developers see renewal working.
@@ -41,7 +41,7 @@ const ID_TOKEN_SECONDS: u64 = 900;
 /// Why the provider cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderFailed {
-    /// Other machines could reach the address.
+    /// The address is not a loopback address, so other machines could reach it.
     #[error(
         "the development provider signs anybody in, so it listens on loopback addresses only, not on {address}"
     )]
@@ -57,7 +57,7 @@ pub enum ProviderFailed {
         /// The operating system's error.
         source: io::Error,
     },
-    /// Its key could not be read or written.
+    /// The signing key could not be read or written.
     #[error("{file}: {source}", file = file.display())]
     KeyFile {
         /// The file.
@@ -65,7 +65,7 @@ pub enum ProviderFailed {
         /// The operating system's error.
         source: io::Error,
     },
-    /// Its key could not be generated, or is damaged.
+    /// The signing key could not be generated, or is damaged.
     #[error("the development provider has no key: {0}")]
     Key(#[from] rcgen::Error),
 }
@@ -148,7 +148,7 @@ impl Provider {
         // This fails only if the server has already stopped.
         let _ = self.stop.send(());
         let mut serving = self.serving;
-        // A browser that keeps its connection open would delay the shutdown.
+        // Limit the wait, because a browser that keeps its connection open would delay the shutdown.
         let ended = tokio::time::timeout(std::time::Duration::from_secs(1), &mut serving).await;
         if ended.is_err() {
             serving.abort();

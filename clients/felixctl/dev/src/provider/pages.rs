@@ -3,7 +3,7 @@
 use super::people::KNOWN;
 use super::request::AuthorizeParams;
 
-/// The one style sheet, served beside the pages so that none needs inline styles.
+/// The style sheet. It is served as a separate file, so that no page needs inline styles.
 pub(super) const STYLE: &str = include_str!("style.css");
 
 /// The page on which the user picks or types a name.

@@ -13,7 +13,7 @@ use super::people::Person;
 const VALUE_BYTES_MAX: usize = 2048;
 /// The loopback host names.
 pub(super) const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
-/// Characters of a SHA-256 in base64url.
+/// The length of a SHA-256 hash in base64url.
 const CHALLENGE_CHARS: usize = 43;
 
 /// The raw request parameters. Other OpenID Connect parameters are optional and not supported.
@@ -83,7 +83,7 @@ pub(super) enum Denied {
 }
 
 impl Denied {
-    /// The code of RFC 6749 section 4.1.2.1 and OpenID Connect Core 3.1.2.6.
+    /// The error code, as defined in RFC 6749 section 4.1.2.1 and OpenID Connect Core 3.1.2.6.
     pub(super) const fn code(self) -> &'static str {
         match self {
             Self::ResponseType => "unsupported_response_type",
@@ -100,7 +100,7 @@ impl Denied {
 /// A request with a valid client id and a loopback redirect address.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// The original text, which the token request must repeat byte for byte.
+    /// The redirect address as the client sent it. The token request must repeat it byte for byte.
     pub(super) redirect_uri: String,
     redirect: Url,
     pub(super) state: Option<String>,
@@ -144,7 +144,7 @@ impl AuthorizeParams {
         })
     }
 
-    /// Validates the rest of the request, apart from the user.
+    /// Validates the remaining parameters, except those that name the user.
     pub(super) fn grantable(&self, request: &Request) -> Result<Grantable, Denied> {
         if self.request.is_some() {
             return Err(Denied::RequestObject);
@@ -197,7 +197,7 @@ impl AuthorizeParams {
         Ok(Choice::Made(person))
     }
 
-    /// The user from the page: either a button or the typed name.
+    /// Returns the user chosen on the sign-in page, either with a button or by typing a name.
     pub(super) fn chosen(&self) -> Result<Person, Denied> {
         match self.person.as_deref() {
             Some("") => Err(Denied::Cancelled),

@@ -12,7 +12,7 @@ use crate::output::{Field, Report, counted};
 
 const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
 
-/// The obstacle codes that waiting cannot resolve.
+/// Codes that explain why a broker cannot be stopped. Waiting resolves neither of these two.
 const TOO_FEW_COPIES: &str = "too_few_copies";
 const OLD_RELEASE: &str = "old_release";
 

@@ -74,7 +74,7 @@ pub(super) async fn cancel_rotation(app: &App) -> Result<(), Failure> {
     show(app, &certificates)
 }
 
-/// Makes a change, and returns once the hosts have nothing left to do.
+/// Submits a certificate change, and waits until every host has applied it.
 async fn change(app: &App, change: Value) -> Result<Certificates, Failure> {
     let (mut certificates, mut shown) = (ask(app, Some(&change)).await?, String::new());
     loop {

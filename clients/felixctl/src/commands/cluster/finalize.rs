@@ -1,5 +1,5 @@
-//! `cluster finalize`: turns on the features that every broker must support. Then waits for the hosts' accounts to move
-//! to the tenant `felix-system`, if they need to.
+//! `cluster finalize`: turns on the features that every broker must support. If the hosts' accounts are not yet in the
+//! tenant `felix-system`, it then waits for them to move there.
 
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,8 @@ async fn await_migration(app: &App) -> Result<(), Failure> {
         tokio::time::sleep(CHECK_AGAIN).await;
     }
     app.output.note(
-        "The hosts have moved to the tenant felix-system, and every host key that no host \
-         holds is revoked. Until now, any administrator of their old tenant could take the \
+        "The hosts have moved to the tenant felix-system, and every unused host key \
+         is revoked. Until now, any administrator of their old tenant could take the \
          certificate authority's key. Replace it with `felixctl cluster rotate-ca`.",
     );
     Ok(())

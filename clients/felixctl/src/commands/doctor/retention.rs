@@ -1,4 +1,4 @@
-//! Names the streams whose retention waits for an operator's confirmation.
+//! Reports the streams that keep every record until an operator confirms that retention may apply to them.
 
 use std::collections::BTreeSet;
 

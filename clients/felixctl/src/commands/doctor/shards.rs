@@ -53,7 +53,7 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
         if !stuck.is_empty() {
             let mut advice = field("/stuck/advice").to_owned();
-            // Only a move can be cancelled, unlike other changes to the replicas.
+            // Suggest `shard cancel` only for a move. Other changes to the replica set cannot be cancelled.
             if !text(shard, "/move_reason").is_empty() {
                 advice.push_str("; `felixctl shard cancel` cancels the move");
             }
@@ -74,7 +74,10 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         }
     }
     if groups.iter().all(|group| group.check != SHARDS) {
-        let detail = format!("all {} are served and have their copies", shards.len());
+        let detail = format!(
+            "all {} shards are served and have all their copies",
+            shards.len()
+        );
         findings.add(Status::Ok, SHARDS, detail, "");
     }
     groups.sort_by_key(|group| {
@@ -106,8 +109,8 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
     let free = number("/node/status/disk/free_bytes").unwrap_or_default();
     let total = number("/node/status/disk/total_bytes").unwrap_or_default();
     let is_full = broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true));
-    // A broker keeps at most a quarter of its disk in reserve. If a third is free, the disk must be full for another
-    // reason.
+    // A broker reserves at most a quarter of its disk. So if it reports a full disk while a third is free, the cause is
+    // something else, such as inodes or a quota.
     if is_full && free > total / 3 {
         let detail = format!("its disk is full, although {} is free", show_size(free));
         let advice = "check its inodes with `df -i`, and its quota";

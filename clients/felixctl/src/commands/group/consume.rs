@@ -82,7 +82,7 @@ async fn explain_standby(args: &GroupConsume, group: &Group) {
     }
 }
 
-/// Claims up to `max` jobs. Returns none once the worker is told to stop.
+/// Claims up to `max` jobs. Returns an empty list once the worker is told to stop.
 async fn claim(worker: &mut Worker, signals: &mut Signals, max: u64) -> Result<Vec<Job>, Failure> {
     tokio::select! {
         biased;
@@ -145,8 +145,8 @@ async fn print_jobs(
 ) -> Result<(), Failure> {
     let (count, mut printed) = (args.count.unwrap_or(u64::MAX), 0);
     while printed < count {
-        // Grow the batches slowly. If a reader such as `head` exits early, few acknowledged records are then left
-        // unread in the pipe.
+        // Grow the batches slowly. Records are acknowledged once they are written to the pipe, so small batches limit
+        // how many go unread if a reader such as `head` exits early.
         let max = (printed / 8).clamp(1, BATCH_MAX).min(count - printed);
         let mut jobs = claim(worker, signals, max).await?;
         if jobs.is_empty() {

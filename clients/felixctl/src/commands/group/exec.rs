@@ -20,7 +20,8 @@ use crate::cli::GroupConsume;
 use crate::exit::Failure;
 use crate::parse::show_duration;
 
-/// How many trailing bytes of standard error are kept. With the exit status, they fit in a 512-byte reason.
+/// How many trailing bytes of standard error are kept. These bytes and the exit status must fit in a job's failure
+/// reason, which holds 512 bytes.
 const TAIL_BYTES: usize = 460;
 
 /// How long to wait for the rest of standard error. A background process can keep it open for ever.
@@ -147,9 +148,9 @@ fn spawn(stream: &str, command: &str, record: &GroupRecord, group: Pid) -> io::R
         .spawn()
 }
 
-/// Builds the shell script for a job. A single command gets a `trap`, so that the shell survives a signal and reports
-/// the command's exit status. A list of commands gets none: a surviving shell would run the next command, and could
-/// report success for half a job.
+/// Builds the shell script for a job. A single command is given a `trap`, so that the shell survives a signal and
+/// reports the command's exit status. A list of commands is not: after a signal the shell would run the next command,
+/// and could report success for a half-finished job.
 fn script(command: &str) -> String {
     let runs_script = |word| matches!(word, "." | "source" | "eval" | "!");
     if command.contains([';', '&', '|', '(', '`', '\n'])
@@ -194,7 +195,7 @@ impl ProcessGroup {
     }
 }
 
-/// Copies a job's standard error to the worker's, and keeps its end.
+/// Copies a job's standard error to the worker's standard error, and keeps the last bytes.
 fn forward(stderr: Option<ChildStderr>) -> watch::Receiver<Vec<u8>> {
     let (sender, tail) = watch::channel(Vec::new());
     let Some(mut stderr) = stderr else {

@@ -30,7 +30,7 @@ use crate::output::{Field, Report, Shape};
 use crate::parse::{Start, show_duration};
 use crate::settings::Settings;
 
-/// The bounds of one poll in the published protocol.
+/// The protocol's limits on how long one poll may wait and how many records it may claim.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_RECORDS_MAX: u32 = 1_000;
 
@@ -148,7 +148,7 @@ impl Open {
         Ok(Some(failure))
     }
 
-    /// Says how transactions make the lag in these rows of one stream too low or too high.
+    /// Warns if transactions make the reported lag too low or too high. All `rows` belong to `stream`.
     async fn explain_lag(&self, app: &App, stream: &str, rows: &[Value]) {
         let numbers =
             |name: &'static str| rows.iter().filter_map(move |row| row.get(name)?.as_u64());
@@ -232,7 +232,7 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
                     open.explain_lag(app, text(stream, "stream"), &found).await;
                     rows.extend(found);
                 }
-                // A caller may see a stream without its groups.
+                // The caller may be allowed to list a stream but not its groups.
                 Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => {}
                 Err(failure) => return Err(failure),
             }

@@ -51,8 +51,8 @@ pub(super) fn write(text: &[u8]) -> io::Result<()> {
 pub(super) async fn is_closed() -> bool {
     /// The wait must be short, because a full pipe never becomes writable.
     const READY_TIMEOUT: Duration = Duration::from_millis(100);
-    // Use the unchecked constructor. The checked one would make standard output non-blocking, also for the jobs that
-    // share it.
+    // Use the unchecked constructor. The checked constructor would make standard output non-blocking, which would also
+    // affect the jobs that share it.
     let out = io::stdout().as_fd().try_clone_to_owned();
     let Ok(out) = out.and_then(Sender::from_owned_fd_unchecked) else {
         return false;
@@ -67,7 +67,7 @@ pub(super) fn failure(error: &io::Error) -> Failure {
         .with_hint("the records that were not written stay in the queue")
 }
 
-/// Writes a line to standard error. Unlike `eprintln!`, it does not panic when that is closed.
+/// Writes a line to standard error. Unlike `eprintln!`, this does not panic if standard error is closed.
 pub(super) fn note(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }

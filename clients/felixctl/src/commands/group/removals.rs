@@ -4,12 +4,13 @@ use felix_client::{Client, GroupRecord, PageLimits, ReadFailed};
 
 use crate::output::{Output, counted};
 
-/// Explains the gaps before delivered records. Markers and compaction leave gaps too, so it asks where the shard starts.
+/// Reports offset gaps that retention caused. Transaction markers and compaction also leave gaps, so this asks the
+/// broker whether a gap lies before the shard's oldest offset.
 pub(super) struct Removals<'a> {
     output: Output,
     client: &'a Client,
     stream: &'a str,
-    /// A token for one group may not read the stream. One refusal is enough to learn that.
+    /// Cleared after the broker refuses a read. A token limited to one group may lack the right to read the stream.
     may_ask: bool,
 }
 
@@ -23,7 +24,8 @@ impl<'a> Removals<'a> {
         }
     }
 
-    /// Checks the records of one claim. Retention removes the oldest records, so only the first gap can be its work.
+    /// Checks one batch of claimed records. Retention removes the oldest records, so it can only have caused the first
+    /// gap.
     pub(super) async fn report(&mut self, records: impl IntoIterator<Item = &GroupRecord>) {
         let after_gap = records.into_iter().find(|it| it.skipped_before > 0);
         let Some(record) = after_gap.filter(|_| self.may_ask) else {

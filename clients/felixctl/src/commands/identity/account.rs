@@ -163,7 +163,7 @@ async fn make(
             "service account {name} has another key; its principal is {principal}"
         ))?;
         app.output.warn(&format!(
-            "{name} existed already, so it keeps its other keys and roles, and stays disabled if it was"
+            "{name} existed already, so it keeps its other keys and roles, and a disabled account stays disabled"
         ));
     }
     show_key(app, name, &create.key, &issued)

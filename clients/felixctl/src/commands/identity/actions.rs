@@ -44,7 +44,7 @@ pub(super) fn list(app: &App) -> Result<(), Failure> {
         .report(&Report::list("felixctl.rbac.actions/1", FIELDS, rows))?)
 }
 
-/// The ready roles, with the actions that their tokens carry.
+/// The built-in roles, with the actions that their tokens carry.
 fn roles() -> Vec<(&'static str, Vec<Action>)> {
     let actions = |rules: &[Permission]| {
         expand(rules, Audience::ControlPlane)

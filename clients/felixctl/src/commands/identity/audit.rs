@@ -84,9 +84,9 @@ impl Log {
 
 async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {
     let mut newest = VecDeque::new();
-    // Reads backwards in windows. Without a filter the first window is enough.
+    // Read backwards from the end of the log, in growing windows. Without a filter, the first window is enough.
     let mut end = log.page(u64::MAX).await?.head.seq;
-    // One event beyond the limit shows that there are more.
+    // Fetch one event more than the limit, to find out whether the list is truncated.
     let wanted = args.limit.saturating_add(1);
     let mut window = wanted as u64;
     while end > args.after && newest.len() < wanted {

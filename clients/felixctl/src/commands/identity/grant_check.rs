@@ -15,8 +15,8 @@ use crate::settings::TOKEN_BYTES_MAX;
 /// The approximate size of a token without its permissions: the header, signature and other claims.
 const TOKEN_BASE_BYTES: usize = 600;
 
-/// Warns if a role has no rules, or makes a holder's token too large. It runs after the role was assigned or extended,
-/// so it stays silent if the caller may not list the rules.
+/// Warns if a role has no rules, or makes a holder's token too large. The change to the role has already succeeded, so
+/// this check is silently skipped if the caller may not list the rules.
 pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes, role: &str) {
     let groupings = api.all(tenant.groupings()).await.unwrap_or_default();
     let holders: Vec<&str> = select(&groupings, "role", role)

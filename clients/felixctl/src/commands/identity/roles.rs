@@ -19,8 +19,8 @@ type Ready = (
     &'static [Action],
 );
 
-/// The ready roles. `role:publisher` may not use transactional ids, because using another application's id would fence
-/// that application.
+/// The built-in roles. `role:publisher` may not use transactional ids, because using another application's id would
+/// fence that application.
 pub(super) const READY: [Ready; 3] = [
     ("role:publisher", &[Action::StreamPublish], &[], &[]),
     (
@@ -39,7 +39,7 @@ pub(super) const READY: [Ready; 3] = [
 
 /// The roles that have rules in a tenant, or that hold other roles.
 pub(super) struct Roles {
-    /// `None` if the caller may not list them. In that case only the control plane checks the role.
+    /// `None` if the caller may not list roles. In that case only the control plane checks the role.
     defined: Option<Vec<String>>,
 }
 
@@ -78,7 +78,7 @@ impl Roles {
         known.sort_unstable();
         known.dedup();
         let hint = format!(
-            "use a ready role ({}), or give this one rules with `felixctl rbac policy add`",
+            "use a built-in role ({}), or add rules for this role with `felixctl rbac policy add`",
             ready.join(", ")
         );
         Err(Failure::usage(format!("there is no role {role:?}"))
@@ -86,7 +86,7 @@ impl Roles {
             .with_hint(hint))
     }
 
-    /// Writes the rules of a ready role, unless the tenant has its own role of that name.
+    /// Writes the rules of a built-in role, unless the tenant has its own role of that name.
     pub(super) async fn define_if_ready(
         &self,
         output: Output,

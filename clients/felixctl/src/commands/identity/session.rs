@@ -58,7 +58,7 @@ pub(in crate::commands) async fn revoke(app: &App, command: &Revoke) -> Result<(
     let kind = command.kind.name();
     let what = format!("every token of {kind} {} issued until now", command.id);
     confirm::destroy(&what, &command.id, command.yes.into())?;
-    // The tokens of a deleted account or role can still be revoked, so an unknown name is no error.
+    // The tokens of a deleted account or role can still be revoked, so an unknown name is not an error.
     let is_unknown = match (command.kind, command.id.strip_prefix("sa:")) {
         (RevokedKind::Principal, Some(name)) => {
             let account = api.call(routes.account(name)).await;

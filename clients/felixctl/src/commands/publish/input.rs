@@ -28,12 +28,12 @@ const AS_IT_IS: &str = "to publish each line as it is, leave out --ndjson";
 /// A record and its place in the input.
 #[derive(Debug)]
 pub(super) struct Line {
-    /// Its line number, and those of the blank lines before it.
+    /// The record's line number, together with the numbers of any blank lines just before it.
     pub(super) numbers: RangeInclusive<u64>,
     pub(super) record: Record,
 }
 
-/// The records to publish, in order. An error is the last item.
+/// The records to publish, in order. No record follows an error.
 pub(super) struct Input {
     queue: mpsc::UnboundedReceiver<(Result<Line, Failure>, OwnedSemaphorePermit)>,
     peeked: Option<Result<Line, Failure>>,
@@ -130,7 +130,7 @@ struct Parser {
     args: Pub,
     defaults: Record,
     output: Output,
-    /// The line that was read last.
+    /// The number of the line that was read last.
     number: u64,
     warned: BTreeSet<String>,
 }

@@ -92,7 +92,7 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
     }
 }
 
-/// Asks for the stream's shards and its largest record. A single record needs neither.
+/// Fetches the stream's shard count and record size limit. A single record needs neither, unless `--wait` is given.
 async fn layout(
     client: &Client,
     settings: &Settings,
@@ -129,10 +129,11 @@ struct Rounds<'a> {
     args: &'a Pub,
     sender: Sender,
     router: Router,
-    /// A record that may exceed this limit is sent in its own round, so that no other record is refused with it.
+    /// The stream's record size limit. A record that may exceed it is sent in its own round, so that a refusal does not
+    /// affect other records.
     record_bytes_max: usize,
-    /// The most records in the next round. It shrinks when the broker throttles, so that one large batch does not use
-    /// up a quota that other publishers share.
+    /// The maximum number of records in the next round. It shrinks when the broker throttles, so that one large batch
+    /// does not use up a quota that other publishers share.
     window: usize,
     stop: Stop,
     tally: Tally<'a>,
@@ -179,7 +180,7 @@ impl Rounds<'_> {
         lines
     }
 
-    /// Sends batches until all are stored. Gives up if no batch is stored within `--timeout`. That time starts after
+    /// Sends batches until all are stored. Gives up if no batch is stored within `--timeout`, counted from the end of
     /// the first pause that the broker asks for.
     async fn round(&mut self, mut batches: Vec<Batch>) -> Result<(), Failure> {
         let mut deadline = None;

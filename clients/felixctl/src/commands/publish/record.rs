@@ -21,17 +21,17 @@ const ORIGIN_FIELDS: [&str; 8] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Option<Bytes>,
-    /// `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub(super) value: Option<Bytes>,
     pub(super) headers: Vec<(Bytes, Option<Bytes>)>,
     pub(super) timestamp_ms: Option<i64>,
-    /// The shard it was exported from.
+    /// The shard that the record was exported from.
     pub(super) shard: Option<u32>,
 }
 
 impl Record {
-    /// Reads one line of NDJSON, and returns the names of the fields that it ignored.
-    /// `defaults` has the key and the headers of the command line.
+    /// Parses one line of NDJSON into a record, and also returns the names of the ignored fields. `defaults` holds the
+    /// key and the headers from the command line.
     pub(super) fn from_json(line: &[u8], defaults: &Self) -> Result<(Self, Vec<String>), String> {
         let mut fields = object(line)?;
         if !fields.contains_key("value") {
@@ -62,7 +62,7 @@ impl Record {
         Ok((record, ignored))
     }
 
-    /// An upper bound on its size when it is sent alone in a batch.
+    /// An upper bound on the size of a batch that holds only this record.
     pub(super) fn bytes(&self) -> usize {
         const RECORD_OVERHEAD: usize = 96;
         const HEADER_OVERHEAD: usize = 10;
@@ -105,7 +105,8 @@ fn object(line: &[u8]) -> Result<Map<String, Value>, String> {
         .map_err(|error| format!("invalid JSON at column {}; {EXPECTED}", error.column()))
 }
 
-/// Removes a field if `read` understands it. Otherwise it stays, and is reported as ignored.
+/// Removes and returns a field if the `read` closure can parse it. Otherwise the field stays in `fields`, and is later
+/// reported as ignored.
 fn take_if<T>(
     fields: &mut Map<String, Value>,
     name: &str,

@@ -1,4 +1,4 @@
-//! Groups records into batches and sends them: plainly, idempotently, or to the schedule.
+//! Groups records into batches and sends them as plain, idempotent or scheduled publishes.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -23,7 +23,7 @@ const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether t
 /// Records for one shard. The broker stores all of them or none.
 pub(super) struct Batch {
     pub(super) shard: u32,
-    /// Whether the shard must be named, because the batch's keys differ or would route to another shard.
+    /// Whether the request must name the shard, because the batch's keys differ or would route to another shard.
     explicit: bool,
     pub(super) lines: Vec<Line>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Router {
 
 impl Router {
     /// Picks a record's shard. A record with a key is routed by that key, so that it lands on the same shard as later
-    /// records with the key. A record without a key goes to the shard that it was exported from.
+    /// records with the key. An imported record without a key goes to the shard that it was exported from.
     pub(super) fn shard(self, record: &Record) -> u32 {
         match (record.shard, self.width) {
             (Some(shard), _) if self.keep_shards => shard,
@@ -76,7 +76,7 @@ impl Sender {
     ) -> Result<Self, Error> {
         let ack = match args.ack {
             AckWord::Message => Ack::Message,
-            // A broker reports a refusal only if it is asked for an answer.
+            // Always ask for an acknowledgement, because otherwise the broker does not report a refusal.
             AckWord::Batch | AckWord::None => Ack::Batch,
         };
         Ok(match due {
@@ -132,7 +132,7 @@ impl Sender {
         let mut schedules = Vec::new();
         for batch in batches {
             let records = batch.lines.iter().map(|line| &line.record);
-            // Once a batch fails to send, fail the rest too, or they would leave a gap.
+            // Once a batch fails to send, fail the later batches too. Storing them would leave a gap in the records.
             if let Some(Err(error)) = receipts.last() {
                 receipts.push(Err(felix_client::PublishFailed::clone(error)));
                 continue;

@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Field, Output, Report, counted};
 use crate::parse::LineSet;
 
-/// The field of a failure that names an input line that is too long or invalid.
+/// The JSON error field that holds the number of an input line that is too long or invalid.
 pub(super) const REFUSED_LINE: &str = "refused_line";
 
 pub(super) struct Tally<'a> {
@@ -94,7 +94,7 @@ impl<'a> Tally<'a> {
         if failure.exit != Exit::Interrupted && !self.unknown.is_empty() {
             failure.exit = Exit::OutcomeUnknown;
         } else if failure.exit == Exit::Usage {
-            // Some records were sent, and exit status 2 would promise that none was.
+            // Exit status 2 promises that nothing was sent. Some records were already sent, so use status 1.
             failure.exit = Exit::Failed;
         }
         let mut notes: Vec<_> = failure.hint.take().into_iter().collect();
@@ -130,7 +130,7 @@ impl<'a> Tally<'a> {
             .with_detail("last_offset", self.last_offset)
     }
 
-    /// Advice for a line that no run will accept as it is.
+    /// Returns advice for an input line that will be refused again unless the user corrects it.
     fn leave_out(&self, failure: &Failure) -> Option<String> {
         let line = failure.details.get(REFUSED_LINE)?.as_u64()?;
         let mut skip = self.done.clone();

@@ -183,7 +183,7 @@ fn progress(moves: &Value) -> String {
     }
 }
 
-/// The reason that automatic moves are on hold, if they are.
+/// Returns why automatic moves are on hold, or `None` if they are not.
 fn held_up(status: &Value) -> Option<&'static str> {
     let reasons = [
         ("paused", "Moves are paused until `felixctl shard resume`."),
