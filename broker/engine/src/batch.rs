@@ -40,7 +40,7 @@ pub struct Draft {
     native: Option<Payloads>,
     publisher: Option<Arc<str>>,
     key: Option<Bytes>,
-    /// Its header carries a producer id and a sequence number.
+    /// Whether the batch's header carries a producer id and a sequence number.
     is_sequenced: bool,
     part: Option<Box<Part>>,
 }
@@ -159,7 +159,8 @@ impl Draft {
         bytes_len(self.log.len(), self.native.as_ref())
     }
 
-    /// The bytes that it adds to the log, if a full disk refuses it: records and `Begin`, but no other control batch.
+    /// How many bytes the batch adds to the log. `None` for a batch that is accepted even when the disk is full: any
+    /// control batch except `Begin`.
     pub fn data_bytes(&self) -> Option<u64> {
         let is_begin = || matches!(self.part(), Some(Part::Control(it)) if matches!(it.step, Step::Begin { .. }));
         (self.kind == BatchKind::Data || is_begin()).then_some(self.log.len() as u64)
@@ -229,7 +230,8 @@ pub struct Batch {
     pub is_transactional: bool,
     /// Its size as counted against limits: its log bytes, its payload list, and a fixed overhead.
     pub bytes_len: u64,
-    /// The publisher. Set only on live batches; a batch read from the log has it in its internal headers.
+    /// The publisher. Set only on live batches; a batch read from the log carries the publisher in its internal
+    /// headers.
     pub publisher: Option<Arc<str>>,
     /// The key all records share. Known for live native batches only.
     pub key: Option<Bytes>,
@@ -273,7 +275,7 @@ impl Batch {
         log.unwrap_or_else(native) as u64
     }
 
-    /// Its record batch v2, with final offsets. Always there on a durable stream.
+    /// The batch in the record batch v2 format, with final offsets. Always `Some` on a durable stream.
     pub fn log(&self) -> Option<&Bytes> {
         self.log.get()
     }
@@ -284,7 +286,7 @@ impl Batch {
         self.log.get_or_init(make)
     }
 
-    /// Its payload list, if it came with one or one has been built.
+    /// The batch's payload list, if the batch was created with a list or [`Self::native_or`] has built one.
     pub fn native(&self) -> Option<&Payloads> {
         self.native.get()
     }

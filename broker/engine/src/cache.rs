@@ -1,9 +1,9 @@
 //! One shard of a cache. It stores keys and counters in the same kind of log as a stream.
 //!
 //! [`CacheShard`] wraps a [`Shard`], which orders and commits the records, and keeps an index of the committed ones.
-//! All writes of one turn become one batch. Reads see only committed records. Conditional writes
-//! and counter adds also see uncommitted writes, so their answers wait until those writes commit.
-//! If a write fails, every operation that depended on it fails too.
+//! The writes that one input causes (a turn) become one batch. Reads see only committed records. Conditional writes and
+//! counter adds also see uncommitted writes, so their answers wait until those writes commit. If a write fails, every
+//! operation that depended on it fails too.
 //!
 //! ```text
 //!            ops                              committed
@@ -155,7 +155,7 @@ pub struct Found {
     pub expires: Option<TimeMs>,
     /// The value's length in bytes.
     pub length: u32,
-    /// The value. If it is `None`, it is not in memory, and the driver must read the record at `version`.
+    /// The value, or `None` if it is not in memory. The driver must then read the record at offset `version`.
     pub value: Option<Bytes>,
 }
 
@@ -204,7 +204,8 @@ pub enum CacheAnswer {
         /// Whether the add repeats an earlier one with the same idempotency key. If so, `sum` is the original result.
         repeated: bool,
     },
-    /// Answers a transaction's `Begin` or marker once it is committed, or gives the reason to abort.
+    /// Answers a transaction's `Begin` or marker once it is committed. `Some` gives the reason why the transaction must
+    /// abort.
     Transaction(Option<Rejection>),
 }
 
@@ -333,7 +334,7 @@ pub struct CacheStats {
     pub hits: u64,
     /// Gets that found no live entry.
     pub misses: u64,
-    /// Hits whose value was not in memory.
+    /// Gets that found a live entry whose value was not in memory.
     pub reads: u64,
     /// Entries deleted because they expired.
     pub expired: u64,
@@ -356,7 +357,7 @@ pub struct CacheShard {
     once: Once<i64>,
     overlay: Overlay,
     intents: Intents,
-    /// The open transactions and fences, including the batches in flight.
+    /// The open transactions and the coordinators' fences, including changes by the batches in flight.
     admitted: Gate,
     waiting: Waiting,
     /// Batches that `shard` has not answered yet, oldest first.
@@ -519,7 +520,7 @@ impl CacheShard {
         self.values.get(offset)
     }
 
-    /// Keeps a value that the driver read from the log in memory, if it is still the key's current value.
+    /// Caches a value that the driver read from the log, if it is still the key's current value.
     pub fn learn(&mut self, key: &[u8], offset: Offset, value: &Bytes) {
         let is_current = self
             .index

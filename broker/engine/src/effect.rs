@@ -42,7 +42,7 @@ impl Appended {
 /// An action for the driver. Carry effects out in the order in which they were pushed.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Hand [`Batch::log`] to the journal, which writes in this order. Durable streams only.
+    /// Pass [`Batch::log`] to the journal, which writes batches in the order of these effects. Durable streams only.
     Write {
         /// The batch, patched with its base offset and generation.
         batch: Arc<Batch>,
@@ -84,8 +84,8 @@ pub enum Effect {
         batches: Run,
         /// How many offsets directly below `from` hold nothing for readers, such as control batches.
         skipped_before: u64,
-        /// How many records before `from` this reader lost since the last delivery because it was
-        /// too slow. In-memory streams only; these are not part of `skipped_before`.
+        /// How many records before `from` this reader has lost since the last delivery by being too slow. Only
+        /// in-memory streams lose records. `skipped_before` does not include them.
         lost: u64,
     },
     /// Read the journal and answer with [`Input::PageRead`](crate::Input::PageRead).

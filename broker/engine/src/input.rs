@@ -47,11 +47,11 @@ pub struct Produced {
 /// A request to append one batch.
 #[derive(Debug)]
 pub struct Append {
-    /// Comes back in [`Effect::Reply`](crate::Effect::Reply).
+    /// Identifies the append in its [`Effect::Reply`](crate::Effect::Reply).
     pub ticket: Ticket,
     /// The batch to append.
     pub batch: Draft,
-    /// Append only if this is the next offset, appends in flight included.
+    /// Append only if the batch would start at this offset. Appends in flight count too.
     pub expected: Option<Offset>,
     /// The producer and sequence number, if the producer is idempotent. Such a batch should use [`AckWhen::Committed`].
     pub producer: Option<Produced>,
@@ -141,7 +141,8 @@ pub enum Input {
     Pull {
         /// The reader.
         reader: ReaderId,
-        /// The delivery's size limit, in [`Batch::bytes_len`]. The first batch is delivered even if it is larger.
+        /// The delivery's size limit, measured by [`Batch::bytes_len`]. The first batch is delivered even if it is
+        /// larger.
         max_bytes: u32,
     },
     /// Answers [`Effect::Read`](crate::Effect::Read).
@@ -168,7 +169,7 @@ pub enum Input {
     /// The time given by [`Shard::next_timeout`](crate::Shard::next_timeout) has passed.
     Timeout,
     /// Stop the shard. New appends are refused and readers end at once. Appends in flight are still answered, and then
-    /// [`Effect::Closed`](crate::Effect::Closed) follows. A closed shard repeats that effect and keeps its first
+    /// [`Effect::Closed`](crate::Effect::Closed) follows. A second `Close` repeats that effect, but does not change the
     /// reason.
     Close {
         /// The reason that publishers and readers are given.

@@ -1,6 +1,6 @@
 //! Tracks the sequence numbers of idempotent Kafka producers, so that a batch sent twice is appended once.
 //!
-//! Like the native table, it can be rebuilt from the log. It follows Kafka's rules:
+//! Like the table of native producers, this table can be rebuilt from the log. It follows Kafka's rules:
 //!
 //! - Sequences count records, and wrap from `i32::MAX` to 0.
 //! - A batch is a duplicate if both its first and last sequence match an earlier batch.
@@ -14,7 +14,7 @@ use felix_model::{BatchHeader, Offset, ProducerId};
 use crate::producers::Verdict;
 use crate::refused::AppendRefused;
 
-/// Committed batches remembered for each producer: as many as a producer may have in flight.
+/// How many committed batches are remembered for each producer. Kafka lets a producer have this many in flight.
 pub(crate) const REMEMBERED_BATCHES: usize = 5;
 
 /// The producer and sequence numbers in a Kafka batch's header.
@@ -26,13 +26,13 @@ pub struct KafkaProduced {
     pub epoch: i16,
     /// Sequence of the first record; never negative.
     pub first: i32,
-    /// Sequence of the last record (inclusive); below `first` where sequences wrap.
+    /// The sequence number of the last record. It is below `first` if the sequence numbers wrap within the batch.
     pub last: i32,
 }
 
 impl KafkaProduced {
-    /// Reads the producer and sequence numbers from a header. Returns `None` unless the header is
-    /// from an idempotent Kafka producer's batch, or from the stub of such a batch.
+    /// Reads the producer and sequence numbers from a header. Returns `None` unless the header is from an idempotent
+    /// Kafka producer's batch, or from the stub that replaces such a batch after compaction.
     pub fn of(header: &BatchHeader) -> Option<Self> {
         let producer = header.producer().filter(|_| !header.is_internal())?;
         (header.base_sequence >= 0).then(|| Self {
@@ -157,7 +157,8 @@ impl KafkaProducers {
         }
     }
 
-    /// Checks a batch's sequence. It counts as a duplicate only if the original is at `since` or later.
+    /// Checks a batch's sequence numbers. The batch counts as a duplicate only if the original is at or above offset
+    /// `since`.
     pub(crate) fn judge(&self, produced: KafkaProduced, since: Offset) -> Verdict {
         let known = self.producers.get(&produced.producer);
         let Some((known, newest)) = known.and_then(|known| Some((known, known.recent.back()?)))

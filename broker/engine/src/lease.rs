@@ -2,7 +2,7 @@
 //!
 //! Such a shard has no replicas that could fence its old leader. A broker therefore serves it only under a short lease.
 //! The broker renews the lease when its peers or the control plane confirm that its catalogue is current. A new leader
-//! waits until all peers have the catalogue that names it, or until their leases have expired.
+//! waits until all peers have the catalogue that names it as leader, or until their leases have expired.
 
 use felix_model::{Generation, TimeMs};
 

@@ -5,9 +5,9 @@ use felix_model::{Generation, Offset};
 /// The point at which a batch counts as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitWhen {
-    /// Written: it survives the end of the process (`sync: periodic` and `none`).
+    /// Once the batch is written, so that it survives a process crash (`sync: periodic` and `none`).
     Written,
-    /// Flushed: it survives power loss (`sync: on_commit`).
+    /// Once the batch is flushed, so that it survives power loss (`sync: on_commit`).
     Flushed,
 }
 
@@ -27,7 +27,7 @@ pub enum Overflow {
 /// The place where a shard keeps its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// In a journal; readers that fall behind read it.
+    /// In a journal on disk. Readers that fall behind read from the journal.
     Durable {
         /// When a batch counts as committed.
         commit: CommitWhen,
@@ -56,7 +56,7 @@ pub struct Limits {
     pub in_flight_bytes_max: u64,
     /// The most readers at a time.
     pub readers_max: u32,
-    /// Idempotent producers remembered; the one that appended least recently is forgotten first.
+    /// The most idempotent producers to remember. The producer that appended least recently is forgotten first.
     pub producers_max: u32,
     /// The most batches that may wait for slow readers under [`Overflow::Block`].
     pub held_max: u32,
@@ -84,7 +84,7 @@ pub struct ShardOptions {
     pub storage: Storage,
     /// The shard's limits.
     pub limits: Limits,
-    /// Written into every batch appended from here on.
+    /// The leader's generation, which is written into every new batch.
     pub generation: Generation,
     /// The start of the recovered log, or 0 for an in-memory stream.
     pub start: Offset,

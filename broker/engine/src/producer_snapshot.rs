@@ -26,7 +26,7 @@ const MAGIC_WITH_TRANSACTIONS: &[u8] = b"FXP3";
 pub struct ProducerSnapshot {
     /// The shard's generation when the snapshot was taken.
     pub generation: Generation,
-    /// It covers the batches below this offset.
+    /// The snapshot covers the batches below this offset.
     pub end: Offset,
     native: Vec<Observed>,
     kafka: Vec<KafkaObserved>,
@@ -54,14 +54,14 @@ impl ProducerSnapshot {
         }
     }
 
-    /// Whether a transaction was undecided at the snapshot's end. If so, the log must still hold
-    /// that transaction's marker.
+    /// Whether a transaction was undecided at the snapshot's end. If so, the snapshot is usable only while the log
+    /// still holds that transaction's marker.
     pub fn has_undecided(&self) -> bool {
         let table = self.transactions.as_ref();
         table.is_some_and(|table| table.visibility().oldest_undecided().is_some())
     }
 
-    /// Its aborted transactions. `None` if the log never had a transaction.
+    /// The snapshot's aborted transactions. `None` if the log never had a transaction.
     pub fn aborts(&self) -> Option<&Aborts> {
         self.transactions.as_ref().map(TransactionTable::aborts)
     }
@@ -75,7 +75,7 @@ impl ProducerSnapshot {
             .for_each(|batch| table.observe_kafka(*batch));
     }
 
-    /// The snapshot as a file.
+    /// Encodes the snapshot as the contents of a file.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = match self.transactions {
             Some(_) => MAGIC_WITH_TRANSACTIONS.to_vec(),
@@ -121,7 +121,7 @@ impl ProducerSnapshot {
         to
     }
 
-    /// Reads a file. `None` when it is damaged or of another format.
+    /// Decodes a snapshot file. Returns `None` if the file is damaged or has another format.
     pub fn decode(file: &[u8]) -> Option<Self> {
         let (body, sum) = file.split_last_chunk()?;
         let mut from = body

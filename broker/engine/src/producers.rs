@@ -13,9 +13,9 @@ use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
 use crate::transactions::{TransactionTable, Writer};
 
-/// How many committed batches are remembered for each producer. This is more than any existing
-/// Felix client has in flight. Uncommitted batches are remembered in addition, so a rollback still
-/// leaves this many. The limit on bytes in flight bounds the uncommitted ones.
+/// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
+/// flight. Uncommitted batches do not count towards this limit, so that this many remain after a rollback. They are
+/// bounded by the limit on bytes in flight.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
 
 /// A producer's batch and its offsets in the log.
@@ -45,9 +45,9 @@ pub struct ProducerTable {
 #[derive(Clone, Debug)]
 struct Producer {
     next: u64,
-    /// Base of the newest batch; the key in `by_age`.
+    /// The base offset of the producer's newest batch, which is its key in `by_age`.
     last: Offset,
-    /// In order of sequence, without gaps, ending at `next - 1`.
+    /// The recent batches in sequence order, without gaps. The last has sequence number `next - 1`.
     recent: VecDeque<Remembered>,
 }
 
@@ -80,18 +80,18 @@ impl ProducerTable {
         }
     }
 
-    /// Producers remembered.
+    /// The number of remembered producers.
     pub fn len(&self) -> usize {
         self.producers.len() + self.kafka.len()
     }
 
-    /// Nothing is remembered.
+    /// Whether no producers are remembered.
     pub fn is_empty(&self) -> bool {
         self.len() == 0 && self.transactions.is_unused()
     }
 
-    /// The remembered batches of native producers, by producer and then by sequence. Observing these and those of
-    /// [`Self::iter_kafka`] in offset order rebuilds the table.
+    /// The remembered batches of native producers, by producer and then by sequence. To rebuild the table, replay these
+    /// batches and those from [`Self::iter_kafka`] in offset order.
     pub fn iter(&self) -> impl Iterator<Item = Observed> + '_ {
         self.producers.iter().flat_map(|(&producer, known)| {
             known.recent.iter().map(move |batch| Observed {

@@ -20,8 +20,8 @@ pub enum WriteFailure {
 
 /// Why an append was refused.
 ///
-/// Nothing was appended, with one exception: after [`AppendRefused::OutcomeUnknown`] recovery may
-/// find the batch or not.
+/// Nothing was appended, with one exception: after [`AppendRefused::OutcomeUnknown`] recovery may or may not find the
+/// batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendRefused {
     /// A conditional publish expected another offset.
@@ -68,7 +68,8 @@ pub enum AppendRefused {
     },
     /// A Kafka producer skipped a batch, or repeated one that is too old to recognise.
     ///
-    /// Released pipelines read the number from the last word of this message, so it must stay there.
+    /// Released versions of the pipeline client parse the sequence number from the last word of this message, so the
+    /// number must stay last.
     #[error("the batch is out of sequence; the next sequence of this producer is {expected}")]
     KafkaSequence {
         /// The next sequence number.
@@ -88,9 +89,9 @@ pub enum AppendRefused {
     TransactionOpen,
     /// The `Begin` is older than a marker from the same coordinator. The coordinator sends a new
     /// `Begin` if the transaction still needs one.
-    #[error("the transaction may have been decided since its coordinator asked to begin it")]
+    #[error("the request to begin came too late; the transaction may have ended already")]
     LateBegin,
-    /// Try again: too much is in flight to the journal.
+    /// Too many bytes are in flight to the journal. Try again.
     #[error(
         "too many bytes are waiting to be committed ({in_flight}; the limit is {limit}); try again"
     )]
@@ -100,25 +101,23 @@ pub enum AppendRefused {
         /// The shard's limit.
         limit: u64,
     },
-    /// Try again: this in-memory stream waits for slow readers (`overflow: block`), and they have
-    /// not caught up.
+    /// This in-memory stream waits for slow readers (`overflow: block`), and they have not caught up. Try again.
     #[error("the stream is full, and {held} batches are waiting for slow readers")]
     Blocked {
         /// Batches that wait for readers.
         held: u32,
     },
-    /// Try again when there is space.
+    /// The disk is full. Try again when there is space.
     #[error("the disk is full")]
     StorageFull,
-    /// Try again: the shard stopped after a failed write and is to be reopened. Nothing of this
-    /// batch is in the log.
+    /// The shard stopped after a failed write and will be reopened. No part of this batch is in the log. Try again.
     #[error("the shard failed to write and waits for recovery")]
     Poisoned,
     /// The batch was handed to the journal, and then a flush failed or a failed write could not be
     /// undone.
     #[error("a write failed, so the batch may or may not be in the log")]
     OutcomeUnknown,
-    /// The shard takes no more appends here.
+    /// The shard no longer accepts appends on this broker.
     #[error("the shard is closed on this broker: {reason:?}")]
     Closed {
         /// Why it closed.
@@ -150,7 +149,7 @@ pub enum SubscribeRefused {
     /// The driver reused a reader's id. The existing reader is not affected.
     #[error("the reader is subscribed already")]
     Duplicate,
-    /// The shard serves no readers here any more.
+    /// The shard no longer serves readers on this broker.
     #[error("the shard is closed on this broker: {reason:?}")]
     Closed {
         /// Why it closed.

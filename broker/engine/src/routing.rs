@@ -7,13 +7,13 @@ use felix_model::TimeMs;
 /// A shard's location, as this broker sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// It is open on this broker.
+    /// The shard is open on this broker.
     Here,
-    /// Another broker leads it in this generation, and the request can be sent there.
+    /// Another broker leads the shard in this generation, and the request can be sent there.
     Leader(u64),
-    /// It is being opened or taken over, or its leader cannot be reached yet.
+    /// The shard is being opened or taken over, or its leader cannot be reached yet.
     Pending,
-    /// The request cannot get there.
+    /// The request cannot reach the shard.
     Unavailable,
 }
 
@@ -40,7 +40,7 @@ pub struct Route<R> {
     /// Whether a request is held, or was taken by [`Route::next_held`] and is not decided yet.
     is_holding: bool,
     unanswered: u64,
-    /// The generation of the leader that has the unanswered requests.
+    /// The generation of the leader that the unanswered requests were forwarded to.
     forwarded_in: u64,
 }
 

@@ -43,7 +43,7 @@ pub struct Shard {
     committed: Offset,
     /// The offsets of the leader-change records at the end of the recovered log.
     start_records: Range<Offset>,
-    /// Admitted and not committed: exactly `committed..end`, in order.
+    /// The batches that are admitted but not yet committed, in order. They cover exactly `committed..end`.
     in_flight: VecDeque<Arc<Batch>>,
     in_flight_bytes: u64,
     answers: Answers,
@@ -61,7 +61,7 @@ pub struct Shard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     Open,
-    /// The journal failed. Nothing is admitted or acknowledged any more; reading goes on.
+    /// The journal failed. Appends are no longer admitted or acknowledged, but readers are still served.
     Poisoned,
     /// Readers are gone; appends in flight are still answered.
     Closing(CloseReason),
@@ -123,7 +123,8 @@ impl Shard {
         self.transactions().visibility().visible_end()
     }
 
-    /// The stable mark: the `Begin` of the oldest undecided transaction, or the committed mark. Readers stop there.
+    /// The stable mark: the offset of the oldest undecided transaction's `Begin`, or else the committed mark. Readers
+    /// stop there.
     pub fn stable(&self) -> Offset {
         let oldest = self.transactions().visibility().oldest_undecided();
         oldest.unwrap_or(self.committed)
@@ -140,13 +141,13 @@ impl Shard {
         self.producers.transactions.forget_compacted(offset);
     }
 
-    /// The oldest aborts, if they are enough for a file and none of their batches is in memory.
+    /// The oldest aborted transactions, if there are enough to fill a file and none of their batches is in memory.
     pub fn aborts_to_archive(&self) -> Option<AbortList> {
         self.transactions().aborts().next_list(self.window.start())
     }
 
-    /// Drops the last result of [`Self::aborts_to_archive`] from memory. From then on, the driver must hide the batches
-    /// of those transactions in each page that it passes in.
+    /// Drops the last result of [`Self::aborts_to_archive`] from memory. From then on, the driver must hide those
+    /// transactions' batches in each page that it passes to the shard.
     pub fn archive_aborts(&mut self, block: AbortBlock) {
         self.producers.transactions.archive_aborts(block);
     }

@@ -113,7 +113,7 @@ pub enum CommitRefused {
     TooMany {
         /// How many it has.
         count: usize,
-        /// [`CHANGES_MAX`], [`PRECONDITIONS_MAX`].
+        /// The limit, [`CHANGES_MAX`] or [`PRECONDITIONS_MAX`].
         limit: usize,
     },
     /// The entity, event and changes together exceed the stream's limit.
@@ -169,9 +169,10 @@ fn shown(version: Option<Offset>) -> String {
 pub struct StateFound {
     /// Offset of the commit that wrote it.
     pub version: Offset,
-    /// Its length in bytes.
+    /// The value's length in bytes.
     pub length: u32,
-    /// The value. If it is `None`, read the record at `version` and pass it to [`StateView::learn`].
+    /// The value, or `None` if it is not in memory. The caller must then read the record at `version` and pass it to
+    /// [`StateView::learn`].
     pub value: Option<Bytes>,
 }
 
@@ -198,7 +199,8 @@ pub struct StateView {
     as_of: Option<Offset>,
     /// Commits that were appended and are not committed, in order.
     flights: VecDeque<Flight>,
-    /// The newest change in flight of each key; `None` after a delete.
+    /// The newest uncommitted change of each key: the commit's offset, and the key's new version (`None` after a
+    /// delete).
     overlay: HashMap<Key, (Offset, Option<Offset>)>,
     /// Answers that wait for the commit they depend on, with that commit's offset.
     waiting: Vec<(Offset, StateAnswer)>,
@@ -271,9 +273,8 @@ impl StateView {
         }
     }
 
-    /// Whether a commit's record is still needed. That is the case if the commit holds a current
-    /// value, deletes a value that would otherwise return, or has an idempotency key that is still
-    /// remembered.
+    /// Whether a commit's record is still needed. That is the case if the commit holds a current value, deletes a value
+    /// that a replay would otherwise bring back, or has an idempotency key that is still remembered.
     #[must_use]
     pub fn keeps(&self, offset: Offset, commit: &Commit) -> bool {
         let is_remembered = |id: &Bytes| self.once.needs(id, offset);
@@ -283,8 +284,8 @@ impl StateView {
                 let newest = self.index.get(&index_key(&commit.entity, change.key()));
                 match change {
                     Change::Put { .. } => newest.is_some_and(|entry| entry.offset == offset),
-                    // A later put makes the deletion unnecessary. So would a later deletion, but the index does not
-                    // record those.
+                    // A later put makes this deletion unnecessary. A later deletion would too, but the index does not
+                    // record deletions.
                     Change::Delete { .. } => newest.is_none_or(|entry| entry.offset <= offset),
                 }
             })

@@ -15,8 +15,8 @@ pub struct Stats {
     pub refused_batches: u64,
     /// Batches that an idempotent producer sent again, and that were answered with the original offset.
     pub duplicate_batches: u64,
-    /// Batches whose write failed without their publisher being told, because it had asked for an early ack or for
-    /// none.
+    /// Batches whose write failed without the publisher being told, because the publisher had asked for an early ack or
+    /// no ack.
     pub unacknowledged_lost_batches: u64,
     /// Batches delivered, counted once for each reader.
     pub delivered_batches: u64,

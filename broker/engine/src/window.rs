@@ -113,12 +113,12 @@ pub(crate) struct Want {
 pub(crate) struct NextRun {
     /// The run's first offset: the reader's position, moved past any hidden batches and compacted offsets.
     pub(crate) from: Offset,
-    /// `None` if there are no data batches.
+    /// The data batches to deliver, or `None` if there are none.
     pub(crate) run: Option<Run>,
     pub(crate) bytes: u64,
     /// The reader's position after the run.
     pub(crate) next: Offset,
-    /// Whether the size limit `max_bytes` kept further batches out.
+    /// Whether more batches were left out because of the size limit `max_bytes`.
     is_cut_short: bool,
 }
 
@@ -133,8 +133,8 @@ impl NextRun {
     }
 }
 
-/// Skips the control and aborted batches at the position, then takes data batches up to the next such batch or the
-/// limits of `want`. The first data batch may exceed `max_bytes`.
+/// Skips the control and aborted batches at the position, then takes data batches until the next hidden batch or until
+/// a limit of `want` is reached. The first data batch may exceed `max_bytes`.
 pub(crate) fn next_run<'a>(
     batches: impl Iterator<Item = &'a Arc<Batch>>,
     want: &Want,
@@ -178,8 +178,8 @@ pub(crate) fn next_run<'a>(
 
 /// Whether a page is valid: its batches are contiguous and committed, and the first holds `position`.
 ///
-/// An invalid page ends the subscription. If a page with a gap were accepted, the reader would take
-/// the missing records for offsets that never held any.
+/// An invalid page ends the subscription. If a page with a gap were accepted, the reader would silently skip the
+/// missing records, as if those offsets had never held any.
 pub(crate) fn is_page_at(batches: &[Arc<Batch>], position: Offset, committed: Offset) -> bool {
     let Some(first) = batches.first() else {
         return false;

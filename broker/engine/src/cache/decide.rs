@@ -537,7 +537,7 @@ impl CacheShard {
     }
 }
 
-/// A digest that distinguishes different adds with the same idempotency key.
+/// Hashes an add's arguments, to detect an idempotency key that is reused for a different add.
 pub(super) fn add_digest(key: &[u8], delta: i64) -> u64 {
     payload_digest([key, delta.to_be_bytes().as_slice()])
 }

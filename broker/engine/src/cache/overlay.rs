@@ -8,14 +8,14 @@ use felix_model::{Offset, TimeMs};
 use super::{Flight, Found, Staged};
 use crate::keyed::Key;
 
-/// The newest record in flight of each key.
+/// The newest uncommitted record of each key.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     entries: HashMap<Key, Pending>,
     sums: HashMap<Key, (Option<i64>, Offset)>,
 }
 
-/// The newest record in flight of a cache entry.
+/// A cache entry's newest uncommitted record.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) offset: Offset,

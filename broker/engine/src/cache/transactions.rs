@@ -1,7 +1,8 @@
 //! Makes a cache's shard a participant in transactions.
 //!
-//! `Begin` checks the writes, logs them as an intent and locks their keys. A commit's marker shares its batch with the
-//! writes, as ordinary records, so the index, watches and compaction never meet an undecided value.
+//! `Begin` checks the writes, logs them as an intent and locks their keys. On commit, the writes are logged again as
+//! ordinary records, in the same batch as the marker. The index, watches and compaction therefore never see a value of
+//! an undecided transaction.
 
 use bytes::Bytes;
 use felix_model::forms::TransactionRecord;
@@ -36,7 +37,7 @@ impl TransactionWrite {
         (self.key.len() + value) as u64
     }
 
-    /// Checks the sizes that a plain write must keep to.
+    /// Checks the write against the size limits of a non-transactional write.
     ///
     /// # Errors
     /// The key is empty or too long, or a put exceeds `record_bytes_max`.
@@ -53,7 +54,7 @@ impl TransactionWrite {
 /// A coordinator's `Begin` or marker. It is answered with [`CacheAnswer::Transaction`].
 #[derive(Debug)]
 pub struct CacheControl {
-    /// Comes back with the answer.
+    /// Identifies the request in its answer.
     pub ticket: CacheTicket,
     /// The `Begin` or the marker.
     pub control: Control,
@@ -68,8 +69,8 @@ impl CacheShard {
         &self.intents
     }
 
-    /// Whether compaction must keep an intent or a marker. A marker is the tombstone of its intent, and the newest one
-    /// of each coordinator is also the fence.
+    /// Whether compaction must keep an intent or a marker. A marker acts as its intent's tombstone. Each coordinator's
+    /// newest marker is kept too, because it stores that coordinator's fence.
     #[must_use]
     pub fn keeps_control(
         &self,
@@ -106,7 +107,7 @@ impl CacheShard {
                 Ok(None)
             }
         };
-        // Every outcome may rest on writes in flight.
+        // The outcome may depend on uncommitted writes, so the answer waits for them.
         let seen = Some(self.shard.end());
         self.answer(ticket, outcome.map(CacheAnswer::Transaction), seen, effects);
         self.submit(now, effects);
@@ -145,7 +146,8 @@ impl CacheShard {
                 return Err(conflict(key));
             }
         }
-        // Shared locks that overlap could otherwise keep a plain write waiting for ever.
+        // Refuse to lock a key that a non-transactional write is waiting for. Otherwise a series of overlapping shared
+        // locks could starve that write.
         let mut wanted = self.waiting.written_keys();
         let starved = wanted.find(|key| intent.entries.contains_key(*key));
         starved.map_or(Ok(()), |key| Err(conflict(key)))
@@ -171,7 +173,8 @@ impl CacheShard {
         })
     }
 
-    /// Adds commute, so transactions share a counter as long as no outcome can overflow it.
+    /// Checks that the intent's adds cannot overflow a counter, whichever open transactions commit. Adds commute, so
+    /// several transactions may add to the same counter.
     fn check_counters(&self, intent: &Intent) -> Result<(), Rejection> {
         for (key, swing) in &intent.counters {
             let sum = self.sum_at_tail(key).0.unwrap_or(0);
@@ -194,7 +197,8 @@ impl CacheShard {
     fn end(&mut self, now: TimeMs, control: Control, outcome: Outcome) {
         let open = self.admitted.open(control.producer.id).copied();
         self.stage_control(now, control, Bytes::new());
-        // A marker that only raises the fence leaves its producer's other transaction open.
+        // A marker for another transaction of the same producer only raises the fence. It does not end the open
+        // transaction.
         let ended = open.filter(|_| self.admitted.open(control.producer.id).is_none());
         let committed = ended.filter(|_| outcome == Outcome::Commit);
         let intent = committed.and_then(|begun| self.intents.get(begun.offset));

@@ -8,18 +8,17 @@ use felix_model::{Offset, TimeMs};
 use super::{CacheEffect, CacheShard, EXPIRED_PER_PASS_MAX, Staged};
 use crate::keyed::{Key, Lock, Remembered, Sum};
 
-/// Checkpoints written in one turn.
+/// The most counters that one call of `checkpoint` examines.
 const CHECKPOINTS_PER_TURN: usize = 1024;
 
-/// Entries evicted in one batch.
+/// The most entries evicted in one batch.
 const EVICTED_PER_BATCH: usize = 1024;
 
 /// The state of one compaction pass, which starts at the log's first record.
 #[derive(Debug, Default)]
 pub struct Compaction {
-    /// Counters with an add that compaction keeps because its idempotency key is still remembered.
-    /// Compaction must also keep such a counter's deletion, or a replay would bring the counter
-    /// back.
+    /// Counters for which compaction has kept an add, because the add's idempotency key is still remembered. Compaction
+    /// must also keep the deletion of these counters, or a replay would bring them back.
     pinned: HashSet<Key>,
 }
 
@@ -123,8 +122,8 @@ impl CacheShard {
         last
     }
 
-    /// Whether compaction must keep a record. This always keeps a counter's last deletion;
-    /// [`Compaction`] decides when to drop that.
+    /// Whether compaction must keep a record. Always true for a counter's last deletion, because [`Compaction`] decides
+    /// when to drop that record.
     ///
     /// A record can be dropped before its replacement is on disk, because the journal flushes
     /// before it drops anything.

@@ -1,8 +1,8 @@
 //! Delays non-transactional operations on locked keys until the transaction's marker is committed.
 //!
-//! The transaction may be committed on other shards already, and a client that saw its event must read the new value.
-//! An operation waits only for the transactions that had begun when it arrived, so a busy counter or prefix cannot
-//! starve it.
+//! Reads wait too: the transaction may already be committed on other shards, and a client that saw its records there
+//! must read the new value here. An operation waits only for the transactions that had begun when it arrived, so a busy
+//! counter or prefix cannot starve it.
 
 use std::collections::VecDeque;
 

@@ -17,7 +17,8 @@ pub enum Assignor {
     /// Balances the members as evenly as possible while moving as few partitions as possible.
     #[default]
     Uniform,
-    /// Gives each member a contiguous range of each stream's shards. Streams of equal width get the same ranges.
+    /// Gives each member a contiguous range of each stream's shards. Streams with the same number of shards get the
+    /// same ranges.
     Range,
 }
 
@@ -47,8 +48,8 @@ pub struct Wish {
     pub had: BTreeSet<Partition>,
 }
 
-/// Assigns every partition of `topics` (stream number and width) to one member that reads it. Partitions of a stream
-/// without readers stay unassigned. Returns disjoint sets, one for each of `wishes` in the same order.
+/// Assigns every partition of `topics` (stream number and shard count) to one member that reads it. Partitions of a
+/// stream without readers stay unassigned. Returns disjoint sets, one for each of `wishes` in the same order.
 pub fn share_out(
     assignor: Assignor,
     topics: &BTreeMap<u64, u32>,
@@ -98,8 +99,8 @@ fn uniform(topics: &BTreeMap<u64, u32>, wishes: &[Wish]) -> Vec<BTreeSet<Partiti
             share.insert(partition);
         }
     }
-    // Then move partitions from the fullest member to one with at least two fewer. Each move improves the balance, so
-    // the loop ends.
+    // Then move partitions from the member with the most to a member with at least two fewer. Each move improves the
+    // balance, so the loop ends.
     while let Some((partition, from, to)) = uneven(wishes, &shares) {
         if let Some(share) = shares.get_mut(from) {
             share.remove(&partition);

@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 /// key of a committed offset.
 const MEMBER: [u8; 12] = [0xff; 12];
 
-/// The stored state of a group, apart from its positions.
+/// The stored state of a group, apart from its committed offsets (positions).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
     /// Whether a member or the broker assigns partitions.

@@ -242,8 +242,8 @@ impl Consumer {
         if let Some(own) = &own {
             self.release_instance(&who.member, &own.kept, who.instance.as_ref());
         }
-        // If the member id and the instance id each have an assignment, the instance's is kept and the other is
-        // redistributed.
+        // The member id and the instance id may each have an assignment. If so, keep the instance's assignment and
+        // redistribute the member's partitions.
         let gives_up = away.is_some() && own.is_some();
         let known = match away {
             Some(before) => {
@@ -376,7 +376,7 @@ impl Consumer {
 
     /// Recomputes the target assignment. Returns whether it changed.
     fn share_out(&mut self) -> bool {
-        // Members may have seen a stream at different widths. Use the largest.
+        // Members may have seen different shard counts for the same stream. Use the largest.
         let mut widths: BTreeMap<u64, u32> = BTreeMap::new();
         for topic in self.topics() {
             let width = widths.entry(topic.number).or_default();
@@ -481,7 +481,7 @@ impl Consumer {
         }
     }
 
-    /// Each owned partition with its owner, so that tests can check that none has two.
+    /// Each owned partition with its owner, so that tests can check that no partition has two owners.
     pub fn owners(&self) -> impl Iterator<Item = (&MemberId, Partition)> {
         self.members.iter().flat_map(|(id, member)| {
             let held = member.kept.assigned.union(&member.kept.revoking);

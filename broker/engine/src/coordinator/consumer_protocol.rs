@@ -32,7 +32,7 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    /// Reads the subscription in a member's first protocol; all of them name the same topics.
+    /// Reads the subscription in a member's first protocol. All of a member's protocols name the same topics.
     pub(super) fn read(protocols: &[Protocol], find: FindTopic<'_>) -> Option<Self> {
         let mut from: &[u8] = &protocols.first()?.metadata;
         let version = from.try_get_i16().ok()?;
@@ -59,7 +59,7 @@ impl Subscription {
             .collect()
     }
 
-    /// Encodes an assignment of partitions of these topics, in version 0, which every client reads.
+    /// Encodes an assignment of the subscribed topics' partitions. Uses version 0, which every client can read.
     pub(super) fn assignment(&self, assigned: &BTreeSet<Partition>) -> Bytes {
         let mut topics = Vec::new();
         for (name, (_, topic)) in &self.topics {
@@ -116,7 +116,7 @@ fn partitions(from: &mut &[u8], find: FindTopic<'_>) -> Option<BTreeSet<Partitio
     Some(partitions)
 }
 
-/// A count or a length, where null counts as 0.
+/// Reads a count or a length. Null is read as 0.
 fn count(from: &mut &[u8]) -> Option<usize> {
     Some(usize::try_from(from.try_get_i32().ok()?).unwrap_or(0))
 }

@@ -388,7 +388,7 @@ impl Coordinator {
         self.deadlines.first().map(|(due, _)| *due)
     }
 
-    /// Runs after each call to a group: updates its deadline and pushes the changes to write.
+    /// Runs after each call to a group: updates its deadline and adds any changes that must be written to `effects`.
     fn after_call(
         &mut self,
         now: TimeMs,

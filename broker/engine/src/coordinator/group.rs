@@ -102,8 +102,8 @@ pub enum GroupEffect {
         /// The answer.
         answer: GroupAnswer,
     },
-    /// Append the changes to the log. Once they are committed, apply them and then answer the calls. This order ensures
-    /// that a generation is never given out twice, even across a restart.
+    /// Append the changes to the log. Once they are committed, apply them and then answer the calls in `then`. This
+    /// order ensures that a generation is never given out twice, even across a restart.
     Write {
         /// The changes to append.
         changes: Vec<Change>,
@@ -117,7 +117,8 @@ pub(super) struct Group {
     pub(super) members: Members,
     pub(super) protocol_type: String,
     pub(super) positions: BTreeMap<Partition, Position>,
-    /// A transaction has sent offsets. As in Kafka, the group then exists until it expires, even after an abort.
+    /// Whether a transaction has sent offsets for this group. As in Kafka, the group then exists until it expires, even
+    /// if the transaction aborts.
     pub(super) had_pending: bool,
     /// Members whose current state may not be in the log yet.
     pub(super) unsure: BTreeSet<MemberId>,

@@ -111,7 +111,7 @@ pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
     })
 }
 
-/// Truncates a text that is too long for its length field. Such names are refused on arrival.
+/// Writes a text, truncated to fit its length field. Names that long are already refused when they arrive.
 pub(super) fn put_text(to: &mut BytesMut, text: &str) {
     let end = text.floor_char_boundary(usize::from(u16::MAX));
     let text = text.get(..end).unwrap_or_default();

@@ -99,7 +99,7 @@ impl Coordinator {
         Ok(there.map(|partition| deleted(id, *partition)).collect())
     }
 
-    /// The changes that delete a group. Its pending offsets never take effect.
+    /// The changes that delete a group. Offsets that open transactions hold for the group never take effect.
     ///
     /// # Errors
     /// [`NotCommitted::NoGroup`], or the group still has members.

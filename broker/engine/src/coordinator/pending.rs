@@ -17,11 +17,12 @@ use crate::transactions::{Gate, Writer};
 /// The pending offsets of one shard of `_groups`.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// The open transactions. A producer's offsets belong to the one that it has here.
+    /// The open transactions. A producer's pending offsets belong to that producer's open transaction.
     gate: Gate,
     by_group: BTreeMap<GroupId, BTreeMap<ProducerId, Offsets>>,
     groups_of: BTreeMap<ProducerId, BTreeSet<GroupId>>,
-    /// Counts the pending offsets added so far. Each takes the count as its order in the log.
+    /// How many pending offsets have been added so far. Each offset is numbered from this count, which gives its order
+    /// in the log.
     held: u64,
 }
 
@@ -93,7 +94,7 @@ impl Coordinator {
             match self.check_commit(id, ask) {
                 Ok(()) | Err(NotCommitted::Membership(MembershipRefused::RebalanceInProgress)) => {}
                 Err(NotCommitted::Membership(refused)) => return Err(refused),
-                // The Java producer treats `STALE_MEMBER_EPOCH` as fatal.
+                // Report an illegal generation, because the Java producer treats `STALE_MEMBER_EPOCH` as fatal.
                 Err(NotCommitted::StaleEpoch { .. } | NotCommitted::NoGroup) => return Err(stale),
             }
         }
@@ -104,12 +105,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether the log has the `Begin` of a writer's transaction, and not its marker.
+    /// Whether the log has the `Begin` of a writer's transaction but no marker yet.
     pub fn has_transaction(&self, writer: &Writer) -> bool {
         self.pending.gate.admit(writer).is_ok()
     }
 
-    /// Takes a transaction's offset that has reached the log, and creates its group. Call it in log order.
+    /// Stores a transaction's offset as pending once it has reached the log, and creates its group if necessary. Call
+    /// it in log order.
     pub fn hold(&mut self, (producer, tag): (ProducerId, u64), change: Change) {
         let Change::Position {
             group_id,

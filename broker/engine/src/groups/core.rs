@@ -20,7 +20,7 @@ pub(super) struct GroupId(pub(super) u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LeaseId(u64);
 
-/// The claims on the records of one delivery, which expire together.
+/// The claims on the records of one delivery. These claims expire together.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) group: GroupId,
@@ -146,7 +146,7 @@ pub(super) struct Core {
     /// Whether a poll is waiting because the shard is at its limit of claims or unfinished records. While this is set,
     /// groups are served round robin.
     pub(super) crowded: bool,
-    /// Whether new dead letters are postponed, because the disk has no room for their copies of records.
+    /// Whether new dead letters are postponed, because the disk has no room for the record copies that they store.
     pub(super) are_dead_letters_paused: bool,
     /// Offsets of the stream that are known to hold no record.
     pub(super) skipped: Vec<Range<Offset>>,
@@ -374,7 +374,8 @@ impl Core {
         });
     }
 
-    /// Answers a worker's ack, nack or similar request, now or once the last dead letter that it causes is written.
+    /// Answers a worker's ack, nack or similar request, either now or after all dead letters that the request causes
+    /// are written.
     pub(super) fn settled(&mut self, ticket: Ticket, settled: Settled) {
         let Settled { id, results, left } = settled;
         if left == 0 {

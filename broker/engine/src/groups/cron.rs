@@ -1,8 +1,8 @@
 //! Finds the runs of a cron expression in a time zone.
 //!
-//! A run at a fixed time of day happens exactly once on the day that the clocks change. If its hour
-//! is skipped, it runs at the end of that hour. If its hour is repeated, it runs the first time.
-//! The time zone rules are compiled in, so that no file is read.
+//! A run at a fixed time of day happens exactly once on the day that the clocks change. If its hour is skipped, it runs
+//! at the end of that hour. If its hour is repeated, it runs in the first of the two. The time zone rules are compiled
+//! in, so that no file is read.
 
 use std::cmp::Ordering;
 

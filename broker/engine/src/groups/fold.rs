@@ -133,7 +133,8 @@ impl Fold {
             Change::Settings(settings) => self.settings = Some(*settings),
             Change::Started { at, count } => {
                 let rate = self.settings.and_then(|settings| settings.group.rate);
-                // Keep the counts for two periods of the rate limit, because `at` is rounded up.
+                // Keep the counts for two periods of the rate limit, because `at` is rounded up and can be ahead of the
+                // current time.
                 let kept_ms = rate.map_or(0, |rate| rate.per_ms().saturating_mul(2));
                 self.starts.retain(|step, _| step.abs_diff(*at) <= kept_ms);
                 *self.starts.entry(*at).or_default() += count;
@@ -385,8 +386,8 @@ impl Fold {
     }
 }
 
-/// The copy of a record to store with its dead letter. Returns `batch`, or no bytes if `batch` and
-/// the `held` bytes together would exceed `limit`.
+/// Returns the copy of a record to store with its dead letter. This is `batch`, or empty if `batch` plus the `held`
+/// bytes already stored would exceed `limit`.
 pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
     if held.saturating_add(batch.len() as u64) > limit {
         Bytes::new()

@@ -33,7 +33,7 @@ pub(super) struct Group {
     pub(super) blocked: BTreeSet<u64>,
     /// How many records are claimed by workers or reserved by transactions.
     pub(super) claimed: usize,
-    /// The claim on each reserved record.
+    /// For each record that a transaction has reserved, the claim that a worker had on it.
     pub(super) parked: BTreeMap<u64, ParkedClaim>,
     /// Requests that would settle a reserved record. They wait until its transaction ends.
     pub(super) deferred: Vec<(Ticket, Settle)>,

@@ -28,9 +28,11 @@ pub struct Moment {
     pub wall: TimeMs,
     /// Oldest offset the stream's log holds.
     pub start: Offset,
-    /// The stream's stable mark: its committed mark, or the start of its oldest open transaction. Exclusive.
+    /// The stream's stable mark, below which records may be delivered: the start of its oldest open transaction, or
+    /// else its committed mark.
     pub tail: Offset,
-    /// The end of the last record that readers see. Only control and aborted batches lie between it and `tail`.
+    /// The end of the last record that readers see. Only control batches and aborted batches lie between this offset
+    /// and `tail`.
     pub visible_end: Offset,
 }
 
@@ -59,7 +61,7 @@ pub enum Found {
     Record(Record),
     /// The log has no record at that offset.
     Nothing,
-    /// The log could not be read there.
+    /// The log could not be read at that offset.
     Unreadable,
 }
 
@@ -71,12 +73,12 @@ pub enum FeedEnd {
         /// Oldest offset held.
         oldest: Offset,
     },
-    /// The log cannot be read there.
+    /// The log cannot be read at the cursor's position.
     Unreadable {
         /// The offset that cannot be read.
         position: Offset,
     },
-    /// The shard takes no more readers, or is closing.
+    /// The shard accepts no more readers, or is closing.
     Closed,
 }
 
@@ -85,14 +87,14 @@ pub enum FeedEnd {
 pub enum Input {
     /// A client's request. [`Effect::Answer`] answers it, possibly in a later turn.
     Ask {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The request.
         ask: GroupRequest,
     },
     /// A transaction's `Begin` or marker. Answered by [`Answer::Control`].
     Control {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The coordinator's message.
         control: Control,
@@ -163,7 +165,7 @@ pub enum Input {
 /// An action for the driver. Carry effects out in the order in which they were pushed.
 #[derive(Debug)]
 pub enum Effect {
-    /// Hand a batch to the group log, which writes in this order.
+    /// Pass a batch to the group log, which writes batches in the order of these effects.
     Write {
         /// The batch, patched with its base offset and generation.
         batch: Bytes,
@@ -177,7 +179,8 @@ pub enum Effect {
         /// The answer.
         answer: Answer,
     },
-    /// Attach a cursor to the stream's shard. Answered by [`Input::Fed`] after pulls, or by [`Input::FeedEnded`].
+    /// Attach a cursor to the stream's shard. The driver then answers each [`Effect::Pull`] with [`Input::Fed`], and
+    /// reports the cursor's end with [`Input::FeedEnded`].
     Feed {
         /// The cursor's id.
         feed: FeedId,

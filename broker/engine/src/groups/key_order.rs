@@ -1,6 +1,7 @@
 //! Keeps the unfinished records of each key in order.
 //!
-//! Keys are known by their hashes. Two keys with the same hash wait for each other, which is slower but safe.
+//! Only the keys' hashes are stored. If two keys have the same hash, their records share one queue, which is slower but
+//! safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 

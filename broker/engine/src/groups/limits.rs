@@ -26,7 +26,7 @@ pub const GROUP_OPEN_MAX: usize = OPEN_MAX / 2;
 /// Longest wait of a poll, in milliseconds.
 pub const WAIT_MS_MAX: u64 = 30_000;
 
-/// How long a poll without a wait may take to read records that already exist, in milliseconds.
+/// How long a non-blocking poll may take to read records that already exist, in milliseconds.
 pub const FETCH_MS_MAX: u64 = 2_000;
 
 /// The default duration of a claim, in milliseconds.
@@ -38,7 +38,7 @@ pub const VISIBILITY_MS_MAX: u64 = 12 * 3_600_000;
 /// The longest delay before a redelivery, in milliseconds: twelve hours.
 pub const DELAY_MS_MAX: u64 = 12 * 3_600_000;
 
-/// How often a record is handed out before it becomes a dead letter, unless its group has a retry policy.
+/// How many times a record is handed out before it becomes a dead letter, unless its group has a retry policy.
 pub const ATTEMPTS_MAX: u32 = 5;
 
 /// The most groups in one shard.
@@ -76,13 +76,13 @@ pub const PAGE_MAX: u32 = 1_000;
 /// The most offsets that one request may settle, redrive or discard.
 pub const MOVED_MAX: usize = 10_000;
 
-/// The most offsets in the requests of one group that wait for a transaction to end.
+/// The most offsets in one group's deferred requests, which wait for a transaction to end.
 pub const DEFERRED_MAX: usize = MOVED_MAX;
 
 /// An unused group releases its cursor after this many milliseconds.
 pub const IDLE_MS: u64 = 600_000;
 
-/// Bytes a group takes from the stream in one pull.
+/// The most bytes that a group takes from the stream in one pull.
 pub const PULL_BYTES: u32 = 256 * 1024;
 
 /// The overhead of a record in an answer: its offset, attempts, times and lengths.
@@ -119,13 +119,13 @@ pub const FIRING_MAX: usize = 64;
 /// The pause before a refused append of a scheduled record is retried, in milliseconds.
 pub const FIRE_AGAIN_MS: u64 = 1_000;
 
-/// The most records of one group that wait for an earlier record of their key. At the limit, the group reads no
-/// further.
+/// The most records in one group that may wait for an earlier record with the same key. At the limit, the group stops
+/// reading new records.
 pub const BLOCKED_MAX: usize = 10_000;
 
-/// How long workers have to renew their claims after a restart, in milliseconds. Applies to shared
-/// groups and to groups with a limit on running jobs. It covers a client's idle timeout and one
-/// interval between renewals.
+/// How long workers have to renew their claims after a restart, in milliseconds. Applies to shared groups and to groups
+/// with a limit on running jobs. The time is long enough for a client's idle timeout plus one interval between
+/// renewals.
 pub const RESTORED_CLAIM_MS: u64 = 15_000;
 
 /// The longest cron expression, in bytes. All recurring schedules of a shard must fit into one frame and into one
@@ -136,6 +136,6 @@ pub const CRON_BYTES_MAX: usize = 256;
 /// missed runs.
 pub const RUN_LATE_MS: u64 = 60_000;
 
-/// The pause between catch-up runs, in milliseconds. Clients can change a schedule only between
-/// runs, so they need this pause.
+/// The shortest pause between two runs of a recurring schedule, in milliseconds. Clients can change a schedule only
+/// between runs, so without a pause they could not change one that is catching up on missed runs.
 pub const RUN_PAUSE_MS: u64 = 50;

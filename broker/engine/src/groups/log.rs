@@ -145,7 +145,7 @@ pub enum GroupLogRefused {
         /// The record's offset.
         at: Offset,
     },
-    /// A newer build wrote it.
+    /// A newer build of Felix wrote the record.
     #[error(
         "a newer build wrote the group log's record at offset {at} (version {version}, kind {kind}); start that build"
     )]
@@ -157,7 +157,7 @@ pub enum GroupLogRefused {
         /// Its kind.
         kind: u8,
     },
-    /// Its batch cannot be read.
+    /// The batch that holds the record cannot be read.
     #[error("a batch of the group log cannot be read: {0}")]
     Batch(#[from] felix_model::BatchRefused),
 }

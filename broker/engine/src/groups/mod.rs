@@ -9,9 +9,9 @@
 //! [`Groups::handle`] takes one [`Input`] and pushes the resulting [`Effect`]s. [`Groups::finish`] ends a turn and
 //! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
 //!
-//! `fold.rs` holds the durable state, `log.rs` its format, `serve.rs` polls, `settle.rs` acks, `retry.rs` retries,
-//! `select.rs` ordering by key, `settings.rs` a group's limits, `reservations.rs` transactions, and `schedule.rs`
-//! scheduled records.
+//! `fold.rs` holds the durable state, and `log.rs` defines its format. The other main modules handle polls
+//! (`serve.rs`), acks (`settle.rs`), retries (`retry.rs`), ordering by key (`select.rs`), a group's limits
+//! (`settings.rs`), transactions (`reservations.rs`) and scheduled records (`schedule.rs`).
 //!
 //! The guarantees:
 //!
@@ -78,13 +78,13 @@ use crate::refused::WriteFailure;
 pub struct GroupOptions {
     /// When a batch of the group log is committed. It matches the stream's setting.
     pub commit: CommitWhen,
-    /// How durable a schedule's `firing` mark must be before the scheduled record is appended to
-    /// the stream. Only `Flushed` prevents a duplicate after a power cut, so use it unless the
+    /// How durable a schedule's `firing` mark (the log record that announces the append) must be before the scheduled
+    /// record is appended to the stream. Only `Flushed` prevents a duplicate after a power cut, so use it unless the
     /// stream never flushes.
     pub fire: CommitWhen,
-    /// Written into every batch of the group log.
+    /// The leader's generation, which is written into every batch of the group log.
     pub generation: Generation,
-    /// How often a record is handed out before it becomes a dead letter.
+    /// How many times a record is handed out before it becomes a dead letter.
     pub attempts_max: u32,
     /// The default duration of a claim, in milliseconds.
     pub visibility_ms: u64,
@@ -116,11 +116,11 @@ pub struct Totals {
     pub owed: u64,
     /// Dead letters.
     pub dead_letters: u64,
-    /// Polls that wait.
+    /// The number of waiting polls.
     pub waiting: u64,
     /// Unfinished records that retention removed.
     pub trimmed: u64,
-    /// Records scheduled.
+    /// The number of scheduled records.
     pub schedules: u64,
 }
 
@@ -143,7 +143,7 @@ pub struct Groups {
 impl Groups {
     /// Handles one input and adds the resulting effects. Call [`Self::finish`] before carrying them out.
     pub fn handle(&mut self, moment: Moment, input: Input, effects: &mut Vec<Effect>) {
-        // The effects of recovery come first.
+        // Effects left over from recovery must come before those of this input.
         effects.append(&mut self.core.effects);
         self.core.effects = std::mem::take(effects);
         self.core.observe(moment);
@@ -326,8 +326,9 @@ impl Groups {
         }
     }
 
-    /// Serves the waiting groups round robin while the shard is at its limit of claims or unfinished records. It starts
-    /// after the group served last, so that one group cannot keep reusing the capacity that it frees.
+    /// Serves the waiting groups round robin while the shard is at its limit of claims or unfinished records. Each
+    /// round starts after the group that was served last, so that one group cannot keep reusing the capacity that it
+    /// frees.
     fn share(&mut self) {
         self.core.crowded = false;
         let waiting = |(id, group): (&GroupId, &Group)| (!group.waiting.is_empty()).then_some(*id);
@@ -390,7 +391,7 @@ impl Groups {
     }
 
     fn was_read(&mut self, read: ReadId, found: Vec<(Want, Found)>) {
-        // If the read is unknown, its group was deleted or moved by a seek during the read.
+        // An unknown read id means that the group was deleted, or moved by a seek, during the read.
         match self.core.reads.remove(&read) {
             Some(Reading::Poll {
                 group,

@@ -60,7 +60,7 @@ impl Replay {
     /// # Errors
     /// [`GroupLogRefused`]: a record is malformed, or a newer build wrote it.
     pub fn batch(&mut self, batch: &Bytes) -> Result<(), GroupLogRefused> {
-        // Replication writes control batches. They say nothing about groups.
+        // Skip the control batches that replication writes. They hold no group state.
         if BatchHeader::parse(batch)?.is_control() {
             return Ok(());
         }
@@ -161,8 +161,8 @@ impl Replay {
                     .any(|run| run.start + run.count > end);
             if beyond {
                 group.commit(core, &Change::Cut { end });
-                // Reset the count of unfinished records. `commit` has just adjusted it for records that were never
-                // counted.
+                // Reset the count of unfinished records. `commit` has just adjusted it, but the replayed records are
+                // not counted until `restore` runs below.
                 core.open = 0;
             }
             groups.names.insert(name, id);
@@ -183,7 +183,7 @@ fn group(name: &[u8]) -> Option<GroupName> {
 /// The records that compaction of the group log must keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keeping {
-    /// The offset of the newest checkpoint. Every record from there on is needed.
+    /// The offset of the newest checkpoint. Every record at or above it is needed.
     pub from: Offset,
     refs: BTreeSet<u64>,
 }
@@ -202,8 +202,8 @@ impl Keeping {
 }
 
 impl Groups {
-    /// The records of the group log that are still needed. Note [`Groups::group_log_end`] when you
-    /// call this, and flush the log up to there before dropping the other records.
+    /// The records of the group log that are still needed. Before dropping the other records, the caller must flush the
+    /// log up to the [`Groups::group_log_end`] at the time of this call.
     pub fn keeping(&self) -> Keeping {
         let mut refs = BTreeSet::new();
         for group in self.groups.values() {

@@ -23,10 +23,10 @@ pub struct ScheduleId(Arc<[u8]>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// The worker that holds a claim: a connection and, if it gives one, a member's name.
+/// The worker that holds a claim: a connection, and a member name if the worker gives one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Later connections have larger numbers.
+    /// The connection's number. Later connections have larger numbers.
     pub connection: u64,
     /// The consumer's name combined with its principal, as the driver encodes them.
     pub member: Option<Arc<[u8]>>,
@@ -97,7 +97,7 @@ pub enum GroupRequest {
     Claim {
         /// The poll's parameters.
         poll: Poll,
-        /// The worker processes the answer in order, so it may hold several records of a key.
+        /// Whether the worker processes the records in order. If so, it may hold several records with the same key.
         sequential: bool,
     },
     /// Reads the settings. Answered by [`Answer::Settings`].
@@ -177,7 +177,7 @@ pub enum GroupRequest {
         /// The page size, capped at [`limits::PAGE_MAX`].
         limit: u32,
     },
-    /// Appends a record later. Answered by [`Answer::Scheduled`].
+    /// Schedules a record to be appended later. Answered by [`Answer::Scheduled`].
     Schedule {
         /// The schedule's id. A second request with the same id has no effect.
         id: ScheduleId,
@@ -197,7 +197,7 @@ pub enum GroupRequest {
     },
     /// Lists the recurring schedules. Answered by [`Answer::Recurrences`].
     Recurrences,
-    /// Updates the shard's stored retention state. Answered by [`Answer::Position`], with the shard's start.
+    /// Updates the shard's stored retention state. Answered by [`Answer::Position`], with the shard's start offset.
     Retain(Box<super::Retained>),
     /// Cancels a schedule. Answered by [`Answer::Cancelled`].
     Cancel {
@@ -246,8 +246,8 @@ pub struct Settle {
     pub verb: Verb,
     /// The records.
     pub items: Vec<Item>,
-    /// If set, this worker must hold each claim and give the attempt's number. With `None`, any client may settle the
-    /// records.
+    /// If set, this worker must hold the claim on each record, and each item must give its attempt number. With `None`,
+    /// any client may settle the records.
     pub holder: Option<Holder>,
 }
 
@@ -263,7 +263,7 @@ pub enum Verb {
     },
     /// Processing the records failed. They are retried, or become dead letters after the last attempt.
     Fail {
-        /// Replaces the backoff of the retry policy.
+        /// A delay to use instead of the retry policy's backoff.
         delay_ms: Option<u64>,
         /// The reason to store with a dead letter, cut to [`limits::REASON_BYTES_MAX`].
         reason: Option<Arc<str>>,
@@ -342,7 +342,7 @@ pub enum Answer {
     Moved {
         /// How many dead letters it affected.
         count: u64,
-        /// How many are left.
+        /// How many dead letters the group still has.
         left: u64,
         /// The requested offsets that have no dead letter.
         missing: Vec<Offset>,
@@ -351,7 +351,7 @@ pub enum Answer {
     Position {
         /// The offset below which every record is finished.
         offset: Offset,
-        /// Whether the seek moved it.
+        /// Whether the seek changed the position.
         moved: bool,
     },
     /// A group's position and counts.
@@ -404,7 +404,7 @@ pub enum Answer {
 pub struct Delivery {
     /// The record.
     pub record: Record,
-    /// How often it was handed out; 1 is the first time.
+    /// How many times the record has been handed out, including this delivery.
     pub attempts: u32,
     /// How many offsets directly below this record hold no record. Set only on the first delivery.
     pub skipped_before: u64,
@@ -415,7 +415,7 @@ pub struct Delivery {
 pub struct DeadLetterView {
     /// The record's offset.
     pub offset: Offset,
-    /// How often it had been handed out.
+    /// How many times the record was handed out.
     pub attempts: u32,
     /// Why it became a dead letter.
     pub reason: Arc<str>,
@@ -442,11 +442,11 @@ pub struct Description {
     pub owed: u64,
     /// Dead letters.
     pub dead_letters: u64,
-    /// Offsets up to the tail that are not finished.
+    /// The number of unfinished offsets below `tail`.
     pub lag: u64,
     /// Unfinished records that retention removed since the shard was opened.
     pub trimmed: u64,
-    /// Polls that wait.
+    /// The number of waiting polls.
     pub waiting: u64,
 }
 
@@ -459,7 +459,7 @@ pub struct ScheduleView {
     pub due: TimeMs,
     /// The schedule's order among those that are due at the same time.
     pub order: u64,
-    /// Bytes of its batch.
+    /// The size of the record's batch, in bytes.
     pub bytes: u64,
     /// The record, when it was asked for.
     pub record: Option<Record>,
@@ -486,8 +486,8 @@ pub enum SettleRefused {
     /// The extension is 0 ms.
     #[error("a claim must be extended by more than 0 ms")]
     ZeroExtension,
-    /// Too many ranges are finished out of order. Try again later.
-    #[error("the limit of {ranges} ranges finished out of order is reached; try again later")]
+    /// The group tracks too many ranges of records that were acknowledged out of order. Try again later.
+    #[error("too many acks are out of order (the limit is {ranges} ranges); try again later")]
     TooScattered {
         /// [`limits::AHEAD_RANGES_MAX`].
         ranges: usize,
@@ -550,9 +550,9 @@ pub enum GroupRefused {
         "the shard has no room for another scheduled record; it holds {count}, with {bytes} bytes in all"
     )]
     TooManySchedules {
-        /// How many there are.
+        /// How many scheduled records the shard holds.
         count: usize,
-        /// Their bytes.
+        /// The total size of the scheduled records, in bytes.
         bytes: u64,
     },
     /// The due time is too far in the future.
@@ -592,7 +592,8 @@ pub enum GroupRefused {
 }
 
 impl GroupRefused {
-    /// The refusal for a request that was never started, and whose outcome is therefore known.
+    /// Adapts the refusal for a request that was never started. Such a request had no effect, so its outcome is not
+    /// unknown.
     pub(super) fn untouched(self) -> Self {
         if self == Self::OutcomeUnknown {
             Self::Closed

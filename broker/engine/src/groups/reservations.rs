@@ -71,7 +71,7 @@ impl ControlRecord {
     fn encode(&self) -> Writer {
         let mut out = Writer::of(kind::CONTROL);
         out.number(self.at.0);
-        // This cannot fail for a control record that was read from a batch.
+        // Encoding cannot fail, because the control record was itself decoded from a batch.
         out.bytes(&self.control.batch(0).unwrap_or_default());
         out.number(self.records.len() as u64);
         for (group, runs) in &self.records {
@@ -95,8 +95,8 @@ impl ControlRecord {
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     pub(super) gate: Gate,
-    /// The records that each `Begin` reserved. A listed record is still reserved only if its state
-    /// names the same producer.
+    /// The records that each `Begin` reserved, by producer. An entry can be stale: a record is still reserved only if
+    /// its own state names that producer.
     records: BTreeMap<ProducerId, Records>,
 }
 
@@ -104,7 +104,8 @@ impl Reservations {
     /// Applies a control record. Returns the records of the transaction that it ends.
     fn apply(&mut self, record: ControlRecord) -> Records {
         let producer = record.control.producer.id;
-        // Readers of the stream never wait for the group log, so the gate needs no offset.
+        // Pass a dummy offset. The gate's offsets only hold back the stream's readers, which never wait for the group
+        // log.
         let ends = self.gate.apply(record.control, Offset::ZERO, record.at);
         match record.control.step {
             Step::Begin { .. } => drop(self.records.insert(producer, record.records)),
@@ -114,8 +115,8 @@ impl Reservations {
         Vec::new()
     }
 
-    /// Replays a control record. A commit marker need not finish any records, because the log has
-    /// their `Finished` changes before the marker.
+    /// Replays a control record. Replaying a commit marker finishes no records, because their `Finished` changes come
+    /// before the marker in the log.
     pub(super) fn replay(&mut self, record: ControlRecord, folds: &mut BTreeMap<GroupName, Fold>) {
         let producer = record.control.producer.id;
         for (group, runs) in &record.records {
@@ -209,7 +210,7 @@ impl Groups {
         }
     }
 
-    /// Adds the gate and the reservations to a checkpoint. They must follow the groups' states.
+    /// Adds the open transactions, fences and reservations to a checkpoint. They must come after the groups' states.
     pub(super) fn encode_reservations(&self, states: &mut Vec<(Bytes, Writer)>) {
         let (mut gate, mut out) = (Vec::new(), Writer::of(kind::GATE));
         self.reservations.gate.put(&mut gate);

@@ -8,8 +8,8 @@ use felix_model::{Offset, TimeMs};
 use super::log::{Fields, Writer};
 use crate::keyed::{Key, Remembered};
 
-/// The most idempotency keys to keep after retention has removed their commits. This many keys of
-/// the maximum length fill a quarter of a checkpoint.
+/// The most idempotency keys to keep after retention has removed the commits that used them. At the maximum key length,
+/// this many keys fill a quarter of a checkpoint.
 pub const RETAINED_KEYS_MAX: usize = 50_000;
 
 /// Sets the precision of stored append times. A stored time may be later than the real one by up to
@@ -70,8 +70,8 @@ impl Retained {
         self.keys.drain(..forgotten.max(excess));
     }
 
-    /// Drops the append times of removed records, and keeps only a sample of the rest: the older the times, the further
-    /// apart the samples.
+    /// Drops the append times of removed records, and keeps only a sample of the other times. Older samples are further
+    /// apart.
     fn thin_times(&mut self) {
         let now = self.times.last().map_or(TimeMs::ZERO, |(_, at)| *at);
         let mut kept: Vec<(Offset, TimeMs)> = Vec::new();
@@ -86,8 +86,8 @@ impl Retained {
         self.times = kept;
     }
 
-    /// Forgets offsets beyond the end of the stream's log, because new records will take them. Returns whether there
-    /// were any.
+    /// Forgets offsets beyond the end of the stream's log, because new records will take them. Returns whether any
+    /// offsets were forgotten.
     pub(super) fn cut(&mut self, end: Offset) -> bool {
         let is_beyond = self.dated_to() > end;
         self.start = self.start.min(end);
@@ -119,7 +119,7 @@ impl Retained {
         out
     }
 
-    /// `None` when it is malformed.
+    /// Returns `None` if the record is malformed.
     pub(super) fn decode(mut fields: Fields) -> Option<Self> {
         Some(Self {
             start: Offset(fields.number()?),

@@ -42,7 +42,8 @@ impl Group {
             .map_or(core.options.attempts_max, |policy| policy.attempts)
     }
 
-    /// Retries records after `delay_ms`, or else after the backoff. Those without attempts left become dead letters.
+    /// Retries records after `delay_ms`, or after the policy's backoff if no delay is given. Records with no attempts
+    /// left become dead letters.
     pub(super) fn fail(
         &mut self,
         core: &mut Core,
@@ -102,7 +103,7 @@ impl Group {
         Settled { id, results, left }
     }
 
-    /// Makes records available at once, with the attempts they had before this delivery.
+    /// Queues records for immediate redelivery, without counting this delivery as an attempt.
     pub(super) fn release(
         &mut self,
         core: &mut Core,

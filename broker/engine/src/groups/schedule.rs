@@ -65,7 +65,7 @@ struct Schedule {
 /// The progress of an append. It is not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Progress {
-    /// The group log must be durable up to here before the append.
+    /// The scheduled record may be appended only once the group log is durable up to this offset.
     needs: u64,
     batch: Option<BytesMut>,
     sent: bool,
@@ -76,7 +76,7 @@ struct Progress {
 pub struct InDoubt {
     /// The schedule.
     pub id: ScheduleId,
-    /// Its record, if it was appended, is at or above this offset of the stream.
+    /// If the record was appended, it is at or above this offset of the stream.
     pub from: Offset,
 }
 
@@ -257,8 +257,8 @@ impl Schedules {
             if !self.catch_up(core, &id) {
                 continue;
             }
-            // Use the committed mark too. An earlier run's record may lie beyond an open
-            // transaction, and recovery must not mistake it for this run's.
+            // Use the committed mark if it is ahead of `tail`. An open transaction holds `tail` back, so an earlier
+            // run's record may lie beyond `tail`. Recovery must not mistake that record for this run's.
             let data_end = core.moment.tail.max(core.stream_committed).0;
             self.commit(core, id.clone(), &Planned::Firing { data_end });
             let needs = core.group_log.end();
@@ -291,7 +291,7 @@ impl Schedules {
         self.send(core);
     }
 
-    /// Appends the records that are ready, earliest first. One that is not ready blocks those after it.
+    /// Appends the records that are ready, earliest first. A record that is not ready blocks all later records.
     pub(super) fn send(&mut self, core: &mut Core) {
         let durable = match core.options.fire {
             CommitWhen::Flushed => core.flushed,
@@ -556,7 +556,7 @@ fn dated(
     builder.finish()
 }
 
-/// The schedule a record of the stream came from, if it came from one.
+/// The id of the schedule that appended this stream record, or `None` if the record was not scheduled.
 pub fn schedule_of(record: &Record) -> Option<Bytes> {
     let (key, value) = record.internal.iter().next()?;
     (key == SCHEDULE_HEADER).then_some(value).flatten()

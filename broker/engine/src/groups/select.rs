@@ -19,7 +19,7 @@ pub(super) struct Taken {
     pub(super) deliveries: Vec<Delivery>,
     pub(super) runs: Vec<Run>,
     pub(super) next: u64,
-    /// For [`Mode::Wait`]: a record is available.
+    /// For [`Mode::Wait`], whether a record is available.
     pub(super) available: bool,
 }
 
@@ -52,8 +52,8 @@ impl Group {
         mut bytes: usize,
     ) -> Taken {
         let (mode, room) = (waiting.mode, self.room(core));
-        // Records that wait for their key may use only half of the shard's limit of unfinished records. The rest stays
-        // free for deliveries.
+        // Records that wait for an earlier record with the same key may use only half of the shard's limit of
+        // unfinished records. The rest stays free for deliveries.
         let blocked_max = limits::BLOCKED_MAX
             .saturating_sub(self.blocked.len())
             .min((limits::OPEN_MAX / 2).saturating_sub(core.open));
@@ -110,8 +110,8 @@ impl Group {
             });
         }
         if !keys.is_empty() {
-            // Log the delivered records as queued too. A crash may lose the later `Delivered`
-            // change, and the records must not be skipped then.
+            // Include the records being delivered in the `Queued` change. It moves `next` past them, so they would be
+            // skipped if a crash lost the `Delivered` change that follows.
             self.commit(
                 core,
                 &Change::Queued {

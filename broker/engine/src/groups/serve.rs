@@ -120,8 +120,8 @@ impl Group {
         }
     }
 
-    /// Takes over the claims that the same member holds on older connections. Each counts as another attempt. A
-    /// connection can do this only once.
+    /// Takes over the claims that the same member holds on older connections. Each takeover counts as another attempt.
+    /// A connection can do this only once.
     fn reclaim(
         &mut self,
         core: &mut Core,
@@ -166,8 +166,8 @@ impl Group {
         first
     }
 
-    /// Ends the member's polls on older connections. Those are probably dead, so records sent there would be stuck
-    /// until their claims expired.
+    /// Ends the member's polls on older connections. Those connections are probably dead, so records sent on them would
+    /// be stuck until their claims expired.
     fn dismiss_older(&mut self, core: &mut Core, holder: &super::request::Holder) {
         let is_older = |waiting: &Waiting| {
             let caller = &waiting.poll.holder;

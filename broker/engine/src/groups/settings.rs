@@ -14,12 +14,12 @@ use super::request::{Answer, GroupName, GroupRefused, Ticket};
 /// the achieved rate by at most 1 %.
 const RATE_STEPS: u64 = 100;
 
-/// A group's settings, and the numbers from which a shard computes its share of the limits.
+/// A group's settings, with the shard number and shard count from which a shard computes its share of the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardSettings {
     /// The settings of the whole group.
     pub group: GroupSettings,
-    /// This shard.
+    /// This shard's number.
     pub shard: u32,
     /// The stream's shard count.
     pub shards: u32,

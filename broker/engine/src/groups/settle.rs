@@ -24,7 +24,7 @@ pub(super) enum RecordState {
     Open(State),
     /// Finished, or the offset never held a record.
     Done,
-    /// Not known to have been delivered, but it may have been delivered before a restart.
+    /// The group has no record of a delivery, but the record may have been delivered before a restart.
     Inherited,
 }
 
@@ -183,7 +183,7 @@ impl Group {
                     results.push(Ok(Outcome::Extended(granted)));
                     continue;
                 }
-                // The claim expired or was lost in a restart. No other worker has the record, so this one keeps it.
+                // The claim expired or was lost in a restart. No other worker has the record, so the caller keeps it.
                 Ok(RecordState::Open(State::Owed)) => {
                     holder.filter(|holder| holder.member.is_some())
                 }
@@ -359,8 +359,8 @@ pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefuse
     }
 }
 
-/// Whether `caller` may settle a claim that `held` owns. A named member may settle its claims from
-/// any connection. Any client may settle a claim that has no member name.
+/// Whether `caller` may settle a claim that belongs to `held`. A named member may settle its claims from any
+/// connection. Any client may settle a claim that has no member name.
 fn same(held: &Holder, caller: &Holder) -> bool {
     held.member.is_none() || held.member == caller.member
 }

@@ -33,8 +33,8 @@ impl Entry {
 /// word 1   low 40 bits of the expiry | length, 24 bits
 /// ```
 ///
-/// A 48-bit expiry lasts until the year 10889, and all ones means never. At a million records a second, offsets reach
-/// 2^56 after two thousand years.
+/// A 48-bit expiry lasts until the year 10889, and an expiry with all bits set means never. At a million records a
+/// second, offsets reach 2^56 after two thousand years.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Packed([u64; 2]);
 

@@ -42,7 +42,7 @@ pub enum Change {
 /// A transaction's lock on an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lock {
-    /// The transaction only checks the entry. Others may still read and check it.
+    /// The transaction only checks the entry. Other transactions and requests may still read and check it.
     Shared,
     Exclusive,
 }
@@ -179,7 +179,8 @@ fn listed<'a, T>(
 
 /// The transactions of one cache shard.
 ///
-/// An intent holds its locks from the moment it is admitted until its marker is committed.
+/// A transaction's intent (its reserved writes) holds its locks from the moment it is admitted until its marker is
+/// committed.
 #[derive(Debug, Default)]
 pub struct Intents {
     committed: Gate,
@@ -260,8 +261,8 @@ impl Intents {
         self.by_offset.split_off(&end);
     }
 
-    /// Encodes the committed state: the gate, then the length and the writes of each open transaction. It is empty if
-    /// the shard never took part in a transaction.
+    /// Encodes the committed state: first the [`Gate`], then each open transaction's writes with their length. The
+    /// result is empty if the shard never took part in a transaction.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         if !self.committed.is_unused() {

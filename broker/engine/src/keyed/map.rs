@@ -13,10 +13,10 @@ use super::Key;
 /// The number of slots in one allocation. A growing map never copies more entries than this.
 const CHUNK_SLOTS: usize = 4096;
 
-/// The number of slot numbers in one page of the sorted list. An insert moves half of them on average.
+/// The number of slot numbers in one page of the sorted list. An insert shifts half a page on average.
 const PAGE_SLOTS: usize = 1024;
 
-/// Maps keys to values. It holds fewer than 2^32 keys, which would take over 300 GB.
+/// Maps keys to values. Slot numbers limit it to fewer than 2^32 keys, but that many keys would take over 300 GB.
 #[derive(Debug)]
 pub(super) struct KeyMap<V> {
     slots: Slots<V>,
@@ -160,7 +160,7 @@ impl<V> KeyMap<V> {
         Some(slot)
     }
 
-    /// The page and position of the first key that is not `is_before`, or the end of the last page.
+    /// The page and position of the first key for which `is_before` is false, or the end of the last page.
     fn locate(&self, is_before: impl Fn(&[u8]) -> bool) -> (usize, usize) {
         let is_before = |slot: &u32| is_before(self.slots.key(*slot));
         let page = self

@@ -14,7 +14,7 @@ pub struct OnceBounds {
     pub age_ms: u64,
     /// The number of newest keys that are remembered whatever their age.
     pub keys_min: usize,
-    /// The maximum number of keys. New keys are then refused until old ones can be forgotten.
+    /// The maximum number of keys. At this limit, new keys are refused until old ones can be forgotten.
     pub keys_max: usize,
 }
 

@@ -16,7 +16,7 @@
 //!
 //! The snapshot is fuzzy: it is written in pieces while the index keeps changing. It includes all records below
 //! `covered`, and every row carries the offset of its record. Recovery replays the log from `covered`, and skips any
-//! record that is not newer than its key's row. Only the intents are exactly as of `covered`.
+//! record that is not newer than its key's row. Only the intents are saved in their exact state at `covered`.
 
 use std::io::{self, Read};
 
@@ -36,8 +36,8 @@ const KIND_SUMS: u8 = 2;
 const KIND_ONCE: u8 = 3;
 const KIND_END: u8 = 4;
 
-/// The largest payload of a chunk. Real chunks hold only a few thousand rows, so this limit only keeps a corrupt length
-/// from causing a huge allocation.
+/// The largest payload of a chunk. Real chunks hold only a few thousand rows, so this limit only guards against a huge
+/// allocation for a corrupt length.
 const CHUNK_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Why a snapshot cannot be used. The log is replayed instead, which is slower but loses nothing.

@@ -211,7 +211,7 @@ fn offset_in(slots: &[Option<Slot>], slot: u32) -> Option<Offset> {
     Some(slots.get(slot as usize)?.as_ref()?.offset)
 }
 
-/// Hashes an offset. The log assigns offsets, not clients, so the hash needs no secret seed. It also spreads evenly
+/// Hashes an offset. Clients cannot choose offsets, so the hash needs no secret seed. The hash also spreads evenly
 /// spaced offsets well.
 fn hash(offset: Offset) -> u64 {
     let product = offset.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -54,7 +54,7 @@ pub struct ClassicGroup {
     promised: BTreeMap<MemberId, TimeMs>,
     /// The deadline of `Preparing` or `Completing`. The rebalance then goes on without the missing members.
     round_ends: Option<TimeMs>,
-    /// While the group's first rebalance waits for more members, the latest time at which that wait ends.
+    /// The latest time until which the group's first rebalance waits for more members. `None` if it is not waiting.
     gathering: Option<TimeMs>,
 }
 
@@ -153,12 +153,12 @@ impl ClassicGroup {
         expiries.chain(promises).fold(self.round_ends, earlier)
     }
 
-    /// Checks that a member may commit offsets. `generation` is `None` for a client that has not joined, which only an
-    /// empty group allows.
+    /// Checks that a member may commit offsets. `generation` is `None` for a client that has not joined, which may
+    /// commit only while the group is empty.
     ///
     /// # Errors
-    /// Why the commit is refused. Members may still commit during `Preparing`, because they do so before they give up
-    /// partitions.
+    /// Why the commit is refused. Members may still commit during `Preparing`, because they commit their offsets before
+    /// they give up partitions.
     pub fn may_commit(&self, who: &Who, generation: Option<u32>) -> Result<(), MembershipRefused> {
         let Some(generation) = generation else {
             return match self.state {

@@ -18,8 +18,8 @@ pub use classic::{
     Protocol, Who,
 };
 
-/// Identifies a member within its group. Native members choose their id, and the broker gives
-/// classic Kafka members theirs.
+/// Identifies a member within its group. A native member chooses its own id. A classic Kafka member gets its id from
+/// the broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(Arc<str>);
 
@@ -59,8 +59,8 @@ pub enum MembershipRefused {
     /// The member is not in the group. It must stop its work and join again. Kafka's `UNKNOWN_MEMBER_ID`.
     #[error("the group has no such member; it never joined, has left, or its session expired")]
     UnknownMember,
-    /// Another process joined under the same name and took its place: this one stops for good.
-    /// Kafka's `FENCED_INSTANCE_ID`.
+    /// Another process joined under the same name and replaced the caller, which must stop permanently. Kafka's
+    /// `FENCED_INSTANCE_ID`.
     #[error("another process joined as this member and took its place")]
     Fenced,
     /// The caller's generation is out of date. Kafka's `ILLEGAL_GENERATION`.

@@ -11,7 +11,7 @@ pub struct MemberId(pub u32);
 
 /// The brokers that hold a log, and the one assigned to lead it.
 ///
-/// Within one generation only one change is allowed: `joining` becomes `replicas` once the leader reports
+/// Only one change is allowed within a generation: `joining` becomes `replicas` once the leader reports
 /// [`Event::Seated`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
@@ -45,8 +45,8 @@ impl Assignment {
     }
 }
 
-/// A change that the broker must act on. Each event is reported only once, so the broker must retry any request to the
-/// control plane by itself.
+/// A change that the broker must act on. Each event is reported only once. If the resulting request to the control
+/// plane fails, the broker must retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The record that starts the new generation is committed, so this broker can serve the log.
@@ -64,7 +64,7 @@ pub enum Event {
     NeedsGeneration {
         /// The next generation must be higher than this one.
         above: Generation,
-        /// Tells whether another broker would be a better leader.
+        /// Why a new generation is needed. The cause shows whether another broker would be a better leader.
         cause: Cause,
     },
     /// The take-over has made no progress for [`Limits::commit_deadline_ms`](super::Limits::commit_deadline_ms). It
@@ -73,8 +73,8 @@ pub enum Event {
         /// The generation that has not started.
         generation: Generation,
     },
-    /// The next replica set has caught up with the log. The control plane may make it the current set, but only if the
-    /// generation is still this one.
+    /// The next replica set has caught up with the log. The control plane may make it the current set, but only while
+    /// `generation` is still current.
     Seated {
         /// The generation that must still be current.
         generation: Generation,
@@ -104,7 +104,8 @@ pub enum Phase {
     Waiting,
     /// The replica receives the leader's records.
     Following,
-    /// The new leader waits until enough replicas that have lost no records promise to reject older leaders.
+    /// The new leader waits for promises to reject older leaders. It needs them from enough replicas that have lost no
+    /// records.
     Fencing,
     /// The new leader fetches the most up-to-date log from another replica.
     Fetching,

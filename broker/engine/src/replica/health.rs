@@ -20,8 +20,8 @@ pub struct Health {
     pub committed: Offset,
     /// Whether the replica may have lost records that it acknowledged.
     pub may_have_forgotten: bool,
-    /// Whether a majority has accepted this replica as the new leader, but too many of them may have lost records. The
-    /// take-over then waits for the other replicas, or for an operator to accept the loss.
+    /// Whether a majority has accepted this replica as the new leader, but too many replicas in that majority may have
+    /// lost records. The take-over then waits for the other replicas, or for an operator to accept the loss.
     pub lacks_trusted_copies: bool,
     /// The other members of the current and the next replica set, while this replica leads or takes over.
     pub followers: Vec<Follower>,
@@ -53,7 +53,7 @@ pub enum FollowerState {
 }
 
 impl Replica {
-    /// Returns and clears the loss of records that the latest take-over found.
+    /// Takes the loss of records that the latest take-over found, if any.
     pub fn take_shortfall(&mut self) -> Option<Shortfall> {
         self.shortfall.take()
     }

@@ -32,8 +32,8 @@ impl History {
         self.0.last().is_some_and(|(last, _)| *last == generation)
     }
 
-    /// The generations whose logs begin with this log's records below `end`. These are the
-    /// generation of the last such record and all later generations.
+    /// The generations whose logs are known to start with this log's records below `end`: the generation of the last
+    /// record below `end`, and all later generations.
     pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
         let later = self.0.iter().filter(|(_, start)| *start >= end);
         std::iter::once(self.tip(end).generation)
@@ -62,10 +62,10 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
-    /// Whether this history begins too late to cover the records of `generation` below `end`. That
-    /// happens if the records are too old, or if the log was unreplicated for a time after them.
-    /// Returns false if a later generation starts below `end`, because it has replaced some of
-    /// those records.
+    /// Whether this history begins too late to cover the records of `generation` below `end`. That happens if their
+    /// generation is too old to be remembered, or if the log was unreplicated for a time after they were written.
+    /// Returns false if a later generation starts below `end`, because that generation has replaced some of the
+    /// records.
     pub(super) fn begins_after(&self, generation: Generation, end: Offset) -> bool {
         let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
         first.is_some_and(|(known, start)| *known > generation && *start >= end)

@@ -12,9 +12,10 @@ use super::message::{Chunk, Message};
 pub struct Limits {
     /// A leader steps down when a write or read waits this long for a majority.
     pub commit_deadline_ms: u64,
-    /// Unacknowledged bytes per follower, and written bytes kept in memory for slow followers.
+    /// The most unacknowledged bytes per follower. Also the most written bytes that are kept in memory for slow
+    /// followers.
     pub window_bytes: usize,
-    /// Bytes in one append, unless a single batch is larger.
+    /// The most bytes in one append message. A single batch may exceed this limit.
     pub append_bytes: usize,
 }
 
@@ -35,7 +36,7 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// Records that unflushed writes may be lost, because the machine restarted or a flush failed.
+    /// Notes that unflushed writes may have been lost, because the machine restarted or a flush failed.
     pub fn lose_unflushed(&mut self) {
         if self.is_dirty {
             self.forgotten = self.forgotten.max(Forgotten::Suffix);
@@ -55,7 +56,7 @@ pub enum Forgotten {
     Anything,
 }
 
-/// How far retention and compaction have come.
+/// How far retention and compaction have progressed in a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
     /// The oldest offset.
@@ -67,7 +68,7 @@ pub struct Extent {
 /// A log that was just opened. All of it is flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// How far it is trimmed and compacted.
+    /// How far the log is trimmed and compacted.
     pub extent: Extent,
     /// Its end (exclusive).
     pub end: Offset,
@@ -86,7 +87,7 @@ pub enum Fault {
     Refused,
     /// A flush failed.
     Unflushed,
-    /// Another broker remembers a later state of this disk, so it was restored from an older copy.
+    /// Another broker remembers a later state of this disk, which means that the disk was restored from an older copy.
     Restored,
     /// Flushed records are missing.
     Missing,
@@ -99,7 +100,8 @@ pub enum Fault {
 pub enum Input {
     /// The control plane's current assignment.
     Assign(Assignment),
-    /// An assignment whose previous leader is alive. The next leader gives it time to finish its writes.
+    /// An assignment whose previous leader is still alive. The new leader gives the previous leader time to finish its
+    /// writes.
     HandOver(Assignment),
     /// A peer's message.
     Message(MemberId, Message),
@@ -132,13 +134,14 @@ pub enum Effect {
     Save(Promise),
     /// Change the log on disk. The result of the operation must be the next input.
     Disk(DiskOp),
-    /// Queue a batch that ends at this offset; answered by [`Input::Held`].
+    /// Queue a write of this batch, which ends at this offset. Answered by [`Input::Held`].
     Write(Bytes, Offset),
-    /// Flush the log in the background; answered by [`Input::Flushed`] with this ticket, unless it fails.
+    /// Flush the log in the background. If the flush succeeds, answer with [`Input::Flushed`] and this ticket.
     Flush(u64),
-    /// Read for this member in the background; always answered by [`Input::Loaded`] with this ticket.
+    /// Read from the log in the background, to send the result to this member. Always answer with [`Input::Loaded`] and
+    /// this ticket.
     Read(MemberId, u64, Read),
-    /// Send a message, or drop it.
+    /// Send a message to this member. The driver may drop the message.
     Send(MemberId, Message),
     /// Records below this offset may be removed, in the background.
     Trim(Offset),
@@ -148,31 +151,31 @@ pub enum Effect {
     Committed(Offset),
     /// A majority has confirmed this replica's leadership, for the request with this number and all earlier ones.
     Confirmed(u64),
-    /// Tell the broker.
+    /// Report an event to the broker.
     Event(Event),
 }
 
 /// A change of the log that a crash must not leave half done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskOp {
-    /// Close the log if it is open, and open it with whatever is left.
+    /// Close the log if it is open, then open it with whatever records are left on disk.
     Open,
     /// Like `Open`, but if flushed records are missing, change nothing and answer [`Fault::Missing`].
     OpenIntact,
-    /// Cut the log so that it ends here. Zero replaces it by an empty log.
+    /// Truncate the log to this offset. Offset zero replaces the log with an empty one.
     Truncate(Offset),
-    /// Like `Truncate`, but first save the records that are cut. They were acknowledged, and the leader lacks them.
+    /// Like `Truncate`, but first save the removed records, because they were acknowledged and the leader lacks them.
     SetAside(Offset),
     /// Store a chunk of another replica's log beside this log. After the last chunk, the copy replaces this log.
     Stage(Chunk),
 }
 
-/// The subject of an [`Effect::Read`].
+/// The data that an [`Effect::Read`] asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
     /// The first batches of this range, up to [`Limits::append_bytes`].
     Batches(std::ops::Range<Offset>),
-    /// The chunk with this index, of the log copy that the ticket identifies. Reading chunk zero determines the copy's
+    /// One chunk of a copy of the log, by index. The ticket identifies the copy. Reading chunk zero fixes the copy's
     /// content.
     Chunk(u32),
     /// The list of records that compaction has left.

@@ -24,7 +24,7 @@ pub(super) struct Leading {
     is_serving: bool,
     commit_by: Option<TimeMs>,
     change: Change,
-    /// Until this time, a change of the replica set also waits for members that do not answer.
+    /// Until this time, a change of the replica set waits even for members that do not answer.
     answers_by: TimeMs,
     /// The number of the latest leadership confirmation that was requested from the followers.
     round: u64,
@@ -36,8 +36,8 @@ pub(super) struct Leading {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     None,
-    /// The next replica set does not count towards commits yet. It is catching up to this offset, which was the log's
-    /// end at this time.
+    /// The next replica set does not count towards commits yet. It is catching up to the given offset, which was the
+    /// log's end at the given time.
     CatchingUp(Offset, TimeMs),
     /// A commit needs a majority of both the current and the next replica set.
     Joint,
@@ -61,7 +61,8 @@ impl Replica {
     }
 
     /// Requests a new round of messages in which a majority confirms that this replica still leads. Returns the round's
-    /// number, which [`Effect::Confirmed`] reports on success, or `None` if this replica is not serving as leader.
+    /// number, or `None` if this replica is not serving as leader. [`Effect::Confirmed`] reports that number on
+    /// success.
     pub fn confirm(&mut self) -> Option<u64> {
         let Role::Leading(leading) = &mut self.role else {
             return None;
@@ -133,7 +134,7 @@ impl Leading {
     }
 
     /// The highest value that both this leader and a majority of the replica set have reached. While both the current
-    /// and the next set count, it takes a majority of each.
+    /// and the next set count, a majority of each set must have reached the value.
     fn agreed<T: Copy + Default + Ord>(&self, votes: Votes<'_>, own: T, of: fn(&Sender) -> T) -> T {
         let Assignment {
             replicas, joining, ..

@@ -34,7 +34,7 @@ enum Flush {
     Running(u64),
 }
 
-/// The state that every role works on.
+/// The state that a replica needs in every role.
 #[derive(Debug)]
 pub(super) struct Local {
     pub(super) me: MemberId,
@@ -124,7 +124,7 @@ impl Local {
         }
     }
 
-    /// Like [`Local::write`], and keeps the batch for the followers.
+    /// Like [`Local::write`], but also keeps the batch in memory for the followers.
     pub(super) fn propose(&mut self, batch: Bytes) -> bool {
         let base = self.end;
         let is_written = self.write(batch.clone());

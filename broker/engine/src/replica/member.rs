@@ -20,7 +20,7 @@ use super::tail::Tail;
 pub struct Replica {
     pub(super) local: Local,
     pub(super) assignment: Assignment,
-    /// The assignment has not been acted on yet.
+    /// Whether this member has yet to act on the assignment.
     is_assignment_new: bool,
     /// The deadline for the previous leader to finish its writes, while this member waits to take over.
     hands_over_by: Option<TimeMs>,
@@ -55,7 +55,8 @@ impl Replica {
         limits: Limits,
         run: u64,
     ) -> Self {
-        // A disk that was restored from a backup has also forgotten which generations it accepted.
+        // A disk that was restored from a backup may have lost not only records, but also the generations that it
+        // accepted.
         let possibly_used = match promise.forgotten {
             Forgotten::Nothing => Generation::ZERO,
             Forgotten::Suffix | Forgotten::Anything => assignment.generation,
@@ -76,7 +77,7 @@ impl Replica {
         replica
     }
 
-    /// Takes one input. `now` never goes back.
+    /// Handles one input. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: Input) {
         self.local.now = now;
         match input {
@@ -162,7 +163,7 @@ impl Replica {
         std::mem::take(&mut self.local.effects)
     }
 
-    /// When to poll again without an input. An idle replica has no timeout.
+    /// When to call [`Replica::poll`] again if no input arrives. An idle replica has no timeout.
     #[must_use]
     pub fn next_timeout(&self) -> Option<TimeMs> {
         let reopen = if let Disk::Closed(due) = self.local.disk {
@@ -192,7 +193,7 @@ impl Replica {
             .then_some((local.promise.generation, local.end))
     }
 
-    /// Whether a member is being sent a copy, whose files the driver must keep open.
+    /// Whether a copy of the log is being sent to this member. If so, the driver must keep the copy's files open.
     #[must_use]
     pub fn is_copying_to(&self, member: MemberId) -> bool {
         self.senders.get(&member).is_some_and(Sender::is_copying)
@@ -227,8 +228,8 @@ impl Replica {
         }
     }
 
-    /// Whether the replica may accept a generation. Before accepting its first, the replica must
-    /// open its log to learn which generations the log used while unreplicated.
+    /// Whether the replica may accept a generation. Before accepting its first generation, the replica must open its
+    /// log to learn which generations the log used while unreplicated.
     fn can_promise(&self) -> bool {
         self.local.promise.generation > Generation::ZERO || self.local.disk == Disk::Open
     }
@@ -345,14 +346,15 @@ impl Replica {
         match &mut self.receiver {
             Some(receiver) if generation == promised && receiver.from == from => {
                 match (&body, &self.role) {
-                    // A control plane that was restored from a backup gave this generation out twice, and each of the
-                    // two replicas believes that the other is the leader. The offered log may lack committed records.
+                    // The sender has not started this generation, so its log may lack committed records. This happens
+                    // if a control plane that was restored from a backup gave the generation out twice, and each of two
+                    // replicas believes that the other is the leader.
                     (Downstream::Offer(offer), Role::Follower)
                         if !offer.history.has_started(generation) =>
                     {
                         return;
                     }
-                    // The leader has all it needs from this replica.
+                    // An offer shows that the leader no longer needs this replica's log, so stop sending it.
                     (Downstream::Offer(_), Role::Follower) => self.senders.clear(),
                     // The replica whose log is being fetched has lost records since it answered the `Fence` message.
                     (Downstream::Offer(offer), Role::Fetching(tip))

@@ -19,9 +19,9 @@ pub struct Message {
 /// to a leader that is taking over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// From the sender of records.
+    /// A message from the sender of records.
     Down(Downstream),
-    /// From their receiver.
+    /// A message from the receiver of records.
     Up(Upstream),
 }
 
@@ -52,13 +52,13 @@ pub enum Upstream {
     Hello(u64),
     /// Answers [`Downstream::Fence`].
     Promised(Answer),
-    /// The receiver has already accepted another leader, in this generation.
+    /// The receiver has already accepted another leader, in the given generation.
     Refused(Generation),
     /// Answers an offer, or the last chunk of a copy.
     Resume {
         /// The receiver holds the sender's log up to here.
         end: Offset,
-        /// It is compacted up to here.
+        /// The receiver's log is compacted up to this offset.
         cleaned_to: Offset,
     },
     /// The receiver holds the sender's log up to this offset.
@@ -80,9 +80,9 @@ pub struct Answer {
     /// A number that changes whenever the replica may have lost records. The replica uses it to recognise offers that
     /// were made before the loss.
     pub run: u64,
-    /// How far its log reaches.
+    /// The end of the replica's log.
     pub tip: Tip,
-    /// The records that it may have lost.
+    /// The records that the replica may have lost.
     pub forgotten: Forgotten,
 }
 
@@ -91,29 +91,29 @@ pub struct Answer {
 pub struct Offer {
     /// Repeats [`Answer::run`].
     pub run: u64,
-    /// Its generations.
+    /// The generations of the sender's log.
     pub history: History,
-    /// Its end (exclusive).
+    /// The end of the sender's log (exclusive).
     pub end: Offset,
 }
 
-/// Part of a copy of the log's compacted prefix. The prefix is empty where retention removed it.
+/// Part of a copy of the log's compacted prefix. The prefix is empty if retention removed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
     /// Identifies the copy that this chunk belongs to.
     pub copy: u64,
-    /// Counts from zero.
+    /// The chunk's index in the copy, counted from zero.
     pub index: u32,
     /// How many chunks the copy has.
     pub count: u32,
     /// The end of the copied log (exclusive).
     pub end: Offset,
-    /// In the journal's format.
+    /// The chunk's content, in the journal's format.
     pub bytes: Bytes,
 }
 
 impl Chunk {
-    /// Whether the copy is complete with this chunk.
+    /// Whether this is the copy's last chunk.
     #[must_use]
     pub fn is_last(&self) -> bool {
         self.index >= self.count.saturating_sub(1)

@@ -6,7 +6,7 @@
 
 use felix_model::TimeMs;
 
-/// The counter jumps at each start of the broker, and remembers this many jumps.
+/// How many jumps are remembered. The counter jumps at each start of the broker.
 const JUMPS_KEPT: usize = 8;
 
 /// A counter that rises while a broker's disk changes.
@@ -19,9 +19,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Moves the counter to the current time in microseconds. Call it at each start of the broker. An older copy of the
-    /// disk then jumps over the values that it has lost, which reveals the loss. A clock that went back only weakens
-    /// the check.
+    /// Moves the counter to the current time in microseconds. Call it at each start of the broker. If the disk is an
+    /// older copy, the counter jumps over the values that the disk has lost, which reveals the loss. If the clock went
+    /// back, the only harm is that a loss may go unnoticed.
     pub fn start(&mut self, wall_clock: TimeMs) {
         let before = self.value;
         self.value = wall_clock.0.saturating_mul(1_000).max(before);

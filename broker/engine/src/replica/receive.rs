@@ -1,4 +1,4 @@
-//! Receives the log from one other member. It truncates the local log where the two diverge, then appends and
+//! Receives the log from one other member. Truncates the local log where the two logs diverge, then appends and
 //! acknowledges.
 
 use bytes::Bytes;
@@ -71,7 +71,8 @@ impl Receiver {
             }
             _ if !self.is_synced() => {}
             Downstream::Append(committed, batches) => {
-                // Repeated batches and those after a gap are skipped. The sender notices a gap by its timeout.
+                // Repeated batches and those after a gap are skipped. After a gap, the sender times out waiting for the
+                // acknowledgement.
                 for batch in batches {
                     local.write(batch);
                 }
@@ -80,8 +81,8 @@ impl Receiver {
             }
             Downstream::Chunk(chunk) => self.chunk = Some(chunk),
             Downstream::Trim(start) => {
-                // A replica that lags behind the leader's start trims all of its records at once. Otherwise a full disk
-                // could keep it from catching up.
+                // If this replica's log ends below the leader's start offset, trim all its records at once. Otherwise a
+                // full disk could keep the replica from catching up.
                 if local.disk == Disk::Open && local.held < start {
                     local.effects.push(Effect::Trim(local.held));
                 }

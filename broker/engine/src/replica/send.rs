@@ -13,7 +13,7 @@ use super::timer::Backoff;
 
 /// After this long without an answer, the sender asks for the receiver's position.
 const ANSWER_MS: u64 = 1_000;
-/// The timeout for a chunk's answer. It is longer because a timeout restarts the whole copy.
+/// The timeout for the answer to a chunk. It is longer than [`ANSWER_MS`] because a timeout restarts the whole copy.
 const CHUNK_ANSWER_MS: u64 = 30_000;
 
 /// The transfer to one member.
@@ -33,7 +33,7 @@ pub(super) struct Sender {
     in_flight_bytes: usize,
     /// When to give up waiting for an answer.
     expires: Option<TimeMs>,
-    /// The start that the member was last told to trim to.
+    /// The start offset that the member was last told to trim its log to.
     start: Offset,
     cleaned_to: Offset,
     /// The ticket of the pending read that lists the records left by compaction.
@@ -164,8 +164,8 @@ impl Sender {
             State::Reading { ticket: awaited } | State::Copying { ticket: awaited, .. } if awaited == ticket
         );
         match loaded {
-            // The follower may compact once it reaches the current end, because every record that replaces a compacted
-            // one lies below that end.
+            // The follower may compact once it reaches the leader's current end. By then it has every record that
+            // supersedes a compacted record.
             Loaded::Survivors(list) if is_listing => {
                 self.send(local, Downstream::Compact(local.end, list))
             }

@@ -19,7 +19,7 @@ pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 /// A loss of records that a take-over found and that no operator had accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortfall {
-    /// These offsets were committed, and no copy had them any more.
+    /// These offsets were committed, but no replica had them any more.
     Lost(Range<Offset>),
     /// Most copies may have lost records, but it is not known whether they did.
     Possible,
@@ -29,8 +29,9 @@ pub enum Shortfall {
 /// skip it and Kafka tools can print it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartRecord {
-    /// The generation of the previous record, followed by the later generations whose logs are known to begin with the
-    /// same records. Zero stands for an unreplicated log. Empty if an earlier release wrote the record.
+    /// The generation of the record before this one, followed by any later generations whose logs are known to start
+    /// with the same records as this log. Generation zero stands for an unreplicated log. The list is empty if an
+    /// earlier release wrote this record.
     pub generations: Vec<Generation>,
 }
 

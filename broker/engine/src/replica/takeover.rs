@@ -85,8 +85,8 @@ impl Replica {
         self.senders.get(&member)?.answer
     }
 
-    /// Whether enough replicas have answered that older leaders can no longer commit, and that every committed record
-    /// is in one of their logs.
+    /// Whether enough replicas have answered to guarantee two things: older leaders can no longer commit, and at least
+    /// one replica that answered has every committed record.
     ///
     /// The next replica set does not count here: until it becomes the current set, every commit includes a majority of
     /// the current one.
@@ -102,14 +102,14 @@ impl Replica {
         answered > replicas.len() / 2 && self.answers(tolerated) >= replicas.len().div_ceil(2)
     }
 
-    /// How many replicas have accepted this leader and may have lost no more than `at_most`.
+    /// How many replicas have accepted this leader, counting only those whose possible loss is no worse than `at_most`.
     fn answers(&self, at_most: Forgotten) -> usize {
         let replicas = self.assignment.replicas.iter();
         let answers = replicas.filter_map(|id| self.answer_of(*id));
         answers.filter(|answer| answer.forgotten <= at_most).count()
     }
 
-    /// Whether a majority has accepted this leader, but too many of them may have lost records.
+    /// Whether a majority has accepted this leader, but too many replicas in that majority may have lost records.
     pub(super) fn lacks_trusted_copies(&self) -> bool {
         matches!(self.role, Role::Fencing)
             && self.answers(Forgotten::Anything) > self.assignment.replicas.len() / 2

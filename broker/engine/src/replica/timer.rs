@@ -4,7 +4,8 @@ use felix_model::TimeMs;
 
 /// The wait before the first retry. Connections are reliable, so retries are rare.
 const FIRST_RETRY_MS: u64 = 500;
-/// The longest wait, which keeps thousands of logs cheap while a peer is down.
+/// The longest wait between retries. It is long so that the retries of thousands of logs stay cheap while a peer is
+/// down.
 const RETRY_MS_MAX: u64 = 8_000;
 
 /// A retry timer that fires at once, and then after waits that double each time.

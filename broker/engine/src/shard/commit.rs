@@ -21,7 +21,7 @@ pub(super) const ANSWERS_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     waiting: VecDeque<Answer>,
-    /// How many answers have been sent. This is also the slot of the first one waiting.
+    /// How many answers have been sent. This is also the slot of the first pending answer.
     left: u64,
 }
 
@@ -118,7 +118,7 @@ impl Answers {
     }
 
     /// Fails the answers that depend on failed offsets, including later refusals that were based on those appends.
-    /// Returns how many failed appends get an answer.
+    /// Returns how many of the failed appends will be answered.
     fn fail(&mut self, failure: Failure) -> u64 {
         let mut appends = 0;
         let mut failed = false;
@@ -171,7 +171,7 @@ fn is_by_order(refused: AppendRefused) -> bool {
 struct Failure {
     /// Batches below this offset may still be committed.
     keep: Offset,
-    /// Nothing from here on was written.
+    /// Nothing at or above this offset was written.
     from: Offset,
     why: WriteFailure,
 }

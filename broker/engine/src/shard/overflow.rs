@@ -28,7 +28,7 @@ use crate::options::{Overflow, Storage};
 pub(super) struct Kept {
     batches: VecDeque<Arc<Batch>>,
     bytes: u64,
-    /// A slow reader advanced or left, so some batches may no longer be needed.
+    /// Whether a slow reader has advanced or left, so that some batches may no longer be needed.
     loose: bool,
 }
 
@@ -148,8 +148,8 @@ impl Shard {
         )
     }
 
-    /// Cuts off from new records each reader that still needs `batch`, which has just left the
-    /// window. The first batch that those readers lose is the newest one.
+    /// Stops new records from reaching each reader that still needs `batch`, which has just left the window. Those
+    /// readers lose the newest batch and the batches after it.
     fn cut_off(&mut self, batch: &Batch) {
         let Some(newest) = self.window.newest_base() else {
             return;

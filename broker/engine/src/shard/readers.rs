@@ -243,8 +243,8 @@ impl Shard {
                 self.serve(slot, &mut memo, effects);
             }
         }
-        // Reuse the old list's allocation, unless a reader is already waiting again. That happens only if the commit
-        // brought it no records.
+        // Reuse the old list's allocation, unless a reader is already waiting again. A reader waits again only if the
+        // commit had no records for it.
         if self.readers.parked.is_empty() {
             self.readers.parked = parked;
         }
@@ -331,7 +331,8 @@ impl Shard {
         let position = reader.position;
         let transactions = &self.producers.transactions;
         match page {
-            // The shard no longer knows which records below its start were aborted.
+            // The page may hold aborted records, and the shard no longer knows which records below its start were
+            // aborted. End the reader as if retention had overtaken it.
             _ if position < self.start && !transactions.is_unused() => {
                 self.overtake(slot, self.start, effects);
             }

@@ -19,9 +19,9 @@ use crate::shard::Shard;
 type Outcome = Result<Committed, CommitRefused>;
 
 impl StateView {
-    /// Checks a commit and appends it. The shard answers an appended commit with an [`Effect::Reply`] under `ticket`.
-    /// Any other commit is answered through `answers`, now or in a later [`StateView::follow`]. Call that method after
-    /// this one.
+    /// Checks a commit and appends it. The shard answers an appended commit with an [`Effect::Reply`] under `ticket`. A
+    /// commit that is not appended is answered through `answers`, now or in a later [`StateView::follow`]. Call
+    /// `follow` after this method.
     pub fn commit(
         &mut self,
         now: TimeMs,
@@ -92,7 +92,7 @@ impl StateView {
             }
         }
         // A precondition may hold only because of an earlier commit that is still being written. That is safe: this
-        // commit is appended after that one, so it fails if that one does.
+        // commit is appended later, so it fails if the earlier commit fails.
         for (index, condition) in op.preconditions.iter().enumerate() {
             let key = index_key(&op.commit.entity, &condition.key);
             let (current, seen) = match self.overlay.get(&key) {
@@ -175,7 +175,7 @@ pub(super) fn size(commit: &Commit) -> u64 {
     (commit.entity.len() + commit.event.len() + changes.sum::<usize>()) as u64
 }
 
-/// A digest that tells a retry from a different commit under the same idempotency key.
+/// A digest that distinguishes a retry from a different commit with the same idempotency key.
 pub(super) fn digest(commit: &Commit) -> u64 {
     let changes = commit.changes.iter().flat_map(|change| match change {
         Change::Put { key, value } => [b"p".as_slice(), key, value],
@@ -194,7 +194,7 @@ fn draft(now: TimeMs, commit: &Commit) -> Result<Draft, CommitRefused> {
         ..BatchOptions::default()
     });
     let time = i64::try_from(now.0).unwrap_or(i64::MAX);
-    // These cannot fail, because the commit's limits are far below those of a batch.
+    // Building the batch cannot fail, because a commit's size limits are far below those of a batch.
     let too_large = |_| CommitRefused::Append(AppendRefused::Empty);
     commit_record(&mut batch, time, commit).map_err(too_large)?;
     let log = batch.finish().map_err(too_large)?;

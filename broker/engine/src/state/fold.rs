@@ -32,8 +32,8 @@ impl StateFold {
         }
     }
 
-    /// Starts from a snapshot. Returns `None` if the snapshot reflects records at or beyond `end`, the log's end: the
-    /// log lost those, and other records may take their offsets.
+    /// Starts from a snapshot. Returns `None` if the snapshot reflects records at or beyond `end`, the log's end. The
+    /// log has lost those records, and other records may take their offsets.
     #[must_use]
     pub fn from_snapshot(loaded: Loaded, end: Offset, bounds: OnceBounds) -> Option<Self> {
         let once_newest = loaded.once.last().map(|(_, known)| known.offset);
@@ -52,13 +52,13 @@ impl StateFold {
         })
     }
 
-    /// Whether it knows of any commit.
+    /// Whether any commit has been replayed or loaded from a snapshot.
     #[must_use]
     pub fn has_commits(&self) -> bool {
         self.as_of.is_some()
     }
 
-    /// The first offset whose record is still to be observed.
+    /// The offset at which the replay must continue.
     #[must_use]
     pub fn covered(&self) -> Offset {
         self.covered
@@ -126,7 +126,7 @@ pub(super) fn change(index: &mut Index, key: Key, offset: Offset, change: &Chang
     }
 }
 
-/// Writes a snapshot in chunks, between which the view may change.
+/// Writes a snapshot in chunks. The view may change between chunks.
 ///
 /// A late chunk may reflect commits beyond the offset in the header. Recovery replays the log from that offset, so it
 /// reaches the same state.

@@ -9,8 +9,8 @@ use super::{StateView, index_key};
 use crate::groups::{RETAINED_KEYS_MAX, Retained};
 use crate::keyed::Key;
 
-/// One pass that picks the commits to keep among those that retention has hidden. It must see them in order, from the
-/// oldest in the log.
+/// One pass over the commits that retention has hidden, to pick those that must be kept. The pass must see the commits
+/// in order, starting with the oldest in the log.
 #[derive(Debug, Default)]
 pub struct Sieve {
     /// Keys that have an outdated value in a kept commit. Their deletions must be kept too, or a

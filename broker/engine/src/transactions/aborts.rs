@@ -16,30 +16,32 @@ use felix_model::{BatchHeader, Offset, ProducerId, TimeMs};
 
 use super::gate::Gate;
 
-/// How many aborts move to a file at once. They take 192 KiB, which each read of their part of the log loads.
+/// How many aborts are archived in one file. A file takes 192 KiB, and is loaded for each read of the part of the log
+/// that it covers.
 pub const BLOCK_ABORTS: usize = 8192;
 
 const MAGIC: &[u8] = b"FXA1";
 
 type Entry = [u64; 3];
 
-/// The aborted transactions of a log that have records.
+/// A log's aborted transactions. Transactions that wrote no records are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Aborts {
-    /// The offset at which each began, by its producer and the offset of its marker.
+    /// The offset at which each recently aborted transaction began, keyed by its producer and the offset of its marker.
     recent: BTreeMap<(ProducerId, Offset), Offset>,
-    /// The older ones, in order. Each block comes with the lowest `first` of itself and all later blocks.
+    /// The archived aborts, oldest first. Each block is paired with the lowest `first` of that block and all later
+    /// blocks.
     blocks: Vec<(AbortBlock, Offset)>,
     compacted_to: Offset,
 }
 
-/// Stands for the aborts that have left memory for one file.
+/// Describes one file of archived aborts, which are no longer in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AbortBlock {
     first: Offset,
     first_marker: Offset,
     end: Offset,
-    /// Tells its file from that of a log which had other records at these offsets.
+    /// A checksum of the entries. It detects a stale file from a log that had other records at these offsets.
     id: u32,
 }
 
@@ -52,8 +54,8 @@ pub struct AbortList {
 
 /// Rebuilds a block's list from the log.
 ///
-/// It looks only at control records. Compaction may remove aborted records that a reader has already loaded, but keeps
-/// their markers for much longer.
+/// The replay looks only at control records. A reader may have loaded aborted records that compaction has since
+/// removed, but their markers stay in the log for much longer.
 #[derive(Debug)]
 pub struct AbortReplay {
     list: AbortList,
@@ -63,8 +65,8 @@ pub struct AbortReplay {
 }
 
 impl Aborts {
-    /// Whether a batch belongs to an abort that is in memory. That is the whole answer unless [`Self::blocks_over`]
-    /// finds a block, which it never does for a batch that the shard has in memory.
+    /// Whether a batch belongs to an aborted transaction that is not archived yet. The caller must also check any
+    /// blocks that [`Self::blocks_over`] returns. There are no such blocks for a batch that the shard has in memory.
     pub fn is_recent(&self, batch: &BatchHeader) -> bool {
         let Some(producer) = writer(batch) else {
             return false;
@@ -74,7 +76,7 @@ impl Aborts {
         next.is_some_and(|(_, first)| *first <= batch.base())
     }
 
-    /// The blocks that may list the batch at `offset`.
+    /// The blocks whose aborted transactions may include the batch at `offset`.
     pub fn blocks_over(&self, offset: Offset) -> impl Iterator<Item = AbortBlock> {
         let earlier = self.blocks.partition_point(|(it, _)| it.end <= offset);
         let later = self.blocks.iter().skip(earlier);
@@ -87,13 +89,13 @@ impl Aborts {
         self.blocks.iter().map(|it| it.0)
     }
 
-    /// The aborts below this offset may be missing, because compaction has removed their records. The list is wrong for
-    /// a copy of the log that still has those.
+    /// Aborts below this offset may have been forgotten, because compaction has removed their records. This list is
+    /// therefore incomplete for a copy of the log that still has those records.
     pub fn compacted_to(&self) -> Offset {
         self.compacted_to
     }
 
-    /// The oldest aborts in memory, if enough for a block ended below `offset`.
+    /// The oldest aborts in memory, if enough of them ended below `offset` to fill a block.
     pub(crate) fn next_list(&self, offset: Offset) -> Option<AbortList> {
         if self.recent.len() < BLOCK_ABORTS {
             return None;
@@ -149,7 +151,7 @@ impl Aborts {
         self.forget(offset);
     }
 
-    /// Appends it to a snapshot: `compacted to u64 | count u64, each: entry | count u64, each: block`.
+    /// Appends the aborts to a snapshot: `compacted to u64 | count u64, each: entry | count u64, each: block`.
     pub(super) fn put(&self, to: &mut Vec<u8>) {
         to.put_u64(self.compacted_to.0);
         to.put_u64(self.recent.len() as u64);
@@ -180,7 +182,7 @@ impl Aborts {
 }
 
 impl AbortBlock {
-    /// The part of the log that holds all batches of its transactions.
+    /// The range of offsets that holds all batches of the block's transactions.
     pub fn offsets(&self) -> Range<Offset> {
         self.first..self.end
     }
@@ -202,12 +204,12 @@ impl AbortBlock {
 }
 
 impl AbortList {
-    /// The block that stands for it.
+    /// The block that describes this list.
     pub fn block(&self) -> AbortBlock {
         self.block
     }
 
-    /// Whether a batch belongs to one of its transactions.
+    /// Whether a batch belongs to one of the listed transactions.
     pub fn contains(&self, batch: &BatchHeader) -> bool {
         let Some(ProducerId(writer)) = writer(batch) else {
             return false;
@@ -218,7 +220,7 @@ impl AbortList {
         next.is_some_and(|[producer, _, first]| *producer == writer && *first <= base)
     }
 
-    /// The list as a file.
+    /// Encodes the list as the contents of a file.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = MAGIC.to_vec();
         self.block.put(&mut to);
@@ -250,7 +252,7 @@ impl AbortReplay {
         }
     }
 
-    /// Takes the log's next batch.
+    /// Applies the log's next batch.
     pub fn observe(&mut self, header: &BatchHeader, batch: &Bytes) {
         if !header.is_control() {
             return;
@@ -261,7 +263,8 @@ impl AbortReplay {
             return;
         };
         let producer = control.producer.id;
-        // Retention may have removed the `Begin`.
+        // The transaction began at the producer's previous control record. If retention has removed that `Begin`, use
+        // the block's start.
         let first = self.last_control.insert(producer, offset);
         let first = first.unwrap_or(block.first);
         if control.step == Step::Marker(Outcome::Abort) && offset >= block.first_marker {

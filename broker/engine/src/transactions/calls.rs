@@ -13,24 +13,25 @@ use crate::input::Ticket;
 /// The limits of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long a call waits for its id or its participants, in milliseconds.
+    /// How long a call may wait for its transactional id to become free and for its participants to answer, in
+    /// milliseconds.
     pub wait_ms: u64,
-    /// How long the answer to a decision waits for the markers, in milliseconds.
+    /// How long the answer to a commit or abort waits for the markers to be committed, in milliseconds.
     pub markers_wait_ms: u64,
     /// How long an unused id is kept, in milliseconds.
     pub idle_ms: u64,
-    /// The most ids of one tenant in one shard. Beyond it, the oldest unused one is dropped.
+    /// The most transactional ids of one tenant in one shard. At the limit, a new id replaces the oldest unused id.
     pub ids_of_tenant_max: usize,
 }
 
 /// A client's call about one transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Takes the id: aborts its open transaction and raises its epoch.
+    /// Takes over the transactional id: aborts its open transaction and raises its epoch.
     Init {
         /// The timeout of the producer's transactions.
         timeout_ms: u32,
-        /// The sender's producer, if it holds the id already.
+        /// The sender's producer id and epoch, if the sender already holds the transactional id.
         current: Option<ProducerEpoch>,
         /// An unused producer id, in case one is needed.
         fresh: ProducerId,
@@ -39,16 +40,16 @@ pub enum Call {
     Add {
         /// The sender.
         producer: ProducerEpoch,
-        /// The stamp that the id must have, or `None` for any.
+        /// The stamp (see [`Record::stamp`]) that the transactional id must have, or `None` to skip the check.
         stamp: Option<Stamp>,
         /// The participants. None of them may be [prepared](super::ParticipantKind::is_prepared).
         participants: BTreeSet<Participant>,
     },
-    /// Decides the open transaction.
+    /// Commits or aborts the open transaction.
     End {
         /// The sender.
         producer: ProducerEpoch,
-        /// The stamp that the id must have.
+        /// The stamp (see [`Record::stamp`]) that the transactional id must have.
         stamp: Stamp,
         /// The outcome that the sender wants.
         outcome: Outcome,
@@ -65,7 +66,7 @@ pub enum Call {
 pub enum Input {
     /// A call. It gets exactly one [`Effect::Answer`].
     Call {
-        /// Comes back with the answer.
+        /// Identifies the call in its answer.
         ticket: Ticket,
         /// The id.
         id: TransactionalId,
@@ -86,13 +87,13 @@ pub enum Input {
         /// Its result.
         delivery: Delivery,
     },
-    /// Makes decisions wait for a backup, for at most [`PAUSE_MS_MAX`](super::PAUSE_MS_MAX). Other calls go on. It does
-    /// nothing during another pause.
+    /// Holds back commit and abort decisions during a backup, for at most [`PAUSE_MS_MAX`](super::PAUSE_MS_MAX). Other
+    /// calls are still handled. This input is ignored if a pause is already in progress.
     Pause {
         /// Identifies the backup.
         backup: u64,
     },
-    /// Ends that backup's pause.
+    /// Ends the pause of the given backup.
     Resume {
         /// Identifies the backup.
         backup: u64,
@@ -121,7 +122,8 @@ pub enum Effect {
         ticket: Ticket,
         /// The answer.
         answer: Answer,
-        /// The call wrote nothing, so confirm leadership first. A deposed leader would report an earlier state.
+        /// Whether the driver must confirm its leadership before it answers. Set if the call wrote nothing, because a
+        /// deposed leader could then report a stale state.
         must_confirm: bool,
     },
 }
@@ -135,20 +137,20 @@ pub struct Message {
     pub participant: Participant,
     /// The record.
     pub control: Control,
-    /// For the `Begin` of a prepared participant: the call that carries its writes.
+    /// If this is the `Begin` of a prepared participant, the call that carries the participant's writes.
     pub writes_of: Option<Ticket>,
-    /// How many earlier attempts failed. The driver pauses accordingly before it reports another failure.
+    /// How many earlier attempts failed. The driver uses this count to back off before it reports another failure.
     pub failures: u32,
 }
 
 /// The result of sending a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// The participant has committed it.
+    /// The participant has committed the control record.
     Committed,
     /// The participant's stream or cache was deleted.
     Gone,
-    /// It may not have arrived, or was refused for now.
+    /// The message may not have arrived, or was temporarily refused.
     Failed,
     /// A prepared participant will not apply its writes.
     Rejected(Rejection),
@@ -171,9 +173,9 @@ pub enum RejectionKind {
     Conflict,
     /// A condition on a cache key did not hold.
     ConditionFailed,
-    /// The worker no longer holds a record that it acknowledged.
+    /// The worker no longer has the claim on a record that the transaction acknowledges.
     ClaimLost,
-    /// A write can never be applied.
+    /// One of the transaction's writes is refused and cannot be applied.
     WriteRefused,
 }
 
@@ -195,16 +197,16 @@ pub enum Refused {
     /// The coordinator has closed. The call may have taken effect.
     #[error("this broker no longer coordinates the transactional id; try again")]
     NotCoordinator,
-    /// The id is unknown, or has another producer id.
+    /// The transactional id is unknown, or belongs to another producer id.
     #[error("the transactional id has expired or has another producer; initialise it again")]
     UnknownProducer,
     /// The sender's epoch is not the current one.
     #[error("the transaction timed out or was aborted, or a newer producer has taken its id")]
     Fenced,
-    /// The call may be a late copy from an earlier transaction.
+    /// The call has an old stamp, so it may be a delayed duplicate from an earlier transaction.
     #[error("the call does not carry the current stamp of its transactional id; send it again")]
     StaleStamp,
-    /// There is no transaction to end, or it ended the other way.
+    /// There is no transaction to end, or it has already ended with the opposite outcome.
     #[error("the transactional id has no open transaction; its state is {}", .0.name())]
     InvalidState(super::State),
     /// The timeout is out of range.

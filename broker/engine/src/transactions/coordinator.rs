@@ -12,7 +12,7 @@ use super::entry::{Context, Entry};
 use super::pause::Pause;
 use super::record::{Record, State, TransactionalId};
 
-/// How many of a tenant's oldest ids are searched for an unused one.
+/// How many of a tenant's oldest transactional ids are searched for an unused id to evict.
 const EVICTION_SEARCH_MAX: usize = 1024;
 
 /// The coordinator of one shard.
@@ -28,9 +28,10 @@ pub struct Coordinator {
     by_age: BTreeMap<Arc<str>, BTreeSet<(TimeMs, Arc<str>)>>,
     /// The ids whose transaction is open, or still needs markers.
     unfinished: BTreeSet<TransactionalId>,
-    /// The newest revision of the catalogue that it has followed.
+    /// The newest catalogue revision that was passed to [`Self::follow_catalogue`].
     revision: Option<u64>,
-    /// For each tenant, the revision below which its ids are already known to be orphans.
+    /// For each tenant, a catalogue revision. The ids that were taken before it are already marked as orphans (left
+    /// over from a deleted tenant).
     swept_below: BTreeMap<Arc<str>, u64>,
     pause: Option<Pause>,
     is_closed: bool,
@@ -106,8 +107,9 @@ impl Coordinator {
         }
     }
 
-    /// Aborts and deletes the ids of deleted tenants. `created` gives the revision at which a tenant of this catalogue
-    /// was created. A catalogue that is older than an id says nothing about it.
+    /// Aborts the transactions of deleted tenants and deletes their transactional ids. `created` returns the revision
+    /// at which a tenant was created, or `None` if this catalogue has no such tenant. An id that was taken at a later
+    /// revision than `revision` is left alone, because its tenant may be newer than this catalogue.
     pub fn follow_catalogue(
         &mut self,
         now: TimeMs,
@@ -149,8 +151,8 @@ impl Coordinator {
         due.into_iter().chain(pause).min()
     }
 
-    /// Whether every marker is committed and no decision is in flight. `None` unless this backup's pause lasts. Once it
-    /// is quiet, it stays so until the pause ends.
+    /// Whether the coordinator is quiet: every marker is committed and no decision is in flight. Returns `None` unless
+    /// this backup's pause is in progress. A quiet coordinator stays quiet until the pause ends.
     pub fn is_quiet(&self, backup: u64) -> Option<bool> {
         let pause = self.pause.as_ref().filter(|it| it.backup == backup)?;
         let is_quiet = |id| {
@@ -168,17 +170,17 @@ impl Coordinator {
         }
     }
 
-    /// Whether it has stopped.
+    /// Whether the coordinator has stopped.
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// An id's committed record, unless it is left from a deleted tenant.
+    /// An id's committed record, unless the id is left over from a deleted tenant.
     pub fn record(&self, id: &TransactionalId) -> Option<&Record> {
         self.entries.get(id)?.visible_record()
     }
 
-    /// The records of `after`'s tenant whose ids follow it, in order.
+    /// The records of the ids that sort after `after` and belong to the same tenant, in order.
     pub fn records_after<'a>(
         &'a self,
         after: &'a TransactionalId,
@@ -189,13 +191,13 @@ impl Coordinator {
             .filter_map(|(id, entry)| Some((id, entry.visible_record()?)))
     }
 
-    /// The ids of all tenants whose transaction is open or still needs markers, in order.
+    /// The ids with a transaction that is open or still needs markers, across all tenants and in order.
     pub fn unfinished(&self) -> impl Iterator<Item = (&TransactionalId, &Record)> {
         let ids = self.unfinished.iter();
         ids.filter_map(|id| Some((id, self.entries.get(id)?.record()?)))
     }
 
-    /// Checks that a call may proceed. If it needs room for a new id, drops the tenant's oldest unused one.
+    /// Checks that a call may proceed. If the call needs room for a new id, drops the tenant's oldest unused id.
     fn admit(
         &mut self,
         now: TimeMs,
@@ -225,7 +227,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Changes an id's entry, lets it do what has become due, and updates the indexes.
+    /// Applies `change` to an id's entry, runs any of the entry's work that is due, and updates the indexes.
     fn update(
         &mut self,
         now: TimeMs,

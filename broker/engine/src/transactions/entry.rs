@@ -1,7 +1,7 @@
 //! Runs the transactions of one transactional id.
 //!
 //! An id handles one call at a time, and has at most one write in flight. Its record changes only when a write is
-//! committed, so every message and answer rests on committed state.
+//! committed, so every message and answer is based on committed state.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,11 +18,11 @@ use crate::input::Ticket;
 /// The most calls that wait for one id. A correct client sends one at a time.
 const QUEUED_MAX: usize = 16;
 
-/// The pause before a write that no call waits for is tried again, and before a finished transaction is recorded as
-/// such. A busy id never needs that record, because its next transaction replaces it.
+/// The delay before a background write. It applies when a failed write is retried, and before the log records that a
+/// transaction has finished. A busy id never needs the latter write, because its next transaction replaces the record.
 const BACKGROUND_PAUSE_MS: u64 = 1_000;
 
-/// The coordinator's part in one step of an id.
+/// The coordinator's state that an [`Entry`] needs to handle one event.
 pub(super) struct Context<'a> {
     pub(super) now: TimeMs,
     pub(super) id: &'a TransactionalId,
@@ -39,22 +39,23 @@ pub(super) struct Context<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     record: Option<Record>,
-    /// The record in flight. The inner `None` deletes the id.
+    /// The record that is being written. An inner `None` means that the id is being deleted.
     writing: Option<Box<Option<Record>>>,
     active: Option<Box<Active>>,
     queued: VecDeque<Queued>,
-    /// The participants whose `Begin` was sent by this coordinator, and those among them that have committed it.
+    /// The participants to which this coordinator has sent `Begin`. Those that have committed it are also in `begun`.
     asked: BTreeSet<Participant>,
     begun: BTreeSet<Participant>,
     /// When the open transaction times out.
     expires: TimeMs,
-    /// The last marker was committed, and the log does not say so yet.
+    /// Whether all markers are committed but the stored record does not say so yet.
     is_unsaved: bool,
-    /// Its tenant was deleted. Calls wait until its transaction has ended and its record is deleted.
+    /// Whether the id's tenant was deleted. If so, calls wait until the id's transaction has ended and its record is
+    /// deleted.
     is_orphaned: bool,
-    /// No write without a call starts before this time.
+    /// Background writes (writes that no call asked for) wait until this time.
     paused_until: TimeMs,
-    /// Its place in the coordinator's timers.
+    /// The time under which this entry is filed in the coordinator's timers.
     pub(super) due: Option<TimeMs>,
 }
 
@@ -71,7 +72,7 @@ struct Active {
     ticket: Ticket,
     deadline: TimeMs,
     goal: Goal,
-    /// The participants whose `Begin` it waits for.
+    /// The participants that have not yet committed the `Begin` that this call waits for.
     awaited: BTreeSet<Participant>,
     rejection: Option<Rejection>,
     has_written: bool,
@@ -95,7 +96,7 @@ impl Entry {
         self.record().map_or(State::Empty, Record::state)
     }
 
-    /// Whether it has no call, write or unfinished transaction.
+    /// Whether the id has no pending call, no write in flight and no unfinished transaction.
     pub(super) fn is_unused(&self) -> bool {
         self.writing.is_none()
             && self.active.is_none()
@@ -157,7 +158,7 @@ impl Entry {
         self.send_begins(cx);
     }
 
-    /// Takes a committed record, and sends the markers of a decision that it brings.
+    /// Makes a committed record the id's current record. If its transaction is decided, sends the markers.
     pub(super) fn adopt(&mut self, record: Option<Record>, cx: &mut Context<'_>) {
         let was_open = self.state() == State::Open;
         self.is_orphaned &= record.is_some();
@@ -227,7 +228,7 @@ impl Entry {
         }
     }
 
-    /// Does everything that needs no further event.
+    /// Runs all steps that can be taken without another input.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
         while self.writing.is_none() && self.step(cx) {}
         while let Some(late) = self.queued.pop_front_if(|it| it.deadline <= cx.now) {
@@ -243,7 +244,8 @@ impl Entry {
         let is_due = self
             .background_due(cx.options)
             .is_some_and(|it| it <= cx.now);
-        // An abort that is due comes before any call, and so does an orphan's deletion. Tidying up comes after them.
+        // A due abort, or the deletion of a deleted tenant's id, goes before any call. Other background writes wait
+        // until no call is queued.
         if self.is_orphaned || self.must_abort(cx.now) || (is_due && self.queued.is_empty()) {
             if is_due {
                 self.write(self.background_write(cx.now), cx);
@@ -263,9 +265,10 @@ impl Entry {
         own.into_iter().chain(queued).min()
     }
 
-    /// Whether the open transaction reserved writes for a commit that no call is waiting for.
+    /// Whether the open transaction has prepared participants. With no active call, this means that a commit was
+    /// started and will never be completed.
     fn is_abandoned(&self) -> bool {
-        // Prepared kinds sort last.
+        // Checking the last participant is enough, because the prepared kinds sort last.
         let last = self.transaction().and_then(|it| it.participants.last());
         last.is_some_and(|last| last.kind.is_prepared())
     }
@@ -274,7 +277,7 @@ impl Entry {
         self.state() == State::Open && (self.expires <= now || self.is_abandoned())
     }
 
-    /// When the id next writes without a call.
+    /// When the id's next background write is due.
     fn background_due(&self, options: &Options) -> Option<TimeMs> {
         let due = match self.record()?.state() {
             State::Decided(_) => return None,
@@ -302,7 +305,8 @@ impl Entry {
         let Some(next) = self.queued.front() else {
             return false;
         };
-        // The next transaction replaces the list of participants, so it waits until they all have their markers.
+        // A new transaction replaces the list of participants, so the call waits until every participant has its
+        // marker.
         let waits = matches!(next.call, Call::Init { .. } | Call::Add { .. });
         if waits && matches!(self.state(), State::Decided(_)) {
             return false;
@@ -381,7 +385,8 @@ impl Entry {
         true
     }
 
-    /// Sends `Begin` to the active call's participants. They are in the committed record, so a marker will follow.
+    /// Sends `Begin` to the active call's participants. The committed record already lists them, so each is sure to get
+    /// a marker later.
     fn send_begins(&mut self, cx: &mut Context<'_>) {
         let Some(active) = &self.active else { return };
         for participant in &active.awaited - &self.asked {
@@ -390,7 +395,7 @@ impl Entry {
         }
     }
 
-    /// Sends `Begin` or the marker, whichever the committed record calls for.
+    /// Sends the marker if the committed record has an outcome, and otherwise `Begin`.
     fn send(&self, participant: Participant, failures: u32, cx: &mut Context<'_>) {
         let Some((record, transaction)) = self.record().zip(self.transaction()) else {
             return;

@@ -8,7 +8,8 @@ use felix_model::{Offset, ProducerId, ShardIndex, TimeMs};
 
 use crate::refused::AppendRefused;
 
-/// The open transactions of one participant, and its fences against late `Begin`s.
+/// The open transactions of one participant, and its fences. A fence is the coordinator's log position below which a
+/// `Begin` is refused as late.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
     open: BTreeMap<ProducerId, Begun>,
@@ -19,11 +20,11 @@ pub struct Gate {
 /// A transaction that is open on a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Begun {
-    /// Its `Begin`.
+    /// The transaction's `Begin` record.
     pub control: Control,
     /// The offset of its `Begin`.
     pub offset: Offset,
-    /// When its `Begin` was made.
+    /// The timestamp of its `Begin`.
     pub at: TimeMs,
 }
 
@@ -34,18 +35,18 @@ pub struct Writer {
     pub producer: ProducerEpoch,
     /// The transactional id that the sender may use.
     pub id: IdHash,
-    /// The transaction's number. Kafka clients know none.
+    /// The transaction's number. `None` for Kafka clients, which do not know it.
     pub number: Option<Stamp>,
 }
 
 /// The way to handle a `Begin` or a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ruling {
-    /// Append it.
+    /// Append the control record.
     Append,
     /// Append nothing, and answer once the earlier writes are committed.
     Acknowledge,
-    /// Refuse it. A marker is never refused.
+    /// Refuse the `Begin`. A marker is never refused.
     Refuse(AppendRefused),
 }
 
@@ -57,18 +58,21 @@ impl Gate {
         let fence = self.fence(control.coordinator);
         match control.step {
             Step::Begin { .. } if is_open => Ruling::Acknowledge,
-            // Its marker may be in the log already, and no other would follow.
+            // This transaction's marker may already be in the log. No second marker would follow, so the transaction
+            // would stay open for ever.
             Step::Begin { .. } if control.position < fence => {
                 Ruling::Refuse(AppendRefused::LateBegin)
             }
             Step::Begin { .. } if open.is_some() => Ruling::Refuse(AppendRefused::TransactionOpen),
             Step::Begin { .. } => Ruling::Append,
-            // A later transaction proves that this marker was stored, even if retention has since lowered the fence.
+            // The producer has begun a later transaction, which proves that this marker was already stored. That holds
+            // even if retention has since lowered the fence.
             Step::Marker(_) if open.is_some_and(|open| open.follows(control)) => {
                 Ruling::Acknowledge
             }
             Step::Marker(_) if is_open || control.position > fence => Ruling::Append,
-            // Kafka clients would take a repeated marker for the end of the producer's next transaction.
+            // Do not append a repeated marker. Kafka clients would mistake it for the end of the producer's next
+            // transaction.
             Step::Marker(_) => Ruling::Acknowledge,
         }
     }
@@ -87,8 +91,8 @@ impl Gate {
         open.ok_or(AppendRefused::NoTransaction)
     }
 
-    /// Applies a control record at `offset`. Returns `false` for a marker that leaves another transaction of its
-    /// producer open.
+    /// Applies a control record at `offset`. Returns `false` if the record is a marker and its producer has a different
+    /// transaction open. That transaction stays open.
     pub fn apply(&mut self, control: Control, offset: Offset, at: TimeMs) -> bool {
         let producer = control.producer.id;
         if let Step::Begin { .. } = control.step {
@@ -119,17 +123,17 @@ impl Gate {
         self.open.values()
     }
 
-    /// The position of a coordinator's newest decision that reached this participant.
+    /// The position of the newest decision from this coordinator that has reached this participant.
     pub fn fence(&self, coordinator: ShardIndex) -> Stamp {
         self.fences.get(&coordinator).copied().unwrap_or_default()
     }
 
-    /// Whether it has seen no control record.
+    /// Whether no control record has been applied.
     pub fn is_unused(&self) -> bool {
         self.open.is_empty() && self.fences.is_empty()
     }
 
-    /// Appends it to a snapshot.
+    /// Appends the gate to a snapshot.
     ///
     /// ```text
     /// count u32, each: coordinator u32 | position
@@ -143,7 +147,8 @@ impl Gate {
         }
         to.put_u32(self.open.len() as u32);
         for begun in self.iter() {
-            // An empty batch cannot be read, so a failure here makes recovery replay the log.
+            // If encoding fails, store an empty batch. The snapshot then cannot be read, so recovery replays the log
+            // instead.
             let batch = begun.control.batch(0).unwrap_or_default();
             to.put_u64(begun.offset.0);
             to.put_u64(begun.at.0);
@@ -152,7 +157,7 @@ impl Gate {
         }
     }
 
-    /// Reads it from a snapshot. `None` if the bytes are malformed.
+    /// Reads a gate from a snapshot. Returns `None` if the bytes are malformed.
     pub fn read(from: &mut &[u8]) -> Option<Self> {
         let mut gate = Self::default();
         for _ in 0..from.try_get_u32().ok()? {

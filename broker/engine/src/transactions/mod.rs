@@ -1,4 +1,4 @@
-//! Changes several shards together, all or none.
+//! Changes several shards atomically.
 //!
 //! A [`Coordinator`] keeps the transactional ids of one shard of `_transactions`. It records each participant, sends it
 //! `Begin`, records the outcome, and sends every participant a marker. Clients write to the participants directly.

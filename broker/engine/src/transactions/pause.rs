@@ -1,4 +1,4 @@
-//! Holds back a coordinator's decisions while a backup notes the ends of all logs.
+//! Holds back a coordinator's commit and abort decisions while a backup records the end offsets of all logs.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub const PAUSE_MS_MAX: u64 = 2_000;
 pub(super) struct Pause {
     pub(super) backup: u64,
     pub(super) until: TimeMs,
-    /// The decisions that are not written yet. To their ids they look like slow writes.
+    /// The decision records that are held back. Each id's entry just sees a slow write.
     held: BTreeMap<TransactionalId, Record>,
 }
 
@@ -30,7 +30,7 @@ impl Pause {
         }
     }
 
-    /// Takes the writes of decisions out of the effects at `from` and later.
+    /// Removes the writes of decision records from `effects[from..]`, and holds them until the pause ends.
     pub(super) fn hold(&mut self, effects: &mut Vec<Effect>, from: usize) {
         for effect in effects.split_off(from) {
             if let Effect::Write { id, record } = &effect
@@ -56,10 +56,12 @@ impl Pause {
 }
 
 impl Record {
-    /// The record that replaces this one in a backup. It aborts the open transaction, whose writes the backup may lack.
+    /// The record that replaces this one in a backup. It aborts the open transaction, because the backup may lack that
+    /// transaction's writes.
     ///
-    /// It also uses up the producer id's epochs, so the id's next owner gets a new producer id. A producer that outlives
-    /// the restore may have any later epoch, and would otherwise commit its remaining writes without the lost ones.
+    /// It also sets the epoch to the maximum, so that the next owner of the transactional id gets a new producer id.
+    /// Raising the epoch by one is not enough, because a producer that outlives the restore may have any later epoch.
+    /// That producer could then commit its remaining writes without the writes that the restore lost.
     #[must_use]
     pub fn for_backup(&self, now: TimeMs) -> Self {
         let mut record = match self.state() {

@@ -1,4 +1,4 @@
-//! Checks a call against its id's record, and works out the record that it writes.
+//! Checks a call against the stored record of its transactional id, and builds the new record to write.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use felix_model::{ProducerId, TimeMs};
 use super::calls::{Call, Refused};
 use super::record::{OWN_POSITION, Participant, Record, State, Transaction};
 
-/// The last epoch that a producer gets. The one above it is kept for fencing after a timeout.
+/// The highest epoch that a producer can get. The next epoch is reserved for fencing the producer after a timeout.
 const EPOCH_MAX: i16 = i16::MAX - 1;
 
 /// The first step of a call.
 pub(super) struct Plan {
     pub(super) write: Option<Record>,
     pub(super) goal: Goal,
-    /// The participants that must begin.
+    /// The participants that must commit a `Begin`.
     pub(super) participants: BTreeSet<Participant>,
 }
 
@@ -79,7 +79,7 @@ pub(super) fn plan(record: Option<&Record>, call: Call, now: TimeMs) -> Result<P
     }
 }
 
-/// Checks that the sender holds the id, and that its call is not a late copy from an earlier transaction.
+/// Checks that the sender holds the id, and that its call is not a delayed duplicate from an earlier transaction.
 fn check(
     record: Option<&Record>,
     producer: ProducerEpoch,
@@ -96,7 +96,8 @@ fn check(
     Ok(record)
 }
 
-/// The record that gives the id to a new epoch. `None` for a repeat of the call that made the current one.
+/// Builds the record that starts a new epoch of the id. Returns `None` if the call is a retry of the call that started
+/// the current epoch.
 fn init(
     record: Option<&Record>,
     timeout_ms: u32,
@@ -114,11 +115,13 @@ fn init(
             }
             (record.producer.id, record.producer.epoch)
         }
-        // Kafka would first abort an open transaction and fence its producer. A zombie must not stop its successor.
+        // Refuse a stale producer without changing anything, so that it cannot disturb its successor. Kafka would first
+        // abort the open transaction and fence the current producer.
         Some(record) if current.is_some_and(|it| it != record.producer) => {
             return Err(Refused::Fenced);
         }
-        // Flink takes epoch 0 to mean that the id was never used.
+        // The epochs are used up, so switch to a new producer id. Start at epoch 1, because Flink takes epoch 0 to mean
+        // that the transactional id was never used.
         Some(record) if record.producer.epoch >= EPOCH_MAX => (fresh, 1),
         Some(record) => (record.producer.id, record.producer.epoch + 1),
     };
@@ -139,13 +142,14 @@ fn init(
     }))
 }
 
-/// Whether the current epoch was made by [`fenced`], and no producer has asked for it yet.
+/// Whether [`fenced`] started the current epoch, and no producer has asked for that epoch yet.
 fn has_timed_out(record: &Record) -> bool {
     let latest = record.transaction.as_ref();
     latest.is_some_and(|it| it.producer != record.producer && !it.is_aborted_by_init)
 }
 
-/// The record with an open transaction that has these participants. `None` if the current one has them all.
+/// Builds a record whose open transaction includes these participants. Returns `None` if the open transaction already
+/// includes them all.
 fn added(
     record: &Record,
     participants: &BTreeSet<Participant>,
@@ -201,7 +205,7 @@ fn end(
     }
 }
 
-/// The record that decides the open transaction.
+/// Builds the record that commits or aborts the open transaction.
 pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record {
     let mut record = record.clone();
     (record.stamp, record.updated) = (OWN_POSITION, now);
@@ -211,11 +215,12 @@ pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record 
     record
 }
 
-/// The record that aborts the open transaction without its producer's call. The epoch rises, because the producer would
-/// otherwise commit the rest of its work as a new transaction.
+/// Builds the record that aborts the open transaction when its producer has not asked for that. It raises the epoch,
+/// because the producer would otherwise commit the rest of its work as a new transaction.
 pub(super) fn fenced(record: &Record, now: TimeMs) -> Record {
     let mut record = decided(record, Outcome::Abort, now);
-    // As in Kafka, the producer may ask for the new epoch. That shows that it has given the transaction up.
+    // As in Kafka, the fenced producer may ask for the new epoch. By asking, it shows that it has given up the aborted
+    // transaction.
     record.previous = Some(record.producer).filter(|it| it.epoch < EPOCH_MAX);
     record.producer.epoch = record.producer.epoch.saturating_add(1);
     record

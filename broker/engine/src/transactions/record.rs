@@ -27,7 +27,7 @@ const HAS_REVISION: u8 = 2;
 const SAME_NAMES: u8 = 255;
 const ABORTED_BY_INIT: u8 = 3;
 
-/// Stands for the position of the record that holds it.
+/// A placeholder for a record's own position in the log, which is unknown until the record is written.
 pub(super) const OWN_POSITION: Stamp = Stamp {
     generation: Generation::ZERO,
     end: Offset::ZERO,
@@ -75,45 +75,49 @@ pub struct Participant {
 pub struct Record {
     /// The only producer that may use the id.
     pub producer: ProducerEpoch,
-    /// The producer that may ask for the current epoch: it asked before, or its transaction timed out.
+    /// The earlier producer that may still ask for the current epoch, either as a retry or because its transaction
+    /// timed out.
     pub previous: Option<ProducerEpoch>,
-    /// The catalogue's revision when the id was last taken. It tells a deleted tenant from a later one with its name.
+    /// The catalogue's revision when a producer last took the id. It distinguishes a deleted tenant from a later tenant
+    /// with the same name.
     pub revision: Option<u64>,
     /// How long each transaction may stay open, in milliseconds.
     pub timeout_ms: u32,
     /// When the id was last used.
     pub updated: TimeMs,
-    /// The position at which the id last changed hands, opened a transaction or decided one.
+    /// The log position of the last record in which the id got a new owner, opened a transaction or decided one. Calls
+    /// repeat the stamp, so that delayed duplicates can be refused.
     pub stamp: Stamp,
-    /// Its latest transaction.
+    /// The id's latest transaction.
     pub transaction: Option<Transaction>,
 }
 
 /// One transaction of an id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// The position of the record that opened it.
+    /// The transaction's number: the log position of the record that opened it.
     pub number: Stamp,
     /// The producer that opened it.
     pub producer: ProducerEpoch,
     /// When it was opened.
     pub started: TimeMs,
-    /// `None` while it is open.
+    /// The outcome, or `None` while the transaction is open.
     pub outcome: Option<Outcome>,
-    /// A producer aborted it by taking the id. Kafka lists the id as `Empty` once the markers are committed.
+    /// Whether a producer aborted the transaction by taking over the id. If so, Kafka clients see the id as `Empty`
+    /// once the markers are committed.
     pub is_aborted_by_init: bool,
     /// The shards that still need its marker.
     pub participants: BTreeSet<Participant>,
 }
 
-/// How far an id's latest transaction has come.
+/// The state of an id's latest transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// The current producer has opened none.
+    /// The current producer has not opened a transaction.
     Empty,
-    /// It is open.
+    /// The transaction is open.
     Open,
-    /// It is decided, but some markers are not committed.
+    /// The transaction is decided, but some markers are not committed yet.
     Decided(Outcome),
     /// Every marker is committed.
     Finished(Outcome),
@@ -121,11 +125,11 @@ pub enum State {
 
 /// A record of `_transactions` that is malformed, or has a newer version than this build knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot decode a record of the transactions' log")]
+#[error("cannot decode a record of the transaction log")]
 pub struct BadRecord;
 
 impl TransactionalId {
-    /// The key of its record.
+    /// Encodes the key of this id's record.
     pub fn key(&self) -> Vec<u8> {
         let mut key = Vec::new();
         put_text(&mut key, &self.tenant);
@@ -136,7 +140,7 @@ impl TransactionalId {
     /// Reads the key of a record.
     ///
     /// # Errors
-    /// If it is malformed.
+    /// The key is malformed.
     pub fn read(mut key: &[u8]) -> Result<Self, BadRecord> {
         Ok(Self {
             tenant: text(&mut key).ok_or(BadRecord)?,
@@ -186,7 +190,8 @@ impl ParticipantKind {
         }
     }
 
-    /// Whether its writes travel with the commit, and are checked and reserved by `Begin`.
+    /// Whether this kind of participant is *prepared*: the client sends its writes with the commit request, and `Begin`
+    /// checks and reserves them.
     pub fn is_prepared(self) -> bool {
         matches!(self, Self::Groups | Self::Cache)
     }
@@ -198,7 +203,7 @@ impl State {
         matches!(self, Self::Open | Self::Decided(_))
     }
 
-    /// Kafka's name for it.
+    /// Kafka's name for this state.
     pub fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -212,7 +217,7 @@ impl State {
 }
 
 impl Record {
-    /// The state of its latest transaction.
+    /// The state of the id's latest transaction.
     pub fn state(&self) -> State {
         let Some(transaction) = &self.transaction else {
             return State::Empty;
@@ -263,10 +268,10 @@ impl Record {
         to
     }
 
-    /// Reads a value. Follow it with [`Self::written_at`].
+    /// Decodes a record's value. Call [`Self::written_at`] on the result.
     ///
     /// # Errors
-    /// If it is malformed or of a newer version.
+    /// The value is malformed or has a newer version.
     pub fn decode(mut value: &[u8]) -> Result<Self, BadRecord> {
         Self::read(&mut value).ok_or(BadRecord)
     }

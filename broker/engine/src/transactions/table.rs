@@ -11,7 +11,7 @@ use crate::batch::{Batch, BatchKind};
 /// The transactions of one log. It can be rebuilt by observing the log's batches in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionTable {
-    /// The gate after the batches in flight. New batches are checked against it.
+    /// The gate with the batches in flight applied. New batches are checked against it.
     admitted: Gate,
     committed: Gate,
     visibility: Visibility,
@@ -28,7 +28,7 @@ impl TransactionTable {
         &self.committed
     }
 
-    /// The readers' view.
+    /// The state that decides which batches readers may see.
     pub fn visibility(&self) -> &Visibility {
         &self.visibility
     }
@@ -43,14 +43,15 @@ impl TransactionTable {
         self.committed.is_unused() && self.visibility.is_unused()
     }
 
-    /// Sets the end of the last record of a log without transactions. It does nothing on any other.
+    /// Sets the end of the last visible record. Does nothing if the log has had transactions.
     pub fn start_at(&mut self, visible_end: Offset) {
         if self.is_unused() {
             self.visibility.set_visible_end(visible_end);
         }
     }
 
-    /// Forgets the aborted transactions that ended below `offset`. Their records must be out of every reader's reach.
+    /// Forgets the aborted transactions that ended below `offset`. Their records must already be unreachable for every
+    /// reader.
     pub fn forget_aborted(&mut self, offset: Offset) {
         self.visibility.aborts.forget(offset);
     }
@@ -60,13 +61,13 @@ impl TransactionTable {
         self.visibility.aborts.forget_compacted(offset);
     }
 
-    /// The oldest aborts, if they are enough for a file. Use it only during a replay; a shard has
-    /// [its own](crate::Shard::aborts_to_archive).
+    /// The oldest aborted transactions, if there are enough to fill a file. Use this only during a replay. A running
+    /// shard uses [`Shard::aborts_to_archive`](crate::Shard::aborts_to_archive).
     pub fn aborts_to_archive(&self) -> Option<AbortList> {
         self.aborts().next_list(Offset::MAX)
     }
 
-    /// Drops the aborts that were last returned for archiving from memory.
+    /// Drops the last result of [`Self::aborts_to_archive`] from memory.
     pub fn archive_aborts(&mut self, block: AbortBlock) {
         self.visibility.aborts.archive(block);
     }
@@ -77,8 +78,8 @@ impl TransactionTable {
         self.commit(batch);
     }
 
-    /// Releases the records that have neither a `Begin` nor a marker. Earlier releases stored the transactional bit of
-    /// a native publish as it came, and showed those records.
+    /// Treats transactional records that have neither a `Begin` nor a marker as committed. Earlier releases stored a
+    /// native publish with whatever transactional bit the client had set, and delivered those records to readers.
     pub(crate) fn finish_replay(&mut self, end: Offset) {
         for producer in self.visibility.undecided_producers() {
             if self.committed.open(producer).is_none() {
@@ -120,13 +121,13 @@ impl TransactionTable {
         }
     }
 
-    /// Forgets the batches whose write failed. `in_flight` are those that remain.
+    /// Forgets the batches whose write failed. `in_flight` lists the batches that are still in flight.
     pub(crate) fn roll_back<'a>(&mut self, in_flight: impl Iterator<Item = &'a Batch>) {
         self.admitted = self.committed.clone();
         in_flight.for_each(|batch| self.admit(batch));
     }
 
-    /// Whether readers must skip a committed batch. It does not know the archived aborts.
+    /// Whether readers must skip a committed batch. Archived aborts are not checked.
     #[inline]
     pub(crate) fn hides(&self, batch: &Batch) -> bool {
         batch.kind == BatchKind::Control
@@ -147,7 +148,7 @@ impl TransactionTable {
         self.visibility.put(to);
     }
 
-    /// Reads it from a snapshot. `None` if the bytes are malformed.
+    /// Reads a table from a snapshot. Returns `None` if the bytes are malformed.
     pub fn read(from: &mut &[u8]) -> Option<Self> {
         let committed = Gate::read(from)?;
         Some(Self {

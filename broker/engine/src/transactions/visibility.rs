@@ -14,7 +14,8 @@ use super::aborts::Aborts;
 pub struct Visibility {
     /// The end of the last record below the stable mark that is not aborted.
     visible: Offset,
-    /// Plain batches update this only while a transaction is undecided. See [`Self::kafka_ends`].
+    /// The ends for Kafka clients. Non-transactional batches update them only while a transaction is undecided. See
+    /// [`Self::kafka_ends`].
     ends: KafkaEnds,
     /// The transactions whose marker is not committed, by their first offset.
     undecided: BTreeMap<Offset, Undecided>,
@@ -24,7 +25,8 @@ pub struct Visibility {
     pub(super) aborts: Aborts,
 }
 
-/// The ends that Kafka clients see. Kafka has no `Begin`, so neither counts one that trails.
+/// The end offsets that Kafka clients see. Kafka has no `Begin` record, so both offsets ignore a `Begin` at the end of
+/// the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KafkaEnds {
     /// The end of the last record or marker, for offset lookups.
@@ -36,10 +38,11 @@ pub struct KafkaEnds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Undecided {
     producer: ProducerId,
-    /// The end of the last deliverable record between its start and that of the next undecided transaction.
+    /// The end of the last deliverable record between this transaction's start and the start of the next undecided
+    /// transaction.
     deliverable: Offset,
     first_record: Option<Offset>,
-    /// The end of its last batch before each later transaction began, and of its last batch of all.
+    /// The end offsets of this transaction's batches. Of the batches between two `Begin`s, only the last is listed.
     batch_ends: Vec<Offset>,
 }
 
@@ -54,7 +57,7 @@ impl Visibility {
         self.visible
     }
 
-    /// The ends for Kafka clients that read everything.
+    /// The ends for Kafka clients that also read uncommitted records.
     pub fn kafka_ends(&self, committed: Offset) -> KafkaEnds {
         if !self.undecided.is_empty() {
             return self.ends;
@@ -65,8 +68,8 @@ impl Visibility {
         }
     }
 
-    /// The ends for Kafka clients that read committed records. As in Kafka, a transaction holds them back from its
-    /// first record, so they can lie past the stable mark.
+    /// The ends for Kafka clients that read only committed records. As in Kafka, these ends stop at an undecided
+    /// transaction's first record, not at its `Begin`. They can therefore lie past the stable mark.
     pub fn stable_kafka_ends(&self, committed: Offset) -> KafkaEnds {
         let oldest = self.ends_before.first_key_value();
         oldest.map_or_else(|| self.kafka_ends(committed), |(_, ends)| *ends)
@@ -78,7 +81,8 @@ impl Visibility {
         self.undecided.get(first)?.first_record
     }
 
-    /// Whether a batch holds records of an aborted transaction. See [`Aborts::is_recent`] for its limit.
+    /// Whether a batch holds records of an aborted transaction. Archived aborts are not checked; see
+    /// [`Aborts::is_recent`].
     pub fn is_aborted(&self, batch: &BatchHeader) -> bool {
         self.aborts.is_recent(batch)
     }
@@ -111,7 +115,8 @@ impl Visibility {
     }
 
     pub(super) fn begin(&mut self, producer: ProducerId, offset: Offset) {
-        // See `TransactionTable::finish_replay` for how a producer can still have records here.
+        // The producer may still have undecided records that an earlier release wrote without a `Begin`. Treat them as
+        // committed, as `TransactionTable::finish_replay` does.
         self.resolve(producer, Outcome::Commit, offset);
         self.ends = self.kafka_ends(offset);
         let undecided = Undecided {
@@ -126,7 +131,7 @@ impl Visibility {
 
     pub(super) fn write(&mut self, producer: ProducerId, offsets: Range<Offset>) {
         if !self.by_producer.contains_key(&producer) {
-            // Retention has removed its `Begin`.
+            // Retention has removed this transaction's `Begin`.
             self.begin(producer, offsets.start);
         }
         let newest = self.undecided.last_key_value().map(|(first, _)| *first);
@@ -142,7 +147,7 @@ impl Visibility {
         self.count_up_to(offsets.end);
     }
 
-    /// Applies a marker. `outcome` is `None` if it ends no transaction.
+    /// Applies a marker. `outcome` is `None` if the marker ends no transaction.
     pub(super) fn marker(&mut self, producer: ProducerId, outcome: Option<Outcome>, at: Offset) {
         self.count_up_to(at.plus(1));
         if let Some(outcome) = outcome {
@@ -187,8 +192,8 @@ impl Visibility {
         *known = end.max(*known);
     }
 
-    /// Appends it to a snapshot. Every number is a u64. A transaction stores the ends before its first record, or
-    /// zeros for both ends and that record if it has none.
+    /// Appends this state to a snapshot. Every number is a u64. Each transaction stores the Kafka ends from just before
+    /// its first record. If it has no record, `listed`, `fetched` and `first record + 1` are zero.
     ///
     /// ```text
     /// visible | listed | fetched

@@ -12,8 +12,8 @@ use super::member::Member;
 use super::{Consumer, MemberRecord, Partition, Topic, TopicName};
 use crate::membership::{MemberId, MembershipRefused};
 
-/// The shortest and longest session timeout. A shorter one would mistake a slow network for a crash, and a longer one
-/// would leave a crashed member's shards idle for too long.
+/// The shortest and longest session timeout. A shorter timeout would mistake a slow network for a crash. A longer
+/// timeout would leave a crashed member's shards idle for too long.
 const SESSION_MS: (u64, u64) = (1_000, 300_000);
 
 /// How long a member may take to give a shard back.
@@ -72,14 +72,14 @@ pub enum NativeRequest {
         /// The generation of the last assignment that the member received.
         generation: u64,
     },
-    /// Leaves, having stopped all work.
+    /// Leaves the group. The member must have stopped work on all its shards.
     Leave,
 }
 
 /// The shards that a native member may work on. Empty once it has left.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NativeAssignment {
-    /// Grows whenever the shards change.
+    /// The assignment's generation, which grows whenever the member's shards change.
     pub generation: u64,
     /// The shards, in ascending order.
     pub shards: Vec<u32>,

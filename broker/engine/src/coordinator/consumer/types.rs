@@ -39,7 +39,7 @@ pub struct Topic {
 pub struct Beat {
     /// The member, which chooses its own id.
     pub who: Who,
-    /// The member's epoch. 0 joins, -1 leaves, and -2 leaves temporarily as a static member.
+    /// The member's epoch. 0 means join, -1 means leave, and -2 means that a static member leaves temporarily.
     pub epoch: i64,
     /// The member's rack. It is stored but not used.
     pub rack: Option<String>,

@@ -136,7 +136,7 @@ impl GroupLogWriter {
         at
     }
 
-    /// Pushes a write for the records added since the last call.
+    /// Adds an [`Effect::Write`] for the records added since the last call.
     pub(in crate::groups) fn finish(&mut self, effects: &mut Vec<Effect>) {
         let Some(builder) = self.builder.take() else {
             return;

@@ -83,7 +83,7 @@ impl Writer {
     }
 }
 
-/// Decodes the value of a group log record. It never allocates for more than the input can hold.
+/// Decodes the value of a group log record. Allocations are bounded by the input's length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::groups) struct Fields(pub(super) Bytes);
 

@@ -19,7 +19,7 @@ pub(super) const RUN_HEADER: &[u8] = b"felix-scheduled-at";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recurring {
     pub(super) cron: Arc<Cron>,
-    /// The time of the next run. Unlike the schedule's due time, retries do not move it.
+    /// The time of the next run. Retries change the schedule's due time, but not this time.
     pub(super) run: TimeMs,
 }
 

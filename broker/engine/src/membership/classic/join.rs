@@ -143,8 +143,8 @@ impl ClassicGroup {
         };
         member.expires = now.plus(join.session_ms);
         let is_new = member.protocols != join.protocols;
-        // In a stable group, a join from the leader asks for a rebalance. A join from any other member with unchanged
-        // protocols means that it missed the answer to its last join.
+        // In a stable group, a join from the leader asks for a rebalance. If any other member joins with unchanged
+        // protocols, that member has missed the answer to its last join.
         let missed_it = match state {
             ClassicState::Completing => !is_new,
             ClassicState::Stable => !is_new && !leads,

@@ -132,7 +132,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Keeps the leader if it has joined, or else picks the first member that has.
+    /// Keeps the current leader if it has joined this rebalance. Otherwise picks the first member that has joined.
     fn elect(&mut self) {
         let joined = |id: &MemberId| {
             self.members
@@ -146,7 +146,8 @@ impl ClassicGroup {
         self.leader = first_joined.or_else(|| self.members.keys().next()).cloned();
     }
 
-    /// The protocol that most members prefer, of those that all support. A tie goes to the first by name.
+    /// The protocol that most members prefer, among the protocols that every member supports. A tie goes to the first
+    /// by name.
     pub(super) fn vote(&self) -> Option<MemberId> {
         let spoken = |name: &MemberId| self.members.values().all(|member| member.speaks(name));
         let mut votes: BTreeMap<&MemberId, u32> = BTreeMap::new();

@@ -10,13 +10,13 @@ use super::{ClassicGroup, Member};
 /// A classic group without its timers and waiting requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClassicSnapshot {
-    /// Increases whenever the group changes within a generation in a way that must be stored.
+    /// Increases with every change within a generation that must be stored.
     pub revision: u64,
     /// Whether the assignments are current. If not, a restart begins a rebalance.
     pub is_stable: bool,
     /// The assignment protocol of the generation.
     pub protocol: Option<MemberId>,
-    /// The member that assigns.
+    /// The member that assigns the partitions.
     pub leader: Option<MemberId>,
     /// The members that have completed a join.
     pub members: Vec<MemberSnapshot>,

@@ -65,7 +65,7 @@ pub struct Client {
 /// An assignment protocol, with the member's metadata for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// `range`, `cooperative-sticky`, ….
+    /// The protocol's name, such as `range` or `cooperative-sticky`.
     pub name: MemberId,
     /// The member's metadata, which this module does not decode.
     pub metadata: Bytes,
@@ -80,13 +80,13 @@ pub struct ClassicJoin {
     pub client: Client,
     /// The id for a new member. The caller generates it and must never reuse one.
     pub fresh: MemberId,
-    /// A new member must first be told its id and join again under it.
+    /// Whether a new member must first be told its id and then join again with that id.
     pub id_required: bool,
     /// The session timeout, in milliseconds.
     pub session_ms: u64,
     /// How long it may take to join again, in milliseconds.
     pub rebalance_ms: u64,
-    /// `consumer`, `connect`, ….
+    /// The protocol type, such as `consumer` or `connect`.
     pub protocol_type: MemberId,
     /// The protocols that it supports, in order of preference.
     pub protocols: Vec<Protocol>,
@@ -123,21 +123,21 @@ pub struct ClassicSync {
 pub enum ClassicInput {
     /// A join. Answered when all members have joined or the rebalance times out.
     Join {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The request.
         join: ClassicJoin,
     },
     /// A sync. Answered once the leader has sent the assignments.
     Sync {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The request.
         sync: ClassicSync,
     },
     /// A heartbeat. Answered at once.
     Beat {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The member.
         who: Who,
@@ -146,7 +146,7 @@ pub enum ClassicInput {
     },
     /// Members leave. Answered at once, with a result for each.
     Leave {
-        /// Comes back with the answer.
+        /// Identifies the request in its answer.
         ticket: Ticket,
         /// The members.
         members: Vec<Who>,
@@ -170,7 +170,7 @@ pub struct Joined {
     pub protocol: Option<MemberId>,
     /// The member that assigns the partitions.
     pub leader: MemberId,
-    /// All members in the leader's answer; empty in the others.
+    /// The group's members. Only the leader's answer lists them; in other answers this is empty.
     pub members: Vec<JoinedMember>,
     /// Whether the leader must leave the assignments as they are. Set when a static leader returns after a restart.
     pub skip_assignment: bool,
