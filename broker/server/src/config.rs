@@ -55,7 +55,7 @@ pub struct Config {
     pub tls_key: Option<PathBuf>,
     /// PEM file with the roots that sign client certificates. Without it, the broker asks clients for no certificate.
     pub tls_client_ca: Option<PathBuf>,
-    /// Refuse clients without a certificate in the handshake. Needs `tls_client_ca`.
+    /// Refuse the handshake of any client that presents no certificate. Needs `tls_client_ca`.
     #[serde(deserialize_with = "flag")]
     pub tls_require_cert: bool,
     /// If a client presents a certificate, accept its token only if the certificate names the token's principal or
@@ -100,9 +100,9 @@ pub struct Config {
     pub pub_ingress_wait: Option<bool>,
     /// Has no effect, because a majority confirms every linearizable read.
     pub quorum_reads: Option<String>,
-    /// Client connections in total; more are refused in the handshake.
+    /// The most client connections in total. Further connections are refused during the handshake.
     pub connections: usize,
-    /// Client connections of one remote address. Raise it when many clients sit behind one NAT.
+    /// The most client connections from one remote address. Raise it when many clients sit behind one NAT.
     pub connections_per_ip: usize,
 }
 
@@ -217,7 +217,8 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
 /// Sets the publish rates of tenants. Its value has its own syntax, so it is not in [`ENVIRONMENT`].
 const QUOTAS_VARIABLE: &str = "FELIX_TENANT_PUBLISH_QUOTAS";
 
-/// Holds this node's token. It has no configuration key, so that the printed configuration holds no secret.
+/// The environment variable that holds this node's token. The token has no configuration key, so that the printed
+/// configuration contains no secret.
 const TOKEN_VARIABLE: &str = "FELIX_NODE_TOKEN";
 
 /// Why the configuration was refused. Nothing was started.
@@ -249,7 +250,7 @@ impl Config {
         Ok(config)
     }
 
-    /// This node's token, when the environment holds the token itself.
+    /// Returns this node's token if `FELIX_NODE_TOKEN` is set.
     #[must_use]
     pub fn node_token() -> Option<String> {
         #[expect(clippy::disallowed_methods, reason = "this is config.rs")]
@@ -353,7 +354,7 @@ impl Config {
         }
     }
 
-    /// The sync mode of a log: the stricter of `asked` and this broker's minimum.
+    /// Returns the sync mode for a log: `asked` or this broker's minimum, whichever is stricter.
     pub(crate) fn sync_of(&self, asked: SyncMode) -> SyncMode {
         match (asked, self.durable_fsync_mode) {
             (SyncMode::OnCommit, _) | (_, SyncMode::None) => asked,

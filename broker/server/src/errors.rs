@@ -45,7 +45,7 @@ impl NotPublished {
     }
 }
 
-/// Translates a shard's refusal for the wire.
+/// Converts a shard's refusal of an append into the error that the client receives.
 pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
     let message = refused.to_string();
     let reason = match refused {
@@ -136,7 +136,7 @@ pub(crate) fn closed(reason: CloseReason) -> Failure {
     }
 }
 
-/// Translates a refused cache operation for the wire.
+/// Converts a cache's refusal into the error that the client receives.
 pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
     let message = why.to_string();
     let invalid = |reason: &str| Failure::new(Code::InvalidRequest, &*message).with_reason(reason);

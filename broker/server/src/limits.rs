@@ -10,7 +10,7 @@ pub const STREAM_RECORD_BYTES_MAX: u32 = (16 << 20) - (256 << 10);
 /// An ordinary one takes under 2 KiB, even with post-quantum key shares.
 pub(crate) const CLIENT_HELLO_BYTES_MAX: usize = 64 * 1024;
 
-/// Unauthenticated streams of one connection that the broker reads at once.
+/// The most unauthenticated streams of one connection that the broker reads at once.
 pub(crate) const UNAUTHENTICATED_STREAMS_MAX: usize = 16;
 
 /// A connection on which no stream authenticated is closed after this long.
@@ -22,8 +22,8 @@ pub(crate) const CLIENT_STREAMS_MAX: u32 = 1024;
 
 /// Bidirectional streams that a new connection may open. The transport reserves memory for every
 /// allowed stream, so the limit starts low. It grows, up to [`CLIENT_STREAMS_MAX`], when a quarter
-/// of it is in use. This value plus the initial unidirectional limit fills the transport's smallest
-/// stream table.
+/// of it is in use. The two initial limits are chosen so that together they fill the transport's
+/// smallest stream table.
 pub(crate) const CLIENT_STREAMS_FIRST: u32 = 12;
 
 /// Unidirectional streams that a new connection may open. A client needs one at most.
@@ -54,7 +54,7 @@ pub(crate) const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The memory overhead counted for each request that waits for its shard, in addition to its payload.
 pub(crate) const HELD_REQUEST_BYTES: usize = 1024;
 
-/// Subscriptions on one connection.
+/// The most subscriptions that one connection may have.
 pub(crate) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 4096;
 
 /// Bytes that a subscription reads from its shard at a time. This fills several bursts of datagrams, yet keeps the
@@ -65,18 +65,18 @@ pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 /// chunks are slow, because the transport walks its list of chunks for every datagram.
 pub(crate) const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
-/// The most bytes of payloads and keys when small publishes are joined into one batch. It is small because readers get
-/// whole batches.
+/// The most bytes of payloads and keys in a batch that is built by joining small publishes. The limit is low because
+/// readers receive whole batches.
 pub(crate) const JOINED_BYTES_MAX: usize = 32 * 1024;
 
 /// The most shards for which one client stream gathers publishes at a time. The limit is low
 /// because each publish scans the list of shards.
 pub(crate) const JOINED_SHARDS_MAX: usize = 64;
 
-/// Records of one `stream_read` answer, unless the caller asks for fewer.
+/// The most records in one `stream_read` answer. The caller may ask for fewer.
 pub(crate) const READ_RECORDS_MAX: usize = 10_000;
 
-/// Bytes of one `stream_read` answer, unless the caller asks for fewer.
+/// The most bytes in one `stream_read` answer. The caller may ask for fewer.
 pub(crate) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The pause before a failed compaction is retried. A full disk or damage is unlikely to be fixed sooner.
@@ -100,23 +100,24 @@ pub(crate) const CONNECTIONS_PER_IP_MAX: usize = 512;
 /// How long a draining broker waits for accepted writes to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The most verified tokens remembered per connection. Streams that use the same token share one signature check.
+/// The most verified tokens that a connection caches, so that streams with the same token share one signature check.
 pub(crate) const TOKENS_REMEMBERED_MAX: usize = 64;
 
-/// Tokens whose principals are cached for all connections to share: one for each possible connection.
+/// The size of the principal cache that all connections share. It has room for one token per connection.
 pub(crate) const PRINCIPALS_SHARED_MAX: usize = CONNECTIONS_MAX;
 
-/// Resolved stream names that each publishing QUIC stream caches.
+/// The most stream name lookups that a publishing QUIC stream caches.
 pub(crate) const ROUTES_REMEMBERED_MAX: usize = 64;
 
-/// Resolved stream names that each fetching QUIC stream caches. A consumer may read many streams.
+/// The most stream name lookups that a fetching QUIC stream caches. It is high because a consumer may read many
+/// streams.
 pub(crate) const FETCHED_REMEMBERED_MAX: usize = 1_024;
 
 /// Bytes of batches in one fetch reply, unless the first batch alone is larger. The rest of the frame has room for the
 /// results of many thousand shards.
 pub(crate) const FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Shards in one fetch. The reply's frame must hold a result for each.
+/// The most shards in one fetch. The reply must fit a result for each shard into one frame.
 pub(crate) const FETCH_SHARDS_MAX: usize = 20_000;
 
 /// The most bytes of fetched batches that a client may leave unread. Above this, its fetches return
@@ -133,8 +134,8 @@ pub(crate) const EXPIRY_WARNING_MS_MAX: u64 = 60_000;
 pub(crate) const EXPIRY_WARNING_PAUSE_MS: u64 = 500;
 
 /// How many milliseconds a throttled client, such as a Kafka producer, may run ahead of its rate.
-/// This covers the requests that it has in flight when it is told to pause. A client that runs
-/// further ahead is refused.
+/// This allows for the requests that the client already has in flight when it is told to pause. A
+/// client that runs further ahead is refused.
 pub(crate) const AHEAD_MS_MAX: u64 = 10_000;
 
 /// The size that quotas count for each record that brokers write for a transaction, such as a marker.
@@ -143,7 +144,7 @@ pub(crate) const TRANSACTION_RECORD_BYTES: u64 = 128;
 /// The retry delay, in milliseconds, for a quota that does not refill with time, such as connections.
 pub(crate) const QUOTA_RETRY_MS: u64 = 1_000;
 
-/// Principals of one tenant in the usage listing.
+/// The most principals that the usage listing shows for one tenant.
 pub(crate) const PRINCIPALS_LISTED_MAX: usize = 1_000;
 
 /// The grace period after a stream's token is revoked. The broker has this long to answer the

@@ -126,7 +126,7 @@ fn print_records(directory: &Path) -> io::Result<()> {
     })
 }
 
-/// The same fields as in `felixctl read --json`.
+/// Formats a record with the same fields as `felixctl read --json`.
 fn record_json(record: &Record) -> Value {
     let headers = record.headers.iter().map(|(name, value)| {
         let ((name, name_encoding), (value, encoding)) = (encode(Some(&name)), encode(value.as_deref()));

@@ -29,17 +29,17 @@ felix_process::metrics! {
     tcp_connections_total = "counter" "felix_broker_tcp_connections_total"
         "Client connections that were accepted over TCP instead of QUIC.";
     path_mtu = "gauge" "felix_broker_path_mtu_bytes"
-        "Smallest datagram size in use over the open connections, 0 without one. If it stays at 1200, a path drops larger datagrams or QUIC mistakes ordinary loss for that.";
+        "Smallest datagram size among the open connections, or 0 if there are none. If it stays at 1200, either a path drops larger datagrams or ordinary packet loss makes QUIC think so.";
     path_black_holes = "counter" "felix_broker_path_black_holes_total"
         "Times that a connection fell back to the smallest datagrams because larger ones were lost in a row.";
     auth_refused = "counter" "felix_broker_auth_refused_total"
-        "Streams whose token was refused.";
+        "Tokens that were refused, when opening a stream or renewing a login.";
     renewals = "counter" "felix_broker_token_renewals_total"
         "Tokens renewed on streams that stayed open.";
     standings_expired = "counter" "felix_broker_tokens_expired_total"
         "Tokens that expired while a stream or subscription used them.";
     standings_revoked = "counter" "felix_broker_tokens_revoked_total"
-        "Tokens whose streams were ended by a revocation.";
+        "Tokens that were revoked while in use, which ended their streams.";
     published_messages = "counter" "felix_broker_published_messages_total"
         "Messages accepted into durable or in-memory streams.";
     published_bytes = "counter" "felix_broker_published_bytes_total"
@@ -83,23 +83,23 @@ felix_process::metrics! {
     cache_shards_open = "gauge" "felix_cache_shards_open"
         "Cache shards open now.";
     cache_keys = "gauge" "felix_cache_keys"
-        "Keys of the caches open now, expired ones included until they are deleted.";
+        "Keys in the open caches, including expired keys that are not deleted yet.";
     cache_counters = "gauge" "felix_cache_counters"
-        "Counters of the caches open now.";
+        "Counters in the open caches.";
     cache_value_bytes = "gauge" "felix_cache_value_bytes"
         "Memory taken by values of caches.";
     cache_watches = "gauge" "felix_cache_watches"
         "Watches open now.";
     cache_hits = "counter" "felix_cache_hits_total"
-        "Gets that found a live entry.";
+        "Cache gets that found a live entry.";
     cache_misses = "counter" "felix_cache_misses_total"
-        "Gets that found no live entry.";
+        "Cache gets that found no live entry.";
     cache_reads = "counter" "felix_cache_value_reads_total"
-        "Hits whose value had to be read from the log.";
+        "Cache hits whose value was not in memory and had to be read from the log.";
     cache_expired = "counter" "felix_cache_expired_total"
-        "Entries deleted because they expired.";
+        "Cache entries deleted because they expired.";
     cache_evicted = "counter" "felix_cache_evicted_total"
-        "Entries evicted from caches in memory.";
+        "Entries evicted from in-memory caches.";
     cache_compactions = "counter" "felix_cache_compactions_total"
         "Compactions of cache logs.";
     cache_reclaimed_bytes = "counter" "felix_cache_reclaimed_bytes_total"
@@ -127,7 +127,7 @@ felix_process::metrics! {
     under_replicated = "gauge" "felix_broker_shards_under_replicated"
         "Shards that this broker leads and that have a replica that cannot be reached or is catching up.";
     unavailable = "gauge" "felix_broker_shards_unavailable"
-        "Shards that this broker should lead but cannot serve yet, plus those that it has a copy of while their leader is down.";
+        "Shards that this broker should lead but cannot serve yet, plus shards that it follows whose leader is down.";
     lag = "gauge" "felix_broker_replication_lag_records"
         "Committed records that the slowest follower lacks, across the shards that this broker leads.";
     diverged = "gauge" "felix_broker_logs_diverged"
@@ -153,7 +153,7 @@ felix_process::metrics! {
     transactions_aborted = "counter" "felix_transactions_aborted_total"
         "Transactions that this broker's coordinators aborted, for any reason.";
     transactions_open = "gauge" "felix_transactions_open"
-        "Transactions of this broker's coordinators that are open, or still send their markers.";
+        "Transactions coordinated by this broker that are open or whose markers are still being sent.";
     transaction_age = "gauge" "felix_transaction_oldest_age_seconds"
         "Age of the oldest open transaction on the shards that this broker leads. Readers of that shard wait this long.";
     transactions_hanging = "gauge" "felix_transactions_hanging"
@@ -194,7 +194,8 @@ impl Metrics {
             .increment(1);
     }
 
-    /// The text of `/metrics`. The lags by stream and group bypass the recorder, which never forgets a series.
+    /// Renders the text of `/metrics`. The per-group lags are appended by hand, because the recorder would keep each
+    /// series forever.
     pub(crate) fn render(&self, lags: BTreeMap<(String, String), u64>) -> String {
         let (kind, name, help) = TOP_LAG;
         let mut text = self.export.render();
@@ -214,7 +215,7 @@ impl Metrics {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a gauge is a float; what is lost is below display"
+    reason = "a gauge is a float; the lost precision is too small to show"
 )]
 pub(crate) fn as_gauge(value: u64) -> f64 {
     value as f64

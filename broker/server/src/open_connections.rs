@@ -1,4 +1,4 @@
-//! Lists the open connections of clients, to close them and to measure their datagram sizes.
+//! Tracks the open client connections, so that the broker can close them and measure their datagram sizes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub(crate) struct OpenConnections {
 #[derive(Debug, Default)]
 struct Open {
     connections: BTreeMap<u64, Connection>,
-    /// How often connections that are now closed found that their path drops large datagrams.
+    /// How often QUIC detected a path that drops large datagrams, summed over the connections that have closed.
     black_holes: u64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Entry {
 /// Path statistics across all connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Measured {
-    /// The smallest current datagram size over open connections; 0 without one.
+    /// The smallest current datagram size among the open connections, or 0 if there are none.
     pub(crate) mtu_bytes: u64,
     /// How often QUIC detected that a path drops large datagrams, since the broker started.
     pub(crate) black_holes: u64,

@@ -43,8 +43,8 @@ impl<S: Spec> Registry<S> {
         };
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {
-            // This runs outside the shard's lock, because opening or closing holds the lock while its writes wait for a
-            // majority.
+            // Call `seat` before taking the shard's lock. A task that opens or closes the shard may hold that lock
+            // while its writes wait for a majority of the old replica set.
             if !handle.is_gone() {
                 seat(&cluster, &handle.spec().key(shard)).await;
             }
@@ -131,7 +131,7 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Checks an unreplicated shard for lost records one last time before it gets replicas. The
-    /// replicas will treat whatever remains as the whole log. The shard must be closed.
+    /// replicas will treat whatever remains as the complete log. The shard must be closed.
     async fn end_single_copy(&self, key: &ShardKey) {
         let Some(store) = self.store.clone() else {
             return;
@@ -148,7 +148,7 @@ impl<S: Spec> Registry<S> {
         let _ = check.await;
     }
 
-    /// Removes the files of a shard if this broker was in one of its replica sets and no longer is.
+    /// Removes a shard's files if this broker used to hold a replica and no longer belongs to the replica set.
     async fn drop_copy(
         &self,
         cluster: &Cluster,
@@ -170,7 +170,7 @@ impl<S: Spec> Registry<S> {
             listed.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
         });
         if assignment.loss_generation > Some(known.generation) && !is_missing {
-            tracing::warn!(directory = %directory.display(), "this copy may hold records whose loss was accepted; it is kept until you delete it");
+            tracing::warn!(directory = %directory.display(), "keeping this shard's old copy until you delete it, because it may hold records that were accepted as lost");
         } else {
             for kind in LOG_KINDS {
                 cluster.replicas.note_dropped(&key.log(kind)).await;
@@ -213,7 +213,7 @@ impl<S: Spec> Registry<S> {
             return;
         };
         if let Err(error) = S::follow(self, &handle, shard, &|| self.followed(&handle, shard)) {
-            tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log; a takeover will take longer");
+            tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log, so it will take longer to take over as leader");
         }
     }
 
@@ -225,8 +225,8 @@ impl<S: Spec> Registry<S> {
         self.runtime.block_on(cluster.replicas.reader(&log))
     }
 
-    /// Makes each idle leader on this broker ask its replicas whether it still leads. A leader that gets no answer
-    /// steps down.
+    /// Asks the replicas of every open shard to confirm that this broker still leads it, even if the shard is idle. A
+    /// leader that gets no answer steps down.
     pub(crate) fn confirm_all(&self) {
         for (_, _, actor) in self.open_shards() {
             if let Some(log) = actor.log() {
@@ -236,8 +236,8 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Ends the subscriptions to in-memory shards that must have moved to another broker, even if their new leader is
-    /// unknown.
+    /// Ends the subscriptions to in-memory shards once this broker concludes that the shards have moved elsewhere. It
+    /// need not know their new leaders.
     pub(crate) fn close_left_behind(self: &Arc<Self>) {
         if self
             .cluster()
@@ -272,7 +272,7 @@ async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
         None => is_replicated(assignment),
     };
     if is_new {
-        // Wait only briefly. Even on a failing disk the replica must start, so that it can resign as leader.
+        // Wait only briefly. The replica must start even if the disk is failing, so that it can resign as leader.
         let _ = tokio::time::timeout(REMEMBER_WAIT, cluster.replicas.remember(&log, sets)).await;
     }
 }

@@ -78,13 +78,13 @@ impl<M: StateMachine> Attached<M> {
         if let Some(coordinator) = current() {
             return Ok(coordinator);
         }
-        // Two coordinators of one shard would each miss what the other writes.
+        // The lock prevents two coordinators for one shard. Each would miss the other's writes.
         let _opening = self.opening.lock().await;
         if let Some(coordinator) = current() {
             return Ok(coordinator);
         }
-        // Check that the shard is open both before and after the replay. If the shard has begun to
-        // close, the new coordinator would never be notified of that.
+        // Check that the shard is open both before and after the replay. A coordinator that
+        // attaches to a closing shard would never learn that the shard has closed.
         let check = || match is_open(self.handle(streams), shard, &opened) {
             true => Ok(()),
             false => Err(closed(CloseReason::Reopening)),

@@ -74,7 +74,7 @@ impl fmt::Display for ShardKey {
     }
 }
 
-/// A shard, and the generation whose take-over makes no progress.
+/// A shard whose take-over makes no progress, and the generation of that take-over.
 pub(crate) type Stalled = (ShardKey, Generation);
 
 /// How this broker serves a shard.
@@ -160,7 +160,8 @@ pub(super) struct State {
 /// A shard of which this broker holds a replica. Its logs are replicated separately under one assignment.
 #[derive(Debug, Default)]
 pub(super) struct Replicated {
-    /// The generation of the replicas' latest assignment. It can fall when the control plane is restored.
+    /// The generation of the replicas' latest assignment. It can decrease when the control plane is restored from a
+    /// backup.
     pub(super) generation: Generation,
     leader: Option<BrokerId>,
     pub(super) logs: HashMap<LogId, Reached>,
@@ -176,8 +177,9 @@ impl Replicated {
     }
 }
 
-/// The latest generation in which a log's replica reported each event. `Leading` means that it
-/// serves as leader, and `Seated` that the joining replicas have caught up.
+/// The latest generation in which a log's replica reported `Leading`, and the same for `Seated`.
+/// `Leading` means that the replica serves as leader. `Seated` means that the joining replicas have
+/// caught up.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     leading: Option<Generation>,
@@ -253,13 +255,14 @@ impl Cluster {
         }
     }
 
-    /// Whether this broker started with a copy of the shard on a disk that was restored to an older state.
+    /// Whether this broker held a copy of the shard at startup, and its disk had been restored to an older state.
     pub(super) fn is_restored(&self, key: &ShardKey) -> bool {
         let assignment = key.assignment(&self.first_catalogue);
         assignment.is_some_and(|it| it.replicas.contains(&self.me)) && self.replicas.went_back()
     }
 
-    /// The restored shards that have no other copy, including those with no files on this disk.
+    /// If this broker's disk was restored to an older state, returns its unreplicated shards. That includes shards with
+    /// no files on the disk.
     pub(super) fn restored_single_copies(&self) -> Vec<ShardKey> {
         if !self.replicas.went_back() {
             return Vec::new();
@@ -279,13 +282,13 @@ impl Cluster {
         .collect()
     }
 
-    /// The replica sets that this broker has stored, if they are newer than the assignment.
+    /// Returns the shard's replica sets as stored on this broker, if they are newer than `assignment`.
     pub(crate) fn newer_sets(&self, key: &ShardKey, assignment: &Assignment) -> Option<Sets> {
         let known = self.replicas.sets(&key.log("data"));
         known.filter(|known| known.supersedes(&sets_of(assignment)))
     }
 
-    /// Tells a control plane that was restored from a backup which brokers hold a shard.
+    /// Sends a shard's current replica sets to a control plane that was restored from a backup.
     pub(super) fn recall(&self, key: &ShardKey, sets: &Sets) {
         tracing::warn!(resource = %key.resource, shard = key.shard.0, "the control plane has an outdated replica set for a shard; sending it the current one");
         let brokers = |ids: &[MemberId]| ids.iter().map(|id| BrokerId(id.0)).collect();
@@ -381,7 +384,7 @@ impl Cluster {
         changed.chain(stopped.drain(..)).collect()
     }
 
-    /// Trusts exactly the brokers that are registered.
+    /// Sets the trusted peers to exactly the brokers that are registered in the catalogue.
     pub(crate) fn set_peers(&self, catalogue: &Catalogue) {
         let peers = catalogue.cluster().brokers().map(|broker| {
             (
@@ -449,7 +452,7 @@ impl Cluster {
         }
     }
 
-    /// The generation that this broker's replicas of the shard were last given, if it has any.
+    /// The generation that was last assigned to this broker's replicas of the shard. `None` if it has no replicas.
     pub(super) fn generation(&self, key: &ShardKey) -> Option<Generation> {
         self.state
             .lock()
@@ -458,7 +461,7 @@ impl Cluster {
             .map(|shard| shard.generation)
     }
 
-    /// Closes the replicas of a shard's logs, but keeps their stored promises to reject older generations.
+    /// Closes the replicas of a shard's logs. Each replica's promise to reject older generations stays on disk.
     pub(super) async fn stop_replicating(&self, key: &ShardKey) {
         let logs = self
             .state
@@ -527,9 +530,9 @@ impl Cluster {
     }
 }
 
-/// Whether a shard uses replication. A single copy does not, so its offsets have no gaps and it
-/// restarts without the control plane. The exception is a single copy that has lost records,
-/// because it needs a start record to skip their offsets.
+/// Whether a shard uses replication. A shard with a single copy normally does not, so its offsets
+/// have no gaps and it can restart without the control plane. A single copy that has lost records
+/// does use replication, because it needs a start record to skip their offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1
         || !assignment.joining.is_empty()

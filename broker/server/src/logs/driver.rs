@@ -44,7 +44,7 @@ pub(crate) enum Input<R> {
     Timeout,
 }
 
-/// Passes values to another driver's inbox, and returns that driver. See [`Io::send`].
+/// A function that puts a value in another driver's inbox and returns that driver. See [`Io::send`].
 pub(crate) type Link<T> = Box<dyn FnMut(T) -> Option<Arc<dyn Run>> + Send>;
 
 /// A driver of any kind.
@@ -135,7 +135,8 @@ pub(crate) struct Driver<M: StateMachine> {
     is_inbox_watched: AtomicBool,
     state: Mutex<State<M>>,
     log: Option<Log>,
-    /// A random incarnation for a shard that has no log. Readers' positions carry it instead of the catalogue's.
+    /// For a shard without a log: a random incarnation, which readers' positions carry instead of the incarnation in
+    /// the catalogue.
     pub(super) memory_incarnation: Option<Incarnation>,
     pub(super) runtime: Handle,
     timers: Arc<Timers>,
@@ -243,8 +244,8 @@ impl<M: StateMachine> Driver<M> {
         }
         let result = act(machine, io);
         machine.finish(io);
-        // A timer is removed when it fires, so set it again even if the timeout is unchanged. The
-        // timeout can stay the same when a clock is set back.
+        // Set the timer again after it has fired, even if the timeout is unchanged, because firing
+        // removes it. The timeout can be unchanged when a clock was set back.
         let next = machine.next_timeout();
         if has_timed_out || next != *due {
             let driver = Weak::clone(&io.driver) as _;

@@ -28,7 +28,7 @@ impl Cluster {
             while let Some(cluster) = cluster.upgrade() {
                 if cluster.successor(&key).is_none() {
                     cluster.set_handing_over(&key, false);
-                    // Another successor may have been named since the check.
+                    // The assignment may have named a new successor since the check above, so check again.
                     return cluster.hand_to_successor(key);
                 }
                 let named = |shard: &Assignment| Vec::from_iter(shard.successor);
@@ -45,7 +45,7 @@ impl Cluster {
         self.hand_over_each(keys).await;
     }
 
-    /// Like [`Self::hand_over_all`], for some shards.
+    /// Like [`Self::hand_over_all`], but only for the shards in `keys`.
     pub(super) async fn hand_over_each(self: &Arc<Self>, keys: Vec<ShardKey>) {
         let mut shards = JoinSet::new();
         for key in keys {

@@ -12,8 +12,8 @@ use super::report::{Outage, Survey};
 use super::spec::Spec;
 use crate::metrics::{Metrics, as_gauge};
 
-/// A shard's size is reported again when it has changed by a quarter. A decrease must also exceed this step, so that
-/// retention causes no reports on small shards.
+/// A shard's size is reported again when it has changed by a quarter. A decrease must also exceed this many MiB, so
+/// that retention on small shards does not trigger reports.
 const SHRINK_STEP_MIB: u32 = 16;
 
 impl<S: Spec> Registry<S> {
@@ -119,7 +119,7 @@ impl Cluster {
                 let followers: Vec<_> = followers.iter().filter_map(name).collect();
                 tracing::error!(
                     %log, %offset, ?followers,
-                    "replicas hold different records; if most copies agree, stop the broker with the odd one, move that shard's directory out of its data directory, and start it again"
+                    "replicas hold different records; if most copies agree, stop the broker whose copy differs, move that shard's directory out of its data directory, and start it again"
                 );
             }
             Compared::Resolved(log) => {

@@ -11,12 +11,12 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 const HOLD: Duration = Duration::from_millis(HOLD_MS);
 
-/// The backups that hold this broker's logs.
+/// The running backups that have paused compaction and retention on this broker. Each pause is called a hold.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     /// When each hold was last renewed. A hold that has ended cannot be renewed.
     renewed: Mutex<BTreeMap<BackupId, Instant>>,
-    /// Held for reading by each job that removes records.
+    /// Every job that removes records takes this lock for reading while it runs.
     jobs: RwLock<()>,
 }
 
@@ -42,7 +42,7 @@ impl Holds {
         !self.current().is_empty()
     }
 
-    /// Ends every hold, because a full disk needs its space.
+    /// Ends every hold, so that compaction and retention can free space on a full disk.
     pub(super) fn release_all(&self) {
         if !std::mem::take(&mut *self.current()).is_empty() {
             tracing::warn!(

@@ -1,4 +1,4 @@
-//! Tells clients why a request to a replicated log got no confirmation.
+//! Confirms leadership of a replicated log, and gives clients the right error when the confirmation fails.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ impl Leadership {
     }
 
     /// Replaces a storage failure with the real cause if leadership was lost. The engine's state machines know nothing
-    /// of replicas, so they report both as storage failures.
+    /// of replicas, so they report lost leadership as a storage failure.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         let is_in_doubt =
             failure.code() == Some(Code::Storage) && failure.retry() == Retry::OutcomeUnknown;
@@ -45,7 +45,7 @@ impl Leadership {
         }
     }
 
-    /// Like [`not_appended`], with the real cause of an unknown outcome.
+    /// Like [`not_appended`], but reports lost leadership if that is why the outcome is unknown.
     pub(crate) fn not_appended(&self, refused: AppendRefused) -> NotPublished {
         match not_appended(refused) {
             NotPublished::Failed(failure) => self.explain(failure).into(),

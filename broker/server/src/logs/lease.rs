@@ -20,7 +20,7 @@ const RENEWAL: Duration = Duration::from_millis(250);
 pub(super) struct Lease {
     /// When the lease ends, by [`steady`].
     ends: AtomicU64,
-    /// The catalogue revision announced to the peers. No request is served under an older one.
+    /// The catalogue revision that this broker announced to its peers. It serves no request under an older revision.
     revision: AtomicU64,
     /// When this broker first saw that it leads each shard.
     arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,
@@ -114,8 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this broker's in-memory shards must have moved. That is the case if its lease
-    /// expired long ago and a peer has a newer catalogue.
+    /// Whether this broker should assume that its in-memory shards have moved elsewhere. It does so
+    /// if its lease expired long ago and a peer has a newer catalogue.
     pub(super) fn is_left_behind(&self) -> bool {
         let catalogue = self.catalogue.current();
         let mut peers = self.announcements(&catalogue).into_iter().flatten();
@@ -137,7 +137,8 @@ impl Cluster {
         peers
             .map(|broker| {
                 let (revision, heard) = self.replicas.announced(MemberId(broker.id.0))?;
-                // The clock is read first, so that a pause here can only shorten the lease.
+                // Read the clock before the announcement's age, so that a pause between the two reads can only shorten
+                // the lease.
                 let (now, age) = (steady(), heard.elapsed().as_millis() as u64);
                 let at = TimeMs(now.0.saturating_sub(age));
                 Some(Announcement { revision, at })

@@ -110,8 +110,8 @@ impl<S: Spec> Registry<S> {
         removal.await.unwrap_or(false)
     }
 
-    /// Opens every shard on disk, so that damage shows at start, and removes those that were deleted meanwhile. Returns
-    /// how many logs the catalogue does not know.
+    /// Opens every shard on disk, so that damage is found at startup. Removes the shards that were deleted while the
+    /// broker was down. Returns the number of logs that the catalogue does not know.
     pub(crate) async fn verify_all(
         self: &Arc<Self>,
         catalogue: &Catalogue,

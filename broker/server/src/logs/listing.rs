@@ -30,7 +30,7 @@ pub(crate) struct Listed {
 }
 
 impl<S: Spec> Registry<S> {
-    /// How many open shards have damage that a read ran into.
+    /// The number of open shards in which a read has found damage.
     pub(crate) fn damaged(&self) -> u64 {
         let shards = self.open_shards().into_iter();
         shards

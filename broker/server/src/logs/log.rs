@@ -44,7 +44,7 @@ pub(crate) struct Store {
     pub(crate) journal: Arc<Journal>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) root: PathBuf,
-    /// Set at start on a member of a cluster.
+    /// Set at startup if this broker belongs to a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
     pub(crate) holds: Arc<Holds>,
     pub(super) losses: Losses,
@@ -99,15 +99,15 @@ impl Opened {
         visible_end(&self.log.reader(), self.start..self.end)
     }
 
-    /// The log's end without its trailing leader-change records. A record that skips lost offsets
-    /// is not left out. Blocking.
+    /// The log's end, not counting any leader-change records at its tail. A record that skips lost
+    /// offsets does count. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         end_without(&self.log.reader(), self.start..self.end, |header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
         })
     }
 
-    /// The options for an engine shard that continues this log.
+    /// The options for an engine shard that resumes at the end of this log.
     pub(crate) fn shard_options(&self) -> ShardOptions {
         let mut options = ShardOptions::durable(self.commit);
         options.start = self.start;
@@ -193,7 +193,7 @@ impl Store {
         self.corrupt().remove(&spec.directory);
         if recovered.truncated_bytes > 0 {
             let (bytes, end) = (recovered.truncated_bytes, recovered.end.0);
-            tracing::warn!(%directory, bytes, end, "a torn tail was cut");
+            tracing::warn!(%directory, bytes, end, "truncated an incomplete write at the end of a log");
         }
         let log = (handle.reader(), spec.sync);
         let (generation, lost) = self.single_copies.opened(&spec.id, log, &recovered);
@@ -232,7 +232,7 @@ impl Store {
 
 /// The state machine that writes a log.
 pub(crate) trait Core: Send + Sync + 'static {
-    /// Takes a report on earlier writes. It must not block.
+    /// Handles a report on earlier writes. It must not block.
     fn on_write(self: Arc<Self>, report: WriteReport);
 
     /// Whether the core can go on after the disk was full. Any other failure needs recovery.
@@ -257,7 +257,7 @@ impl From<WriteReport> for Input {
     }
 }
 
-/// An open log. Cheap to clone. Methods without a comment are those of [`LogHandle`].
+/// An open log. Cheap to clone. Undocumented methods forward to [`LogHandle`].
 #[derive(Clone)]
 pub(crate) struct Log {
     handle: LogHandle,
@@ -288,8 +288,8 @@ impl Log {
         }
     }
 
-    /// Waits until every earlier write is committed and on this disk. Returns the offset below which both are true.
-    /// Blocking.
+    /// Waits until every earlier write is committed and on this disk. Returns the offset below which all records are
+    /// both committed and on disk. Blocking.
     pub(crate) fn flush(&self) -> Result<Offset, SyncFailed> {
         let Some(quorum) = &self.progress.quorum else {
             return self.handle.flush();
@@ -426,13 +426,13 @@ impl Log {
         replay(&self.reader(), range, each)
     }
 
-    /// Reads a page for a reader that is behind the batches in memory. Blocking.
+    /// Reads a page from disk, for a reader whose next batch is no longer in memory. Blocking.
     pub(crate) fn page(&self, from: Offset, max_bytes: u32, until: Offset) -> Page {
         match self.reader().read(from, max_bytes as usize, until) {
             Ok(page) => page_of(page),
             Err(ReadRefused::BelowStart { oldest }) => Page::BelowStart { oldest },
             Err(error) => {
-                tracing::error!(%error, offset = from.0, "a reader cannot be served from the log");
+                tracing::error!(%error, offset = from.0, "failed to read the log for a reader");
                 Page::Unreadable
             }
         }
@@ -499,7 +499,8 @@ impl Completions for Progress {
 pub(crate) struct Marks {
     /// The oldest retained offset.
     pub(crate) start: Offset,
-    /// The end that the broker reports to native clients. Readers get no record between it and `stable`.
+    /// The end offset that the broker reports to native clients. The offsets between it and `stable` hold no records
+    /// for readers.
     pub(crate) visible: Offset,
     /// Readers see the records below this offset. `start` can exceed it only after a trim.
     pub(crate) stable: Offset,

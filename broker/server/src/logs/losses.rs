@@ -1,5 +1,5 @@
-//! Records losses of acknowledged data that no copy can repair in `losses.txt`. They are reported
-//! as problems until an operator deletes that file.
+//! Records in `losses.txt` any acknowledged data that was lost and that no copy can restore. These
+//! losses are reported as problems until an operator deletes the file.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub(crate) struct Losses {
     path: PathBuf,
     /// Lines that are not saved to the file yet.
     unsaved: Mutex<Vec<String>>,
-    /// The shards whose restore was already recorded since this broker started.
+    /// The shards that have been recorded as restored since this broker started.
     restored: Mutex<BTreeSet<String>>,
 }
 
@@ -64,13 +64,13 @@ impl Losses {
     }
 
     fn note(&self, loss: &str) {
-        tracing::error!(loss, file = %self.path.display(), "acknowledged data is lost; delete the file once you have dealt with it");
+        tracing::error!(loss, file = %self.path.display(), "acknowledged data is lost; delete losses.txt once you have dealt with the loss");
         let time = felix_process::show_time(crate::clock::now().0.cast_signed());
         self.unsaved.lock().push(format!("{time} {loss}"));
         self.list();
     }
 
-    /// The losses, oldest first. It also saves those that are not in the file yet.
+    /// Returns the losses, oldest first, and saves any that are not in the file yet.
     pub(super) fn list(&self) -> Vec<String> {
         let mut unsaved = self.unsaved.lock();
         let mut lines = match self.read() {
@@ -87,7 +87,7 @@ impl Losses {
         lines
     }
 
-    /// Reads the file, which an operator may have edited with any editor.
+    /// Reads the file. An operator may have edited it by hand.
     fn read(&self) -> Result<Vec<String>, DiskError> {
         let bytes = durable::read(self.disk.as_ref(), &self.path)?.unwrap_or_default();
         let text = felix_process::text::decode(&bytes)

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// A message from a shard to a reader.
 #[derive(Debug)]
 pub(crate) enum ReaderEvent {
-    /// The subscription begins.
+    /// The subscription has started.
     Subscribed { start: Offset, live: Offset },
     /// The shard refused the subscription.
     Refused(SubscribeRefused),

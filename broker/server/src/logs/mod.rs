@@ -60,5 +60,5 @@ pub(crate) fn sync_mode(mode: felix_meta::SyncMode) -> SyncMode {
     }
 }
 
-/// The files beside a data log that describe its contents: a cache's index and the state of commits.
+/// The snapshot files beside a data log: a cache's index, and the entity state that a stream's commits produce.
 pub(crate) const SNAPSHOT_FILES: [&str; 2] = ["index", "state"];

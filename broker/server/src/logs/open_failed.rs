@@ -1,4 +1,4 @@
-//! Says why a shard is not served.
+//! Defines the errors that explain why a shard is not served.
 
 use std::fmt::Debug;
 

@@ -16,13 +16,13 @@ use felix_wire::message::{LogId, LogReset, ResetCause};
 
 use super::log::{Log, Marks};
 
-/// A random incarnation for a shard in memory, whose offsets start over whenever it is opened. It stays below 2^53,
-/// so JavaScript reads it exactly.
+/// Picks a random incarnation for an in-memory shard, because its offsets start over whenever it is opened. The value
+/// is below 2^53, so that JavaScript can represent it exactly.
 pub(super) fn memory_incarnation() -> Incarnation {
     Incarnation(RandomState::new().hash_one(0) >> 11)
 }
 
-/// Checks whether an offset that was read from the log `known` is still valid in the shard's `current` log.
+/// Checks whether a reader's offset, which it reached in the log `known`, is still valid in the shard's `current` log.
 pub(crate) async fn check(
     (log, marks): (Option<Log>, Marks),
     current: LogId,
@@ -68,8 +68,9 @@ fn changed_below(
     Ok(kept.filter(|kept| *kept < offset).or(cut))
 }
 
-/// The offset below which the log is certainly unchanged since `generation`, which ends at `end`.
-/// Returns `None` unless a take-over ended that generation. Blocking.
+/// Returns the offset below which the log is certainly unchanged since `generation`. `end` is the
+/// offset at which that generation ends. Returns `None` unless a take-over ended the generation.
+/// Blocking.
 pub(crate) fn kept_by_takeover(
     log: &LogReader,
     generation: Generation,
@@ -78,7 +79,8 @@ pub(crate) fn kept_by_takeover(
     let page = log.read(end, 1, log.end())?;
     Ok(match page.batches.first().and_then(StartRecord::parse) {
         Some(record) if record.continues(generation) => Some(end),
-        // The log may hold a deposed leader's uncommitted writes, and their first offset is unknown.
+        // The new leader did not continue `generation`. The reader may have seen uncommitted writes of a deposed
+        // leader, and it is unknown where those begin.
         Some(_) => Some(log.start()),
         None => None,
     })
@@ -94,7 +96,7 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
         (header.base().0 == offset).then(|| header.base()..header.next_offset())
     };
     let leading = (log.start().0..log.end().0).map_while(start_record_at);
-    // Each gap is one batch that spans this many offsets, so exactly one probe lands in it.
+    // Each gap is a single batch that spans `step` offsets, so probing every `step` offsets hits each gap exactly once.
     let step = OFFSETS_SKIPPED as usize;
     let probes = (log.start().0..log.end().0).skip(step - 1).step_by(step);
     let skip_at = |probe| {
@@ -106,8 +108,8 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
     leading.chain(probes.filter_map(skip_at)).collect()
 }
 
-/// Checks whether the log still reaches `offset` as it did in `generation`. If it was truncated below `offset` since
-/// then, returns the offset of the cut. Blocking.
+/// Returns the offset at which the log was truncated, if it has been truncated below `offset` since `generation`.
+/// Blocking.
 pub(crate) fn cut_below(
     log: &LogReader,
     generation: Generation,

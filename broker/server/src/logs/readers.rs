@@ -24,7 +24,8 @@ pub(crate) trait Readable: StateMachine {
     fn page(_driver: &Driver<Self>, _log: &Log, read: impl Fn() -> Page) -> Page {
         read()
     }
-    /// The group log, if the shard's groups are open. All earlier requests have queued their writes to it.
+    /// Returns the group log if the shard's groups are open. When this returns, all earlier requests have queued their
+    /// writes to that log.
     fn group_log(_driver: &Driver<Self>) -> Option<Log> {
         None
     }
@@ -157,7 +158,8 @@ impl<M: Readable> Driver<M> {
         self.report(Input::Pull { reader, max_bytes });
     }
 
-    /// Ends a subscription. It checks the mailbox too, because the id of an ended subscription may have been reused.
+    /// Ends a subscription, but only if `reader` still belongs to `mailbox`. The id of an ended subscription may have
+    /// been reused.
     pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId, mailbox: &Arc<Mailbox>) {
         self.with(|machine, io| {
             let current = machine.readers().readers.get(reader.0 as usize);

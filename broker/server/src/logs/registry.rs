@@ -61,7 +61,8 @@ impl<S: Spec> Registry<S> {
         })
     }
 
-    /// Returns the handle for `spec` and applies changed settings. A newer incarnation deletes the older one.
+    /// Returns the handle for `spec` and applies changed settings. If `spec` has a newer incarnation, the older
+    /// incarnation is deleted.
     pub(crate) fn handle(self: &Arc<Self>, spec: S) -> Arc<Handle<S>> {
         let mut handles = self.handles.lock();
         if let Some(handle) = handles.get(spec.id()) {
@@ -73,8 +74,8 @@ impl<S: Spec> Registry<S> {
                 return Arc::clone(handle);
             }
             if known.incarnation() == spec.incarnation() {
-                // Reopen only if the sync mode changed. An in-memory shard would lose its data, so
-                // its new settings apply at the next start.
+                // Reopen only if the sync mode changed. Reopening an in-memory shard would lose its
+                // data, so its new settings apply at the next start.
                 let reopen = known.sync() != spec.sync();
                 handle.set_spec(spec);
                 handle
@@ -151,7 +152,8 @@ impl<S: Spec> Registry<S> {
         handle.admit(shard, self.served(handle, shard)?)
     }
 
-    /// Like [`Registry::open`], for a request that a planned change of leader must not refuse.
+    /// Like [`Registry::open`], but also admits a request. A planned change of leader waits for admitted requests
+    /// instead of refusing them.
     pub(crate) async fn admit(
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
@@ -198,8 +200,8 @@ impl<S: Spec> Registry<S> {
         shard: ShardIndex,
     ) -> Result<Arc<Actor<S>>, OpenFailed> {
         let opening = handle.opening(shard).await;
-        // Check this under the lock. Shutdown and deletion take the same lock, so they wait for an opening that began
-        // earlier.
+        // Check this under the shard's lock. Shutdown and deletion take the same lock, so they wait for any open that
+        // is already under way.
         if self.is_stopping() {
             return Err(OpenFailed::Stopping);
         }
@@ -261,7 +263,8 @@ impl<S: Spec> Registry<S> {
         })
     }
 
-    /// Closes a shard if `stale` says so, and opens it again so that its schedules and expiries go on.
+    /// Closes a shard if `stale` returns true for it. Then reopens the shard, so that its schedules and expiry keep
+    /// running.
     pub(super) fn reopen_if(
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
@@ -282,7 +285,8 @@ impl<S: Spec> Registry<S> {
         });
     }
 
-    /// Retries until the shard opens or never can. Holds the registry weakly so that the broker can stop meanwhile.
+    /// Tries to open the shard until it succeeds or fails permanently. Holds the registry weakly, so that the broker
+    /// can stop meanwhile.
     pub(super) async fn open_again(
         registry: Weak<Self>,
         handle: Arc<Handle<S>>,
@@ -318,8 +322,8 @@ impl<S: Spec> Registry<S> {
         // A planned change of leader or sync mode must not fail any request.
         if reason == CloseReason::Moved || handle.spec().outdates(&actor) {
             let _ = tokio::time::timeout(ADMITTED_WAIT, handle.admitted(shard)).await;
-            // Stopping the groups refuses requests that wait for the group log. Settle the data log first, because new
-            // records cause such requests.
+            // Stopping the groups fails any request that still waits for the group log, so let both logs finish their
+            // writes. The data log goes first, because its new records can cause more writes to the group log.
             if let (Some(data), Some(groups)) = (actor.log(), actor.group_log()) {
                 data.settle().await;
                 groups.settle().await;

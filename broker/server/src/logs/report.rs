@@ -17,7 +17,7 @@ const CURRENT_WITHIN: Duration = Duration::from_secs(1);
 /// often late.
 const SILENT_AFTER: Duration = Duration::from_secs(15);
 
-/// Why a shard is not fully served, and the error behind that.
+/// The reason why a shard is not fully served, and the underlying error message.
 pub(crate) type Outage = (Fault, String);
 
 /// The state of the shards that this broker leads, as of one catalogue revision.
@@ -36,7 +36,7 @@ pub(crate) struct Survey {
 /// Follower state that is kept between two checks of the shards.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// The offset to reach, for each follower that lacked committed records.
+    /// For each follower that lacked committed records, the offset that it must reach.
     targets: Targets,
     /// For each log, the followers whose records differ from this broker's. An empty list means
     /// that this broker's own log is damaged.
@@ -149,7 +149,8 @@ impl Cluster {
         survey
     }
 
-    /// Merges one log's health into the reports on a shard's copies. Each copy gets the worst state of its logs.
+    /// Merges one log's health into the reports on a shard's copies. A copy has several logs, and reports the worst of
+    /// their states.
     fn check_copies(
         &self,
         log: &LogId,

@@ -28,7 +28,7 @@ pub(crate) struct SingleCopies {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The log's flushed end before this broker started.
+    /// The log's flushed end offset, as saved before this broker started.
     end: Offset,
     generation: Generation,
     /// The log's reader and sync mode, if the log was opened since this broker started.
@@ -41,7 +41,7 @@ impl Known {
         opened.map_or(self.end, |(log, _)| log.durable_end())
     }
 
-    /// The offsets that were acknowledged and that a log no longer has.
+    /// The ranges of acknowledged offsets that are missing from the recovered log.
     fn lost(&self, recovered: &Recovered) -> Vec<Range<Offset>> {
         let (start, end) = match &self.opened {
             Some((log, SyncMode::OnCommit)) => (log.start(), log.durable_end()),
@@ -63,10 +63,11 @@ impl SingleCopies {
             Ok(None) => Some(BTreeMap::new()),
             file => file.ok().flatten().and_then(|bytes| decode(&bytes)),
         };
-        // A damaged file gets a value that equals no real content, so that the next save replaces it.
+        // For a damaged file, use a placeholder that never equals real content, so that the next save rewrites the
+        // file.
         let saved = logs.as_ref().map_or_else(|| "damaged".to_owned(), lines);
         if logs.is_none() {
-            tracing::warn!(file = %path.display(), "the file is unreadable and will be recreated; unreplicated logs are not checked for lost records at this start");
+            tracing::warn!(file = %path.display(), "the file of saved end offsets is unreadable and will be recreated; unreplicated logs are not checked for lost records at this start");
         }
         Self {
             disk,
@@ -96,7 +97,7 @@ impl SingleCopies {
         (known.generation, lost)
     }
 
-    /// Whether a log once held records here.
+    /// Whether this broker's copy of a log has ever held records.
     pub(super) fn had_records(&self, id: &LogId) -> bool {
         let logs = self.logs.lock();
         logs.get(id).is_some_and(|it| it.flushed() > Offset::ZERO)

@@ -25,7 +25,7 @@ const SETTLE: Duration = Duration::from_millis(50);
 /// How often a broker with a full disk looks for shards to hand over.
 const HAND_OVER_EVERY: Duration = Duration::from_millis(500);
 
-/// Decides whether the disks of one shard take new records. It never blocks.
+/// Decides whether a shard's disks have room for new records. It never blocks.
 #[derive(Debug)]
 pub(crate) struct SpaceGate {
     room: Arc<Room>,
@@ -60,13 +60,13 @@ impl SpaceGate {
         refuses
     }
 
-    /// Whether the shard takes this many bytes of new records.
+    /// Whether the shard has room for this many bytes of new records.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         let majority = self.ask(|cluster, shard| cluster.majority_has_room(shard, &self.room));
         has_room(&self.room, majority, bytes)
     }
 
-    /// Whether any copy lies on a full disk, so that compacting is worth it even for a small gain.
+    /// Whether any copy of the shard is on a full disk. If so, compaction is worthwhile even for a small gain.
     pub(crate) fn is_any_full(&self) -> bool {
         let any = |cluster: &Cluster, shard: &Assignment| {
             shard.members().any(|id| cluster.is_peer_full(id))
@@ -110,8 +110,8 @@ impl Store {
 }
 
 impl Streams {
-    /// Whether full disks keep a shard from taking records, on whichever broker it is led. A standalone broker has one
-    /// disk, so it asks a [`SpaceGate`] instead.
+    /// Whether a shard refuses records because of full disks, no matter which broker leads it. Always `false` on a
+    /// standalone broker, which checks its only disk through a [`SpaceGate`].
     pub(crate) fn is_full(
         &self,
         resource: impl FnOnce() -> Option<ResourceId>,
@@ -130,8 +130,8 @@ impl Streams {
     }
 }
 
-/// Whether a write of `bytes` may proceed. If a majority has room, a leader with a full disk keeps writing into its
-/// reserved space, which lasts until it has handed over.
+/// Whether a write of `bytes` may proceed. If a majority of replicas have room, a leader with a full disk keeps writing
+/// into its reserved space. The reserve lasts until the leader has handed the shard over.
 fn has_room(room: &Room, majority: Option<bool>, bytes: u64) -> bool {
     majority.unwrap_or_else(|| !room.is_full()) && room.has_margin(bytes)
 }
@@ -142,7 +142,7 @@ impl Cluster {
         broker != self.me && self.replicas.is_full(MemberId(broker.0)) && self.reaches(broker)
     }
 
-    /// Whether a write can be committed without any full disk.
+    /// Whether the replicas that have room are enough to commit a write.
     fn majority_has_room(&self, shard: &Assignment, room: &Room) -> bool {
         // Until the cluster enables this feature, other brokers may not report that their disks are full.
         let is_announced = |catalogue: &Catalogue| {

@@ -26,7 +26,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     const NOUN: &'static str;
     type Id: Clone + Debug + Display + Eq + Hash + Send + Sync;
     type Machine: Readable;
-    /// State of one shard that outlives a reopening.
+    /// Per-shard state that survives when the shard is reopened.
     type PerShard: Debug + Default + Send + Sync;
     /// State that all shards of this kind share.
     type Common: Debug + Default + Send + Sync;
@@ -63,7 +63,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     fn open_gauge(metrics: &Metrics) -> &Gauge;
     /// Lists the logs of this kind in the data directory. Blocking.
     fn on_disk(store: &Store) -> Result<Vec<OnDisk<Self::Id>>, DiskError>;
-    /// Builds a shard, from [`Registry::open_log`] if it is durable. Blocking.
+    /// Builds a shard. A durable shard gets its log from [`Registry::open_log`]. Blocking.
     fn recover(
         registry: &Arc<Registry<Self>>,
         handle: &Arc<Handle<Self>>,
@@ -83,7 +83,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         shard: ShardIndex,
         replica: Followed<'_>,
     ) -> Result<(), RecoveryError>;
-    /// A remark for the shard listing.
+    /// An optional note to show beside the shard in the shard listing.
     fn remark(&self, _actor: &Actor<Self>) -> Option<String> {
         None
     }

@@ -1,7 +1,8 @@
 //! Gives up take-overs that make no progress, so that another broker can try.
 //!
-//! While other take-overs finish, the likely cause is overload. Resigning thousands of shards would then add to the
-//! load and stall their next leaders too, so the broker resigns slowly. If none finishes, it speeds up.
+//! If other take-overs are still finishing, the likely cause of a stall is overload. Resigning thousands of shards
+//! would then add to the load and stall their next leaders too, so the broker resigns slowly. If no take-over finishes,
+//! it resigns faster.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -17,9 +18,9 @@ use super::cluster::{Cluster, Stalled};
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Runs until the queue is closed.
+    /// Resigns from each stalled take-over in `queue`, until the queue is closed.
     pub(crate) async fn resign_stalled(&self, mut queue: mpsc::UnboundedReceiver<Stalled>) {
-        // Each log of a shard reports its own stall.
+        // Each of a shard's logs reports the stall separately, so this set avoids resigning twice.
         let mut resigned = HashSet::new();
         let (mut finished, mut since) = (0, Instant::now());
         while let Some((key, generation)) = queue.recv().await {

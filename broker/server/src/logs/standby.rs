@@ -1,4 +1,4 @@
-//! Keeps a follower's state up to date with its log, so that taking over replays only the last seconds.
+//! Keeps a follower's state up to date with its log, so that a take-over has only a few seconds of records to replay.
 
 use bytes::Bytes;
 use felix_journal::LogReader;
@@ -49,12 +49,12 @@ impl<T> Standby<T> {
                 generation: Generation::default(),
             })
         });
-        // If a compaction runs during the replay, the replay could see a value and miss its deletion.
+        // Skip this pass if a compaction is under way. The replay could otherwise see a value and miss its deletion.
         let (from, floor) = (built.end, log.tombstone_floor());
         if floor > from.max(log.cleaned_to()) {
             return Ok(());
         }
-        // Retention during the replay could also remove a deletion before it is seen.
+        // Retention could also remove a deletion before the replay reaches it, so note where the log starts now.
         let start = log.start();
         replay_all(&log, from..committed, |batch| {
             let header = BatchHeader::parse(batch)?;
@@ -82,8 +82,8 @@ impl<T> Standby<T> {
 }
 
 impl<T> Built<T> {
-    /// Whether this state is still usable. It is not if truncation removed a batch that it applied, or if retention or
-    /// compaction may have removed a tombstone that it has yet to apply.
+    /// Whether this state still matches the log. It is stale if truncation removed a batch that it has applied. It is
+    /// also stale if retention or compaction may have removed a tombstone that it has yet to apply.
     fn fits(&self, log: &LogReader) -> bool {
         self.end >= log.start().max(log.tombstone_floor())
             && matches!(cut_below(log, self.generation, self.end), Ok(None))

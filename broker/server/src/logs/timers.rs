@@ -14,7 +14,7 @@ use crate::clock;
 /// changed during a sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// A state machine's next timeout by each clock.
+/// A state machine's next timeout on each of the three clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
     /// By [`clock::steady`].
@@ -66,7 +66,7 @@ impl Timers {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Fires timeouts as they fall due. Runs until the future is dropped.
     pub(crate) async fn run(&self) {
         loop {
             while let Some(driver) = self.take_due(read_clocks()) {

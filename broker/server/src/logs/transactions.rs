@@ -56,7 +56,7 @@ pub(crate) struct Writes {
     pub(crate) claims: Vec<ClaimsOf>,
 }
 
-/// Takes a message to its participant, on this broker or another.
+/// A function that delivers a coordinator's message to a participant, on this broker or another.
 pub(crate) type Courier = Arc<dyn Fn(&Message, Writes) -> Sending + Send + Sync>;
 pub(crate) type Sending = Pin<Box<dyn Future<Output = Delivery> + Send>>;
 
@@ -71,11 +71,11 @@ pub(crate) struct Coordinating {
     metrics: Arc<Metrics>,
     /// The calls that are not answered yet, by ticket.
     calls: Slab<(Done, BTreeMap<Participant, Writes>)>,
-    /// The catalogue revision whose accepted losses affect no open transaction.
+    /// The last catalogue revision at which no open transaction was affected by an accepted data loss.
     losses_checked: Option<Revision>,
 }
 
-/// Work for the coordinator's driver, once its lock is released.
+/// Work that the coordinator's driver does after releasing its lock.
 pub(crate) enum Task {
     Answer(Done, Answer),
     /// Answers once a majority has confirmed that this broker still leads the log.
@@ -140,7 +140,7 @@ impl Coordinating {
                 let call = message.writes_of.map(|ticket| ticket.0 as usize);
                 let writes =
                     call.and_then(|call| self.calls.get(call)?.1.get(&message.participant));
-                // A `Begin` without its writes would reserve nothing. Its call has ended, so it is not needed.
+                // Skip a `Begin` whose call has already ended. Its writes are gone, so it would reserve nothing.
                 if call.is_none() || writes.is_some() {
                     let sending = (self.courier)(&message, writes.cloned().unwrap_or_default());
                     io.answer(Task::Send(Box::new(message), sending));
@@ -182,7 +182,8 @@ impl Coordinating {
                     tracing::warn!(%refused, "failed to write the state of a transaction");
                     None
                 }
-                // The shard is closing or must be recovered. Its next coordinator reads what was stored.
+                // The shard is closing or must be recovered. The next coordinator of this shard will read whatever was
+                // stored.
                 Ok(_) | Err(_) => return Some(engine::Input::Close),
             };
             if let Some(decisions) = decisions.as_ref().filter(|_| position.is_some()) {
@@ -196,7 +197,7 @@ impl Coordinating {
 }
 
 impl TransactionShard {
-    /// Runs a client's call. `writes` belong to the prepared participants of a commit.
+    /// Runs a client's call. For a commit, `writes` holds the writes for each prepared participant.
     pub(crate) fn call(
         self: &Arc<Self>,
         (id, call): (TransactionalId, Call),
@@ -232,7 +233,8 @@ impl TransactionShard {
             Delivery::Failed => true,
             Delivery::Rejected(_) => message.writes_of.is_none(),
         };
-        // Pause before the next `Begin` is made. If it waited afterwards, other markers would overtake it every time.
+        // Pause before the coordinator builds the next `Begin`. If an already built `Begin` waited, other markers would
+        // overtake it every time.
         if is_resent {
             let pause = 2u64.saturating_pow(message.failures);
             tokio::time::sleep(Duration::from_millis(pause.min(RESEND_PAUSE_MS_MAX))).await;
@@ -309,7 +311,7 @@ fn encode(id: &TransactionalId, record: Option<&Record>) -> Result<BytesMut, Rec
     Ok(batch.finish()?)
 }
 
-/// Reads the newest record of each id, and the position of the log's end. Blocking.
+/// Reads the newest record of each transactional id, and the position of the log's end. Blocking.
 fn read(actor: &StreamActor) -> Result<(BTreeMap<TransactionalId, Record>, Stamp), RecoveryError> {
     let (log, marks) = (actor.log().ok_or("the shard has no log")?, actor.marks());
     let newest = newest(&log.reader(), marks.start..marks.committed)?;

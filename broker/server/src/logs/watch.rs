@@ -22,7 +22,7 @@ impl<S: Spec> Registry<S> {
                 self.reopen_if(&handle, shard, move |open| {
                     let is_open = Arc::ptr_eq(open, &actor);
                     if is_open {
-                        tracing::error!(file = %file.display(), "a segment was removed from the disk or cut; its shard is reopened");
+                        tracing::error!(file = %file.display(), "a segment file was removed or truncated; reopening its shard");
                     }
                     is_open
                 });
@@ -31,7 +31,7 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Opens an unreplicated shard that this broker held before it restarted, even if its directory is gone. `spec` is
-    /// the catalogue's current entry for its name.
+    /// the catalogue's current entry for the stream or cache.
     pub(crate) async fn open_single_copy(
         self: &Arc<Self>,
         (log, key): (&LogId, &ShardKey),
@@ -55,7 +55,7 @@ impl<S: Spec> Registry<S> {
 }
 
 impl Store {
-    /// The logs that this broker holds alone, each with its shard.
+    /// The unreplicated logs on this broker, each with its shard.
     pub(crate) fn single_copies(&self) -> Vec<(LogId, ShardKey)> {
         let ids = self.single_copies.ids().into_iter();
         ids.filter_map(|id| ShardKey::of_log(&id).map(|(key, _)| (Arc::clone(&id), key)))
@@ -71,8 +71,8 @@ impl Store {
         }
     }
 
-    /// Lists this broker's data losses. It first adds any new ones that were caused by restoring the disk, or found
-    /// when this broker took over as a shard's leader. Blocking.
+    /// Lists this broker's data losses, after recording any new ones. New losses come from restoring the disk, or are
+    /// found when this broker takes over as a shard's leader. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
         if let Some(cluster) = self.cluster.get() {
             let mut restored = cluster.restored_single_copies();
@@ -80,8 +80,8 @@ impl Store {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);
                 } else if let Some((key, _)) = ShardKey::of_log(&log)
-                    // Record a possible loss only for a restored disk. In the other cases, copies
-                    // only moved to another disk or lost power.
+                    // Record a possible loss only if the disk was restored. In the other cases, the copies merely moved
+                    // to another disk or lost power.
                     && cluster.is_restored(&key)
                 {
                     restored.push(key);

@@ -62,7 +62,7 @@ impl submit::Request for Vec<Request> {
     }
 }
 
-/// An operation that is never forwarded.
+/// A single operation that is never forwarded to another broker.
 impl submit::Request for Request {
     type Spec = CacheSpec;
 
@@ -139,7 +139,7 @@ impl Parts {
         }
         let mut all: Vec<(Key, Found)> = Vec::new();
         let mut more = false;
-        // The lowest key at which a shard's page ended. Rows of that shard may be missing above it.
+        // The lowest key at which any shard's page ended. Above this key, rows from that shard may be missing.
         let mut upto: Option<Key> = None;
         for part in self.pages.drain(..) {
             if let CacheAnswer::Page {
@@ -238,8 +238,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Like [`ask`], but fails with `not_leader` if another broker leads the shard. That broker may know another incarnation
-/// of the cache than `handle`.
+/// Like [`ask`], but fails with `not_leader` if another broker leads the shard. Forwarding would be unsafe, because
+/// that broker may know a different incarnation of the cache than `handle`.
 pub(crate) async fn ask_here(client: &Arc<Client>, handle: &Arc<CacheHandle>, request: Request) {
     let shard = shard_of(&request.op, handle.spec().shards);
     let to = Target {
@@ -392,7 +392,7 @@ pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), 
     charged.map_err(|exceeded| client.shared.exceeded(exceeded))
 }
 
-/// The cost of an operation, unless it is a read.
+/// The quota cost of an operation. `None` for a read.
 #[inline]
 pub(crate) fn cost(op: &CacheOp) -> Option<Cost> {
     let (bytes, adds) = match op {

@@ -157,7 +157,7 @@ pub(crate) enum Revoked {
     Tenant,
     /// The key that signed the token is retired.
     Key,
-    /// An operator revoked it, directly or as the result of another change.
+    /// An operator revoked the login, directly or as the result of another change.
     Named(RevokedKind),
 }
 

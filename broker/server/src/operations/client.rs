@@ -1,5 +1,5 @@
-//! Represents the sender of one stream's requests. It looks up names, checks permissions and charges quotas for that
-//! principal.
+//! Represents the client that sends requests on one QUIC stream. Looks up names, checks permissions and charges quotas
+//! on its behalf.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::limits::{FETCHED_REMEMBERED_MAX, ROUTES_REMEMBERED_MAX};
 use crate::logs::cache::CacheHandle;
 use crate::logs::stream::StreamHandle;
 
-/// The sender of one stream's requests, under one token.
+/// The client that sends requests on one QUIC stream, authenticated by one token.
 pub(crate) struct Client {
     pub(crate) shared: Arc<Shared>,
     pub(crate) principal: Arc<Principal>,
@@ -93,7 +93,8 @@ impl Client {
         charged.map_err(|exceeded| self.shared.exceeded(exceeded))
     }
 
-    /// Like [`Self::charge`], for a client that pauses afterwards. Returns the pause in milliseconds.
+    /// Like [`Self::charge`], for a client that throttles itself after the write. Returns how many milliseconds it must
+    /// pause.
     pub(crate) fn charge_ahead(
         &self,
         namespace: &str,
@@ -104,7 +105,7 @@ impl Client {
         charged.map_err(|exceeded| self.shared.exceeded(exceeded))
     }
 
-    /// The stream of a publish, if the principal may publish there.
+    /// Looks up the stream that a publish names, and checks that the principal may publish to it.
     pub(crate) async fn stream_to_publish(
         &self,
         name: StreamName<'_>,
@@ -131,7 +132,7 @@ impl Client {
         Ok(handle)
     }
 
-    /// The stream of a fetch, if the principal may read it.
+    /// Looks up the stream that a fetch names, and checks that the principal may read it.
     pub(crate) async fn stream_to_fetch(
         &self,
         namespace: &str,
@@ -167,7 +168,7 @@ impl Client {
         Err(Failure::new(Code::Forbidden, message))
     }
 
-    /// Parses the name of a stream of this client's tenant.
+    /// Parses a stream name within this client's tenant.
     pub(crate) fn stream_id(
         &self,
         tenant: &str,
@@ -178,7 +179,7 @@ impl Client {
         StreamId::new(tenant, namespace, stream).map_err(|error| bad_name(&error))
     }
 
-    /// Parses the name of a cache of this client's tenant.
+    /// Parses a cache name within this client's tenant.
     pub(crate) fn cache_id(
         &self,
         tenant: &str,

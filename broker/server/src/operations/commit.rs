@@ -32,7 +32,7 @@ use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams, state_snapsho
 /// A commit, or a read of entity state.
 #[derive(Debug)]
 pub(crate) enum Op {
-    /// One event and the changes that go with it.
+    /// Appends one event and applies its state changes atomically.
     Commit {
         op: CommitOp,
         /// Overrides the shard that the entity hashes to.
@@ -101,7 +101,7 @@ impl From<Failure> for Refused {
     }
 }
 
-/// Bytes of values in one page of a list; a single row may be larger.
+/// The most bytes of values in one page of a list. A single row may exceed this.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Carries out a client's commit or state read.
@@ -360,7 +360,7 @@ async fn list(
     Ok(Answer::Page { rows, more, as_of })
 }
 
-/// Returns a found value, and reads it from the log if it is not in memory.
+/// Returns the value that a state lookup found, reading it from the log if it is not in memory.
 async fn value(actor: &Arc<StreamActor>, key: &Bytes, found: StateFound) -> Result<Value, Failure> {
     let version = found.version;
     if let Some(value) = found.value {

@@ -27,7 +27,7 @@ pub(crate) struct QueueFull {
 #[derive(Debug)]
 struct Scheduler {
     capacity: u64,
-    /// Publishes of one tenant that may wait.
+    /// The most publishes of one tenant that may wait.
     depth: usize,
     in_use: u64,
     tenants: BTreeMap<TenantId, Share>,
@@ -121,8 +121,8 @@ impl Scheduler {
     }
 
     fn hand_out(&mut self, granted: &mut Vec<u64>) {
-        // Stop after a full round in which no tenant's first publish fits the budget. Keep going if one fits and its
-        // tenant only needs more credit (deficit).
+        // Stop after a full round in which no tenant's next publish fits the budget. Keep going if a publish fits and
+        // its tenant only lacks credit (deficit).
         let mut fruitless = 0;
         while fruitless <= self.round.len() {
             let Some(tenant) = self.round.pop_front() else {
@@ -246,7 +246,7 @@ impl FairQueue {
         self.lock().scheduler.in_use
     }
 
-    /// Publishes that wait for a share now.
+    /// The number of publishes that are waiting for a share.
     pub(crate) fn queued(&self) -> usize {
         self.lock().waiting.len()
     }
@@ -324,7 +324,7 @@ impl FairQueue {
         inner.scheduler.release(tenant, bytes, &mut granted);
         for ticket in granted {
             if let Some(sender) = inner.waiting.remove(&ticket) {
-                // A waiter that is gone gives its share back through its `WaitGuard`.
+                // If the waiter is gone, its `WaitGuard` returns the share.
                 let _ = sender.send(());
             }
         }
@@ -338,7 +338,8 @@ impl FairQueue {
     }
 }
 
-/// Leaves the queue when dropped, even by cancellation, and returns any share that was granted meanwhile.
+/// Removes a waiting publish from the queue when dropped, including on cancellation. Also returns any share that was
+/// granted meanwhile.
 struct WaitGuard<'a> {
     queue: &'a FairQueue,
     tenant: &'a TenantId,
@@ -393,7 +394,7 @@ impl RateLimit {
         }
     }
 
-    /// The milliseconds until the byte bucket and the message bucket each allow more.
+    /// Returns how many milliseconds the next publish must wait for the byte bucket and for the message bucket.
     pub(crate) fn waits(&mut self, now: Duration) -> (u64, u64) {
         (self.bytes.wait(now), self.messages.wait(now))
     }

@@ -23,7 +23,8 @@ use crate::logs::open_failed::OpenFailed;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
 
-/// A callback that gets the answer, and the shard's leadership for explaining a failed write. It must not block.
+/// A callback for a group's answer. It also gets the shard's `Leadership`, to explain why a write failed. It must not
+/// block.
 pub(crate) trait Done:
     FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static
 {
@@ -40,7 +41,7 @@ pub(crate) struct Admitted {
     pub(crate) may_forward: bool,
 }
 
-/// Checks a request's permission and shard, and charges a scheduled record.
+/// Checks a request's permission and shard number. If the request schedules a record, charges it to the quotas.
 pub(crate) fn admit(
     client: &Client,
     handle: &StreamHandle,
@@ -251,7 +252,8 @@ pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
     listed
 }
 
-/// Identifies the holder of claims on a connection. A member is a consumer's name together with its principal.
+/// Builds the identity under which a connection holds claims. A group member is identified by its consumer name and its
+/// principal.
 ///
 /// # Errors
 /// The consumer's name is invalid.

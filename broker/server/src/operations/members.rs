@@ -133,7 +133,7 @@ fn refusal(refused: &MembershipRefused) -> Failure {
         MembershipRefused::InvalidSession { .. } => coded(Code::InvalidRequest, "session"),
         MembershipRefused::Full { .. } => coded(Code::LimitExceeded, "members"),
         MembershipRefused::NotCoordinator => coded(Code::ShardUnavailable, "not_ready"),
-        // Only classic Kafka groups refuse with these.
+        // Only classic Kafka groups produce these errors.
         MembershipRefused::IllegalGeneration { .. }
         | MembershipRefused::RebalanceInProgress
         | MembershipRefused::InconsistentProtocol

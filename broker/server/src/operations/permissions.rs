@@ -169,7 +169,8 @@ pub(crate) fn may_prefix(
     principal.allows(action, &resource)
 }
 
-/// Grants name keys as text, so a key that is not UTF-8 needs a grant on the whole cache.
+/// Whether a principal may do `action` on the whole cache. A key that is not UTF-8 needs this, because per-key grants
+/// are written as text.
 fn may_all(principal: &Principal, action: Action, id: &CacheId) -> bool {
     let resource = Resource::Cache {
         tenant: id.tenant.as_str(),

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::logs::work_queue::shard::{QueueActor, Reply};
 
-/// Answered polls are dropped from the list once it is this long.
+/// When the list of polls reaches this length, the answered ones are removed.
 const KEPT_MAX: usize = 16;
 
 /// The polls of one client stream.

@@ -1,4 +1,4 @@
-//! Admits a publish of either protocol, and appends it to its shard or forwards it.
+//! Admits a native or Kafka publish, and appends it to its shard or forwards it.
 
 mod joined;
 
@@ -98,7 +98,7 @@ pub(crate) async fn append(
     submit(to, request).await;
 }
 
-/// The stream of a publish, if the client may publish there now.
+/// Looks up the stream that a publish names, and checks that the client may publish to it now.
 pub(crate) async fn stream(
     client: &Client,
     name: StreamName<'_>,
@@ -109,7 +109,7 @@ pub(crate) async fn stream(
     client.stream_to_publish(name).await
 }
 
-/// Counts a publish that reached no shard.
+/// Counts a publish that failed before it reached a shard, and returns its outcome.
 pub(crate) fn failed(client: &Client, failure: Failure) -> Outcome {
     client.shared.metrics.publish_refused.increment(1);
     Outcome::Failed(failure)
@@ -174,7 +174,7 @@ impl Body {
         }
     }
 
-    /// The number of requests in this body.
+    /// The number of client requests that this batch combines.
     fn requests(&self) -> usize {
         match self {
             Self::Joined(publishes, _) => publishes.len(),

@@ -102,7 +102,7 @@ impl Shared {
         }
     }
 
-    /// A stream in service, or `None` when the catalogue does not have it.
+    /// Looks up a stream's handle. `None` if the catalogue does not have the stream.
     pub(crate) async fn find(&self, id: &StreamId) -> Option<Arc<StreamHandle>> {
         Some(
             self.shards
@@ -110,7 +110,7 @@ impl Shared {
         )
     }
 
-    /// A stream in service.
+    /// Looks up a stream's handle.
     ///
     /// # Errors
     /// `not_found`, with any similar names that the principal may see.
@@ -145,7 +145,7 @@ impl Shared {
         not_found(message, &close)
     }
 
-    /// A cache in service.
+    /// Looks up a cache's handle.
     ///
     /// # Errors
     /// `not_found`, with any similar names that the principal may see.
@@ -184,7 +184,7 @@ impl Shared {
         not_found(message, &close)
     }
 
-    /// The state of the streams' and caches' shards that this broker leads.
+    /// Reports the state of every stream and cache shard that this broker leads.
     pub(crate) fn survey(&self, cluster: &Cluster) -> Survey {
         cluster.survey(|key| match &key.resource {
             ResourceId::Stream(id) => self.shards.outage(id, key),
@@ -211,7 +211,7 @@ impl Shared {
         store.map(|store| store.list_losses()).unwrap_or_default()
     }
 
-    /// Whether this broker's disk takes no new records.
+    /// Whether this broker's disk is too full for new records.
     pub(crate) fn is_disk_full(&self) -> bool {
         let store = self.shards.store.as_ref();
         store.is_some_and(|store| store.journal.is_full())

@@ -1,8 +1,8 @@
 //! Takes a request to its shard: serves it here, forwards it to the leader, holds it until the shard is ready, or
 //! refuses it.
 //!
-//! [`felix_engine::routing`] decides which. Held requests wait on a separate task for each shard, so one shard never
-//! delays another.
+//! [`felix_engine::routing`] decides between these. Held requests wait on a separate task for each shard, so one shard
+//! never delays another.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -41,7 +41,7 @@ pub(crate) trait Request: Send + Sized + 'static {
     fn is_ready(_actor: &Actor<Self::Spec>) -> bool {
         true
     }
-    /// Waits for the shard.
+    /// Waits until the shard is open and ready for this request.
     fn admit(
         to: Target<'_, Self::Spec>,
     ) -> impl Future<Output = Result<Admission<Actor<Self::Spec>>, OpenFailed>> + Send {
@@ -85,7 +85,7 @@ impl<S: Spec> Target<'_, S> {
     }
 }
 
-/// The address of a stream's or a cache's handle, and a shard.
+/// Identifies a shard by the memory address of its stream's or cache's handle, and its index.
 type Key = (usize, ShardIndex);
 
 type Held = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -137,7 +137,7 @@ pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     }
 }
 
-/// Serves, forwards or refuses the request. Returns it if it has to wait for its shard.
+/// Serves, forwards or refuses the request. If the request has to wait for its shard, returns it to the caller.
 async fn carry_out<R: Request>(
     to: Target<'_, R::Spec>,
     request: R,

@@ -224,7 +224,7 @@ fn view(key: SortKey, row: &Row) -> SubscriptionView {
         peer: Some(row.peer.clone()),
         principal: Some(row.principal.to_string()),
         policy: row.policy.to_owned(),
-        // A cursor has no queue, so the depth is its lag in records.
+        // A subscription reads from the log and has no queue, so report its lag in records as the depth.
         depth: tail.saturating_sub(position),
         capacity: 0,
         dropped: row.dropped(),

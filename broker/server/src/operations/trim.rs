@@ -168,7 +168,7 @@ impl Trim {
     }
 }
 
-/// The headers of the trim that made `start` the start of a shard.
+/// Returns the headers of the trim that moved a shard's start to `start`.
 pub(crate) async fn headers(
     shared: &Shared,
     id: &StreamId,

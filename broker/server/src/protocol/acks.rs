@@ -42,7 +42,8 @@ impl Respond for Responder {
     }
 }
 
-/// Returns the result for the client and, for a forwarded publish, the leader that should get the next one.
+/// Returns the result for the client. For a forwarded publish, also returns the leader, so that the client can send its
+/// next publish there.
 fn explain(
     outcome: Outcome,
     is_idempotent: bool,

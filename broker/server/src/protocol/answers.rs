@@ -47,7 +47,8 @@ pub(crate) struct AnswerSlot {
     slot: Option<Slot>,
 }
 
-/// A publish lost its answer; the stream must end, since later answers may not overtake it.
+/// A publish was dropped without an answer. The stream must end, because later answers may not be sent ahead of the
+/// missing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a publish was dropped without an answer")]
 pub(crate) struct Abandoned;
@@ -131,7 +132,7 @@ impl Answers {
         self.ready.notify_one();
     }
 
-    /// Bytes of chunked replies that are not yet taken.
+    /// The size of the chunked replies that have not yet been taken for sending.
     pub(crate) fn unsent(&self) -> usize {
         self.lock().unsent
     }

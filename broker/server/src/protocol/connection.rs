@@ -166,7 +166,8 @@ impl Conn {
         };
         let spoken = entered.speaks_for(&principal.subject);
         let used = Arc::clone(entered.used());
-        // If the tenant's first principal on this connection is refused, do not count the connection for the tenant.
+        // If the principal is refused and the connection is new to this tenant, do not count the connection against the
+        // tenant either.
         if spoken.is_ok() || known.is_some() {
             present.push(entered);
         }
@@ -213,7 +214,8 @@ impl Conn {
         logins.find(|login| login.id == id)
     }
 
-    /// Registers a stream for expiry warnings about its principal's tokens. Repeats the warnings already given.
+    /// Registers a stream to be warned before its principal's tokens expire. Warnings that were already given are
+    /// repeated on this stream.
     pub(crate) fn register_for_expiry_warnings(
         &self,
         answers: &Arc<Answers>,

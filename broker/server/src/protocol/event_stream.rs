@@ -81,8 +81,8 @@ impl ReadAccess {
         &self.login
     }
 
-    /// Like [`Self::check`], but the next check reports the same result again. A reader uses it when it must reach a
-    /// resumable position before it stops.
+    /// Like [`Self::check`], but does not mark the change as seen, so the next check reports it again. A reader uses
+    /// this when it must reach a resumable position before it stops.
     pub(crate) fn peek(&mut self) -> Result<(), Barred> {
         let seen = self.seen;
         let checked = self.check();
@@ -90,7 +90,7 @@ impl ReadAccess {
         checked
     }
 
-    /// Checks the login again if it has changed. Otherwise this costs one comparison.
+    /// Checks the login again if it has changed. If it has not, the call costs only one comparison.
     pub(crate) fn check(&mut self) -> Result<(), Barred> {
         let serial = self.login.serial();
         if serial == self.seen {

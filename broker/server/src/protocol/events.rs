@@ -174,7 +174,8 @@ fn shared(
             if run.base != batch.base || run.end() != batch.end {
                 return Ok(None);
             }
-            // A cached payload list has no timestamps, so cache it only if all records have the same one.
+            // A cached payload list has no per-record timestamps, so cache it only if all records have the same
+            // timestamp.
             if matches!(run.times, Times::Same(_)) {
                 batch.native_or(|| run.payloads.clone());
             }
@@ -190,7 +191,8 @@ fn shared(
     Ok(frame.cloned())
 }
 
-/// Encodes frames for one subscriber, when the delivery starts inside the batch, has gaps or uses an older form.
+/// Encodes frames for a single subscriber. This is needed when the delivery starts inside the batch, has gaps or uses
+/// an older encoding.
 fn unshared(
     form: &Form,
     batch: &Batch,

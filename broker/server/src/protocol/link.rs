@@ -13,7 +13,7 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub(crate) trait Link: Send + Sync {
     /// The broker's own address on this connection, if known.
     fn local_ip(&self) -> Option<IpAddr>;
-    /// `None` when the connection is lost.
+    /// Opens a unidirectional stream to the client. `None` when the connection is lost.
     fn open_uni(&self) -> BoxFuture<'_, Option<Box<dyn SendStream>>>;
     /// Resolves when the connection is gone.
     fn closed(&self) -> BoxFuture<'_, ()>;

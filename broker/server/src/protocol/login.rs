@@ -43,7 +43,7 @@ struct State {
     due: Option<(u64, u64)>,
 }
 
-/// Why a login ended. It stays ended.
+/// Why a login ended. An ended login never becomes valid again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoginEnded {
     /// The token expired.
@@ -156,8 +156,8 @@ fn ends_at(principal: &Principal) -> u64 {
     principal.expires_at_ms.0.saturating_add(leeway)
 }
 
-/// When to warn the client: with a third of the token's remaining life left, but at most `EXPIRY_WARNING_MS_MAX` before
-/// it expires.
+/// The time at which to warn the client. That is when a third of the token's remaining lifetime is left, but no earlier
+/// than `EXPIRY_WARNING_MS_MAX` before the token expires.
 fn warns_at(principal: &Principal, now: TimeMs) -> u64 {
     let left = principal.expires_at_ms.0.saturating_sub(now.0);
     let ahead = (left / 3).min(EXPIRY_WARNING_MS_MAX);

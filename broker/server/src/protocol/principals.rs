@@ -8,14 +8,15 @@ use parking_lot::Mutex;
 
 use crate::limits::PRINCIPALS_SHARED_MAX;
 
-/// The principals in use, by token digest. This saves only memory: every caller must still verify its token.
+/// The principals in use, by token digest. This table only saves memory: every caller must still verify its token.
 #[derive(Debug, Default)]
 pub(crate) struct Principals {
     known: Mutex<HashMap<[u8; 32], Weak<Principal>>>,
 }
 
 impl Principals {
-    /// Returns the shared principal for this token, or starts sharing this one.
+    /// Returns the principal that is already shared for this token. If there is none, stores `principal` and returns
+    /// it.
     pub(crate) fn share(&self, token: [u8; 32], principal: Principal) -> Arc<Principal> {
         let mut known = self.known.lock();
         if let Some(held) = known.get(&token).and_then(Weak::upgrade) {

@@ -16,7 +16,7 @@ pub(super) async fn binary(state: &mut StreamState, frame: felix_wire::publish::
     let form = frame
         .request
         .map(|request| match (request.id, frame.producer) {
-            // Refusals of idempotent publishes exist only in JSON.
+            // Answer an idempotent publish in JSON, because only JSON can encode its refusals.
             (request_id, Some(_)) => Reply::Json { request_id },
             (request_id, None) => Reply::Binary { request_id },
         });

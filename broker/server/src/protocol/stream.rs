@@ -75,7 +75,7 @@ impl StreamState {
         }
     }
 
-    /// Reloads the login, and returns why it has ended, if it has.
+    /// Reloads the login. If it has ended, returns the reason.
     pub(crate) fn check_login(&mut self) -> Option<LoginEnded> {
         self.seen = self.login.serial();
         match self.login.now() {

@@ -30,7 +30,8 @@ pub(crate) struct ClientTunnels {
     dialer: Arc<dyn Dialer>,
     /// `None` for the broker's own calls.
     login: Option<Arc<Login>>,
-    /// A lock for each broker, so that dialling one does not delay requests to the others.
+    /// The tunnel to each broker. Each has its own lock, so that dialling one broker does not delay requests to the
+    /// others.
     tunnels: Mutex<HashMap<BrokerId, Arc<tokio::sync::Mutex<Option<Open>>>>>,
 }
 

@@ -93,7 +93,7 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
         attempts += 1;
         match copied {
             Err(refused) if refused.may_pass() && attempts < ATTEMPTS => {
-                tracing::warn!(%refused, "the backup starts over");
+                tracing::warn!(%refused, "restarting the backup");
                 let target = to.clone();
                 let clear =
                     move |store: &Store| durable::remove_contents(store.disk.as_ref(), &target);
@@ -111,7 +111,7 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
     })
 }
 
-/// Creates the backup's directory, with the identity that lets a broker start from it.
+/// Creates the backup's directory, and writes the identity file that a broker needs to start from it.
 fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
     let disk = store.disk.as_ref();
     if disk.list(to).is_ok_and(|entries| !entries.is_empty()) {
@@ -137,8 +137,8 @@ async fn copy_in_order(shared: &Shared, to: &Path) -> Result<Vec<Copied>, Backup
     Ok(copies)
 }
 
-/// Records the end offsets of all shards while the coordinators decide no transactions, then copies
-/// each shard up to its recorded end.
+/// Pauses the transaction coordinators and records the end offsets of all shards. Then copies each
+/// shard up to its recorded end.
 async fn copy_at_one_moment(
     shared: &Arc<Shared>,
     backup: BackupId,
@@ -155,7 +155,8 @@ async fn copy_at_one_moment(
     let copied = loop {
         match tokio::time::timeout(Duration::from_millis(RENEW_MS), &mut copying).await {
             Ok(copied) => break copied,
-            // Ignore a failed renewal. Copying a shard checks whether the hold has ended.
+            // Ignore a failure to renew the hold on compaction and retention. Each shard's copy checks for itself
+            // whether the hold has ended.
             Err(_) => drop(take(shared, backup, Step::Renew).await),
         }
     };

@@ -44,7 +44,9 @@ pub(super) async fn take(
     let store = store.ok_or_else(|| failed("this broker has no data directory"))?;
     let holds = Arc::clone(&store.holds);
     if matches!(step, Step::Pause | Step::Confirm | Step::Renew) && !holds.renew(backup) {
-        return Err(failed("the broker has restarted, or a disk is full"));
+        return Err(failed(
+            "this broker no longer holds its logs for the backup: the broker has restarted, or a disk is full",
+        ));
     }
     let mut ends = Vec::new();
     match step {
@@ -178,7 +180,7 @@ async fn survey(shared: &Arc<Shared>, backup: BackupId) -> Vec<ShardEnd> {
     ends
 }
 
-/// The shards that a cluster has assigned to this broker, or the open ones of a standalone broker.
+/// In a cluster, the shards that are assigned to this broker. On a standalone broker, the open shards.
 fn led(shared: &Shared) -> Vec<(ResourceId, ShardIndex)> {
     fn open<S: Spec>(registry: &Registry<S>) -> Vec<(ResourceId, ShardIndex)> {
         let open = registry.open_shards().into_iter();

@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Enough for 10,000 shards that are written at the same time.
+/// The recommended limit on open files. It is enough for 10,000 shards that are written at the same time.
 const RECOMMENDED: u64 = 65_536;
 
 /// Raises the soft limit to the hard limit and returns the limit in force.

@@ -13,7 +13,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a broker must be isolated before it closes its connections, and how often it repeats that.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Runs until it is dropped.
+/// Closes the client connections whenever the broker has been isolated for `PATIENCE`. Runs until it is dropped.
 pub(super) async fn shed_clients(shared: Arc<Shared>) {
     let Some(cluster) = shared.shards.cluster() else {
         return;
@@ -22,13 +22,14 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_isolated = cluster.is_isolated().await;
-        // On an overloaded machine the peers seem silent at each check, but their bytes still arrive.
+        // Also check whether any bytes arrived. On an overloaded machine, the peers can seem silent at every check even
+        // though they are still sending.
         let earlier = std::mem::replace(&mut received, cluster.replicas.traffic().received);
         if !is_isolated || earlier != received {
             since = Instant::now();
         } else if since.elapsed() > PATIENCE {
             tracing::warn!(
-                "this broker reaches neither the control plane nor another broker; it closes its client connections"
+                "this broker can reach neither the control plane nor another broker; closing its client connections"
             );
             shared.shards.confirm_all();
             shared.caches.confirm_all();

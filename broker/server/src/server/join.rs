@@ -21,7 +21,8 @@ use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
 use crate::operations::shared::Shared;
 
-/// The directory, inside the data directory, that holds the broker's peer key and the generations that it has promised.
+/// The directory that holds the broker's peer key and its promises to reject older generations. It is inside the data
+/// directory.
 const DIRECTORY: &str = "replication";
 
 /// The file with the peer key's fingerprint and the broker's id. It is needed if the control plane is restored from an
@@ -109,8 +110,8 @@ pub(super) async fn join(
 }
 
 /// The disk's state for heartbeats. The progress counter is reported as 0 until the broker has
-/// joined. This keeps the control plane's stored value from being overwritten before the broker has
-/// checked it.
+/// joined. Otherwise a heartbeat could overwrite the control plane's stored counter before the
+/// broker has checked it.
 fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     let store = store.upgrade()?;
     let (space, cluster) = (store.journal.space(), store.cluster.get());

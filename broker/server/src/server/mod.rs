@@ -54,7 +54,7 @@ use crate::transport::{listen, tcp, tunnel};
 /// How often shards are measured, and the end offsets of unreplicated logs are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often standby state is updated. A take-over replays only the records written since.
+/// How often followers update their standby state. A take-over replays only the records written since the last update.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often retention is applied.
@@ -340,7 +340,7 @@ impl Running {
         let shared = Arc::clone(shared);
         let saving = tokio::task::spawn_blocking(move || {
             shared.save_single_copies();
-            // Listing the losses also saves those that were found since the last report.
+            // Listing the losses has a side effect: it saves any that were found since the last report.
             shared.losses()
         });
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, saving).await;
@@ -363,8 +363,8 @@ impl Running {
         }
     }
 
-    /// Starts accepting clients. The TCP port is opened last, so that it cannot take a port number from another of this
-    /// broker's listeners.
+    /// Starts accepting clients. The TCP port is opened last, so that it cannot take a port that another of this
+    /// broker's listeners needs.
     fn accept_clients(&self, configs: ServerConfigs, tcp: Option<TcpListener>, files: usize) {
         let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
         let admission = listen::Admission::new(configs, service, tasks);
@@ -476,7 +476,7 @@ impl Running {
                     _ = ticks.tick() => {}
                 }
                 let (shared, chore) = (Arc::clone(&shared), chore.clone());
-                // A panic was already reported, and must not stop later runs.
+                // Ignore a panic. It has already been reported, and must not stop later runs.
                 let _ = tokio::task::spawn_blocking(move || chore(&shared)).await;
             }
         });

@@ -1,4 +1,4 @@
-//! Says why a broker did not start.
+//! Defines the errors that keep a broker from starting.
 
 use std::net::SocketAddr;
 

@@ -21,7 +21,7 @@ const SET_ASIDE_MAX: usize = 20;
 const LOSSES_MAX: usize = 20;
 const SUSPENDED_MAX: usize = 100;
 
-/// Runs until the broker stops.
+/// Sends reports to the control plane until the broker stops.
 pub(super) async fn send_reports(
     cluster: &Arc<Cluster>,
     membership: &Membership,
@@ -54,8 +54,8 @@ pub(super) async fn send_reports(
 /// Builds one report. Blocking.
 fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     let survey = shared.survey(cluster);
-    // A shard whose only problem is an unreachable broker needs no report of its own, because those
-    // brokers are listed. Send such a report only if it shows a lag and there is room for it.
+    // The report already lists the unreachable brokers, so a shard with no other problem needs no
+    // entry. Include such a shard only if it shows a lag and the report has room.
     let is_implied = |shard: &ShardReport| {
         let mut copies = shard.copies.iter();
         shard.fault.is_none()

@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// can undo a request before this broker has seen its effect.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
-/// Runs until the queue is closed.
+/// Sends the queued requests to the control plane, until the queue is closed.
 pub(super) async fn send_requests(
     cluster: &Cluster,
     membership: &Membership,
@@ -51,7 +51,8 @@ pub(super) async fn send_requests(
     }
 }
 
-/// Removes repeated requests for a new generation. Each log of a shard asks for one every time the shard is reconciled.
+/// Removes duplicate requests for a new generation. They arise because each of a shard's logs makes that request
+/// whenever the shard is reconciled.
 fn drop_duplicates(batch: &mut Vec<ShardRequest>) {
     let mut seen = HashSet::new();
     batch.retain(|request| {
@@ -90,8 +91,8 @@ fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
 async fn send(membership: &Membership, batch: &[ShardRequest]) {
     let mut warned = false;
     while let Err(error) = membership.change_shards(batch).await {
-        // A broker that restarted after the control plane was restored can detect the restore only from its shards'
-        // replica sets.
+        // The control plane does not know yet that it was restored from a backup, so tell it. A broker that restarted
+        // after the restore can detect it only from its shards' replica sets.
         if matches!(&error, CallFailed::Refused { code, .. } if code == ClusterConflict::NotRestored.code())
         {
             let _ = membership.report_restore().await;

@@ -46,8 +46,8 @@ pub struct CopyFailed {
 }
 
 impl CopyFailed {
-    /// Whether the whole backup must start over, because no retry of this shard could be consistent
-    /// with the shards already copied.
+    /// Whether the whole backup must start over. That is the case if a new copy of this shard could
+    /// not be consistent with the shards already copied.
     #[must_use]
     pub fn must_start_over(&self) -> bool {
         self.must_start_over
@@ -118,8 +118,8 @@ pub(super) async fn copy_shard(
             };
             tokio::task::spawn_blocking(move || {
                 let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
-                // This shard is copied last. If it is still unused, no transaction has touched the
-                // other shards' copies.
+                // The `_transactions` shards are copied last. If they are still unused, the copies
+                // of the other shards cannot contain part of a transaction.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
                     return Err(start_over(
                         "transactions are in use; back up with this release's felix-backup, which supports them",
@@ -189,8 +189,8 @@ impl Job {
             }
         }
         let copied = self.copy_data(spec, log)?;
-        // Copy the marker files last. Each is written before the records that need it, so none can be missing from the
-        // copy.
+        // Copy the marker files last. A marker is written before the records that need it, so the copy gets every
+        // marker that its records need.
         for marker in Marker::ALL {
             if marker.is_at(store, &origin) {
                 durable::create(disk, &marker.path(&target)).map_err(failed)?;
@@ -234,8 +234,8 @@ impl Job {
     ) -> Result<backup::Copied, CopyFailed> {
         let (reader, flushed) = (log.reader(), log.flush().map_err(failed)?);
         let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
-        // If another leader served in between, it may have compacted the log without the backup's
-        // hold.
+        // If another broker led the shard since its end was recorded, that broker may have
+        // compacted the log despite the backup.
         let is_same_or_next = match log.role() {
             Role::Alone => !noted.is_replicated,
             Role::Leader(now) => {
@@ -243,8 +243,8 @@ impl Job {
             }
         };
         // An interrupted compaction can drop records without advancing `cleaned_to`, unless it is
-        // the log's first compaction. So without an unbroken hold, accept only a log that was never
-        // compacted.
+        // the log's first compaction. So unless compaction was paused for the whole backup, accept
+        // only a log that was never compacted.
         let was_held = is_same_or_next && self.store.holds.renew(noted.backup);
         let cleaned_to_max = if was_held {
             until.cleaned_to
@@ -276,7 +276,7 @@ pub(super) async fn open_stream(
     let Some(log) = served.2.log().filter(|_| !id.is_internal()) else {
         return Ok((served, None));
     };
-    // A new leader may still be fetching the group log, and a damaged one is on disk but not open.
+    // Check for a group log that exists but is not open. A new leader may still be fetching it, or it may be damaged.
     let directory = group_log_beside(&handle.spec().directory(&store.root, shard));
     let is_on_disk = store.disk.list(&directory).map_or_else(
         |error| error.kind() != std::io::ErrorKind::NotFound,
@@ -312,7 +312,8 @@ async fn lead<S: Spec>(
     shard: ShardIndex,
 ) -> Result<Served<S>, CopyFailed> {
     let spec = spec.filter(|spec| shard.0 < spec.shards());
-    let handle = registry.handle(spec.ok_or_else(|| failed("this broker knows no such shard"))?);
+    let handle =
+        registry.handle(spec.ok_or_else(|| failed("the shard is not in this broker's catalogue"))?);
     let actor = registry.open(&handle, shard).await.map_err(failed)?;
     let confirmed = actor.leadership().confirm().await;
     confirmed.map_err(|failure| failed(failure.message))?;

@@ -23,7 +23,8 @@ pub(crate) const CLIENT_PROTOCOL: &[u8] = b"felix/1";
 pub(crate) struct EitherAlpn {
     /// For clients that send no protocol list.
     pub(crate) without: Arc<dyn ServerConfig>,
-    /// For clients that send one. It accepts only [`CLIENT_PROTOCOL`], and refuses other protocols with alert 120.
+    /// For clients that send a protocol list. It accepts only [`CLIENT_PROTOCOL`], and refuses other protocols with TLS
+    /// alert 120 (`no_application_protocol`).
     pub(crate) with: Arc<dyn ServerConfig>,
 }
 
@@ -94,7 +95,8 @@ impl Session for Undecided {
         match &self.chosen {
             Some(session) => session.initial_keys(destination, side),
             None => {
-                // Both configurations derive the same keys: they depend on the id and the version only.
+                // Either configuration will do here, because the initial keys depend only on the connection id and the
+                // QUIC version.
                 let session =
                     Arc::clone(&self.config.without).start_session(self.version, &self.params);
                 session.initial_keys(destination, side)

@@ -95,9 +95,9 @@ async fn accept_streams(conn: &Arc<Conn>, quic: &quinn::Connection) {
 pub(crate) struct Allowance(u32);
 
 impl Allowance {
-    /// Doubles the allowance once a quarter of it is in use, and returns the new value. It grows early because the
-    /// published Felix client opens another connection when it runs out of streams. `open` may include streams of the
-    /// other kind.
+    /// Doubles the allowance once a quarter of it is in use, and returns the new value. The allowance grows early
+    /// because the published Felix client opens another connection when it runs out of streams. `open` may count both
+    /// bidirectional and unidirectional streams.
     fn grow(&mut self, open: usize) -> Option<VarInt> {
         if self.0 >= CLIENT_STREAMS_MAX || open < self.0 as usize / 4 {
             return None;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use bytes::{Bytes, BytesMut};
 use felix_wire::frame::{Accepts, FrameRefused, Incoming, split};
 
-/// Chunks taken from the transport at once: a busy stream has many datagrams waiting.
+/// The most chunks to take from the transport in one read. A busy stream has many datagrams waiting.
 const CHUNKS_PER_READ: usize = 16;
 
 /// The receiving half of a client's stream.
@@ -109,10 +109,11 @@ impl Frames {
         }
     }
 
-    /// Tells the client that the broker has stopped reading. Over TCP, dropping both halves does that.
+    /// Tells the client that the broker has stopped reading. Over TCP this does nothing, because dropping both halves
+    /// of the stream tells the client.
     pub(crate) fn stop(&mut self) {
         if let RecvStream::Quic(quic) = &mut self.recv {
-            // A stream that is finished already has nothing to stop.
+            // Ignore the error, which only means that the stream has already finished.
             let _ = quic.stop(quinn::VarInt::from_u32(0));
         }
     }

@@ -48,8 +48,8 @@ pub(super) fn spawn(driver: Driver) {
     });
 }
 
-/// Awaits `future`. If one of its polls wakes exactly one driver, this task then runs that driver. Several drivers are
-/// left to their own tasks, so that they run in parallel.
+/// Awaits `future`. If a poll of `future` wakes exactly one driver, this task then runs that driver. If it wakes
+/// several, they are left to their own tasks so that they run in parallel.
 pub(super) async fn run_woken<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     poll_fn(|cx| {
@@ -110,7 +110,7 @@ impl Drop for Scope {
     }
 }
 
-/// Drops the driver with its tokio task. The driver holds wakers that would otherwise keep it alive.
+/// Drops the driver when its tokio task ends. The driver holds wakers that would otherwise keep it alive.
 struct Owned(Arc<Task>);
 
 impl Drop for Owned {

@@ -52,7 +52,8 @@ impl Admission {
         })
     }
 
-    /// Returns the id of a new connection and its slot, or counts a refusal.
+    /// Admits a new connection, and returns its id and slot. If a limit is reached, counts the refusal and returns
+    /// `None`.
     pub(super) fn admit(&self, remote: SocketAddr) -> Option<(u64, Slot<IpAddr>)> {
         let (shared, config) = (&self.service.shared, &self.service.shared.config);
         // An IPv4-mapped IPv6 address counts as its IPv4 address.

@@ -101,7 +101,8 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
     let mut out = Vec::new();
     let mut finished = false;
     let mut ending = false;
-    // After the client finishes its side, the broker stops reading. This future then notices if the client leaves.
+    // Once the client has finished sending, the broker stops reading the stream. This future detects if the client
+    // leaves after that.
     let gone = wire.gone();
     tokio::pin!(gone);
     let login = Arc::clone(&state.login);
@@ -119,8 +120,8 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
             match wire.frames.buffered() {
                 Ok(Some(frame)) => ending = handle_frame(state, session, frame).await.is_break(),
                 Ok(None) => {
-                    // End the stream only once the buffer is empty, so that the requests behind a refused one get a
-                    // refusal too.
+                    // End the stream only once the buffer is empty, so that requests queued behind a refused request
+                    // are refused too.
                     ending = state.has_refused();
                     break;
                 }
@@ -138,7 +139,8 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
             return Exit::Closed;
         }
         if taken.is_err() || ((ending || finished) && state.answers.is_idle()) {
-            // A client takes the end of the stream to mean that its unacknowledged publishes have reached their shards.
+            // Wait for pending requests first. When the stream ends, the client assumes that its unacknowledged
+            // publishes have reached their shards.
             state.client.router.settle().await;
             return Exit::Closed;
         }
@@ -183,7 +185,8 @@ async fn end_revoked(state: &mut StreamState, wire: &mut FramedStream) {
             state.answers.ready().await;
         }
     };
-    // A request may wait a long time for records. After the timeout, send the error without its answer.
+    // A request may wait a long time for records. After the timeout, send the revocation error without waiting for that
+    // request's answer.
     match tokio::time::timeout(ENDING_WAIT / 2, settled).await {
         Ok(true) => {}
         Ok(false) => return,

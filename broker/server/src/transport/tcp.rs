@@ -36,7 +36,7 @@ const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 const LIMITS: ServerLimits = ServerLimits {
     streams: CLIENT_STREAMS_MAX,
-    // This window is smaller than QUIC's, so that a window full of tiny publishes still fits the
+    // This window is smaller than QUIC's, so that a window full of tiny publishes stays within the
     // budget for small frames.
     stream_window: RECEIVE_WINDOW_BYTES / 4,
     connection_window: RECEIVE_WINDOW_BYTES * 2,
@@ -61,8 +61,8 @@ pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
 
 /// Accepts connections for ever. Each needs a file descriptor, so at most `sockets` are open at once.
 pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, sockets: usize) {
-    // The target broker counts relays against its connection limit for this machine's address. The
-    // adapters on this machine share that limit, so relays may use only half of it.
+    // The target broker counts relayed connections against its per-address limit for this machine.
+    // Any adapters on this machine share that limit, so relays may use only half of it.
     let relays = admission.service.shared.config.connections_per_ip / 2;
     let relays = Arc::new(Semaphore::new(relays.min(sockets / 4)));
     let sockets = Arc::new(Semaphore::new(sockets));
@@ -152,7 +152,8 @@ async fn run_handshake(
     {
         Ok(tls) => tls,
         Err((error, mut socket)) => {
-            // Closing a socket with unread bytes resets it, and the client would lose the alert that says why.
+            // Closing a socket that has unread bytes resets the connection, and the client would lose the TLS alert
+            // that explains the failure.
             socket.shutdown().await?;
             tokio::io::copy(&mut socket.take(DRAINED_BYTES_MAX), &mut tokio::io::sink()).await?;
             return Err(error);

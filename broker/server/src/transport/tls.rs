@@ -14,7 +14,7 @@ use crate::limits::{
     CLIENT_STREAMS_FIRST, CLIENT_UNI_STREAMS_FIRST, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
 };
 
-/// The authorities whose certificates clients may, or must, present.
+/// The certificate authorities that are trusted for client certificates, and whether a client must present one.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientRoots(ClientAuth);
 
@@ -28,7 +28,7 @@ impl ClientRoots {
     }
 }
 
-/// The server configurations of a listener. Open connections keep the one they began with.
+/// The server configurations of a listener. An open connection keeps the configuration that it started with.
 #[derive(Debug)]
 pub(crate) struct ServerConfigs(Reloading<Configs>);
 

@@ -194,7 +194,8 @@ async fn send_all(
                 break;
             }
             if count % QUEUED_MAX == 0 {
-                // The queue was full, so yield to let the sender add more requests to this write.
+                // The queue was full, so the sender probably has more requests. Yield, so that it can add them to this
+                // write.
                 tokio::task::yield_now().await;
             }
             next = queued.try_recv().ok();

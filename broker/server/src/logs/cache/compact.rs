@@ -14,14 +14,14 @@ use super::shard::{CacheActor, Fate};
 use super::{CacheHandle, Caches};
 use crate::logs::log::Log;
 
-/// A smaller log is not compacted, because that would save too little.
+/// The smallest log that is compacted. Compacting a smaller log would save too little.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
 
-/// A log is compacted when it is this many times the size of its live data. Writes continue during
-/// compaction, so the threshold is half of the largest acceptable size.
+/// A log is compacted when it is this many times the size of its live data. The log keeps growing
+/// during compaction, so this threshold is half of the largest acceptable size.
 const WORTH_RATIO: u64 = 2;
 
-/// A generous estimate of one counter's checkpoint.
+/// A generous estimate of the size of one counter's checkpoint.
 const CHECKPOINT_BYTES: u64 = 128;
 
 /// How fast a log is read while it is compacted.
@@ -40,7 +40,8 @@ impl Caches {
         let live = actor.stats().live_bytes;
         let dirty = log.reader().dirty_bytes();
         let is_worth = if log.space.is_any_full() {
-            // A few small deletions may have made much of the log obsolete.
+            // The disk is full, so compact after any write: even a few small deletions can make much of the log
+            // obsolete.
             dirty > 0 && bytes >= live.saturating_add(LOG_BYTES_MIN)
         } else {
             dirty >= LOG_BYTES_MIN.max(live / 2)
@@ -62,7 +63,7 @@ impl Caches {
         log: &Log,
     ) -> Result<(), String> {
         if actor.stats().counters * CHECKPOINT_BYTES > log.space.free() / 2 {
-            return Err("the disk has no room for the checkpoints of its counters".into());
+            return Err("the disk has no room for the checkpoints of the cache's counters".into());
         }
         let mut after: Option<Key> = None;
         let below = actor.marks().committed;
@@ -109,7 +110,7 @@ impl Caches {
     }
 }
 
-/// Decides for compaction which records to keep, by asking the cache shard.
+/// Tells compaction which records to keep, by asking the cache shard.
 struct Keeper<'a> {
     actor: &'a CacheActor,
     pass: Compaction,

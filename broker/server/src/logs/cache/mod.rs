@@ -82,7 +82,7 @@ pub(crate) type Caches = Registry<CacheSpec>;
 /// One cache in service.
 pub(crate) type CacheHandle = Handle<CacheSpec>;
 
-/// Per-shard state that avoids rebuilding the index from the whole log.
+/// Per-shard bookkeeping for the index snapshot, which saves rebuilding the index from the whole log.
 #[derive(Debug, Default)]
 pub(crate) struct IndexState {
     /// The log's size when the index snapshot was last written.
@@ -172,5 +172,6 @@ impl Spec for CacheSpec {
     }
 }
 
-/// The segment size of a cache's log. Only closed segments are compacted, so the open one adds to the log's overhead.
+/// The segment size of a cache's log. Only closed segments are compacted, so up to one segment of obsolete data may
+/// remain.
 pub(crate) const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;

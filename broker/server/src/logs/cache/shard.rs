@@ -24,7 +24,7 @@ use crate::logs::log::Log;
 use crate::logs::readers::{Readable, Readers};
 use crate::logs::timers::Due;
 
-/// The shortest time between two deletions of expired entries, which are batched.
+/// The shortest time between two passes that delete expired entries. Each pass deletes them in a batch.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
 
 /// A cache shard in service.
@@ -37,7 +37,7 @@ pub(crate) enum Fate {
     Stays,
     /// A newer record of the same key replaces it.
     Superseded,
-    /// The record is its key's newest, and is a deletion that all readers had time to see.
+    /// The record is the newest for its key. It is a deletion, and every reader has had time to see it.
     LastDeletion,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Answered {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
-    /// A put. Its answer always shows whether it wrote a record, unlike a delete's.
+    /// A put. Unlike the answer to a delete, the answer to a put always shows whether a record was written.
     Puts,
     Deletes,
     Adds,
@@ -251,12 +251,12 @@ impl Cache {
 }
 
 impl CacheActor {
-    /// Runs operations. Each is answered once the data that it saw is committed.
+    /// Runs operations. Each one is answered once the data that it read or wrote is committed.
     pub(crate) fn ask(self: &Arc<Self>, requests: Vec<Request>) {
         self.request(requests);
     }
 
-    /// Runs a transaction's `Begin`, with its writes, or its marker.
+    /// Applies a transaction's marker, or its `Begin` together with the transaction's writes.
     pub(crate) fn control(
         self: &Arc<Self>,
         control: Control,
@@ -270,8 +270,8 @@ impl CacheActor {
                 let bytes: u64 = writes.iter().map(TransactionWrite::bytes).sum();
                 cache.check_space(log, 2 * bytes);
             }
-            // Treat the call as a read, so that a rejection, which writes nothing, gets a
-            // leadership confirmation.
+            // Treat the call as a read. A rejection writes nothing, so it needs a leadership
+            // confirmation before it is sent.
             let ticket = CacheTicket(cache.waiting.insert((done, None, Effect::Reads)) as u64);
             let call = CacheControl {
                 ticket,
@@ -300,8 +300,8 @@ impl CacheActor {
         match control.step {
             _ if core.keeps_control(control, offset, time, expiry_now()) => Fate::Stays,
             Step::Begin { .. } => Fate::Superseded,
-            // Treat the marker as a deletion, so that a replica that missed it does not keep the
-            // intent.
+            // Treat the marker as a deletion. Otherwise a replica that missed the marker would keep
+            // the transaction's intent.
             Step::Marker(_) => Fate::LastDeletion,
         }
     }
@@ -317,8 +317,8 @@ impl CacheActor {
         })
     }
 
-    /// The offset from which the history is complete. Below it a durable cache may lack deletions, and an in-memory
-    /// cache may lack any record.
+    /// The offset from which the cache's change history is complete. Below this offset, a durable cache may lack
+    /// deletions and an in-memory cache may lack any record.
     pub(crate) fn history_start(&self) -> Offset {
         let floor = self.log().map(|log| log.tombstone_floor());
         self.marks().start.max(floor.unwrap_or_default())
@@ -353,7 +353,7 @@ impl CacheActor {
         rows.map(|(key, sum)| (Key::clone(key), sum)).collect()
     }
 
-    /// Returns up to `limit` idempotent adds at or above `from`, in offset order.
+    /// Returns up to `limit` of the idempotent counter adds that are remembered at or above `from`, in offset order.
     pub(crate) fn remembered(&self, from: Offset, limit: usize) -> Vec<(Key, Remembered<i64>)> {
         let cache = self.lock();
         let rows = cache.core.remembered(from).take(limit);

@@ -39,7 +39,8 @@ pub(super) fn write(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(), NotWritten> {
-    // The lock keeps an older index from replacing a newer one. Compaction relies on the index that it wrote.
+    // The lock keeps an older index from overwriting a newer one. That matters because compaction relies on the index
+    // that it has just saved.
     let index_lock = Arc::clone(&actor.lock().index_lock);
     let _writing = index_lock.lock();
     let (covered, intents) = actor.intents();
@@ -144,8 +145,8 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<L
     let file = match disk.open_read_only(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        // Fail instead of ignoring the index. It may be ahead of the log, and would then have to be
-        // removed.
+        // Fail instead of ignoring the index. An index that cannot be opened may be ahead of the
+        // log, and such an index must be removed.
         Err(error) => return Err(DiskError::new("open", path, &error)),
     };
     let source = Source { file, position: 0 };
@@ -153,7 +154,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, end: Offset) -> Result<Option<L
     match snapshot::read(&mut source) {
         Ok(loaded) => {
             let newest = loaded.newest().map_or(Offset::ZERO, |at| at.plus(1));
-            // A log that ends before its index has lost records that the index still has.
+            // If the index reaches past the log's end, it refers to records that the log has lost.
             let fits = loaded.covered <= end && newest <= end;
             if !fits {
                 tracing::warn!(path = %path.display(), end = end.0, "a cache's index is ahead of its log; rebuilding it from the log");

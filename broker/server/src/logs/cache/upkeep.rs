@@ -19,7 +19,7 @@ const VALUE_BYTES_TOTAL: u64 = 512 * 1024 * 1024;
 const VALUE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// An index is saved again only after its log has grown by at least this much. A large index needs more growth; see
-/// [`INDEX_BYTES_PER_KEY`]. This bounds the replay after a crash.
+/// [`INDEX_BYTES_PER_KEY`]. The threshold bounds how much log is replayed after a crash.
 const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The index is saved once the log has grown by this many bytes per key. That is a quarter of a key's size in the index
@@ -27,7 +27,8 @@ const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 
 impl Caches {
-    /// Shares out memory, saves indexes and refreshes gauges. Runs every other second. Blocking.
+    /// Divides the value memory among the shards, saves indexes and refreshes gauges. Runs every other second.
+    /// Blocking.
     pub(crate) fn tend(&self) {
         let open = self.open_shards();
         let share = VALUE_BYTES_TOTAL / (open.len() as u64).max(1);

@@ -15,7 +15,7 @@ use crate::errors::cache_refused;
 /// The outcome of one operation, with any values that had to be read from the log.
 pub(crate) type Outcome = Result<CacheAnswer, Failure>;
 
-/// Gets the outcome of an op, on any thread. It must not block.
+/// A callback for the outcome of an operation. It may run on any thread and must not block.
 pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Delivers answers to their callbacks. An answer whose values are not in memory waits until they are read from the
@@ -108,7 +108,8 @@ fn fill_values(
     }
 }
 
-/// How often to try reading an entry that keeps being overwritten and compacted between the lookup and the read.
+/// The most attempts to read an entry. An attempt fails if the entry is overwritten and compacted away between the
+/// lookup and the read.
 const ATTEMPTS: usize = 16;
 
 /// Returns the entry with its value. If compaction removed that version, returns the key's current entry. Blocking.

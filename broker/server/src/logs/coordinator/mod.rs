@@ -101,7 +101,7 @@ impl Coordinators {
         }
     }
 
-    /// Deletes groups that are long unused, and positions in deleted streams.
+    /// Deletes groups that have long been unused, and stored positions that refer to deleted streams.
     pub(crate) fn sweep(&self, catalogue: &Catalogue) {
         for coordinator in self.open() {
             coordinator.sweep(&|tenant, wanted| {

@@ -37,7 +37,7 @@ pub(crate) struct Coordinating {
     is_closed: bool,
 }
 
-/// Changes, and the calls that wait for them.
+/// One write of group changes, and the answers to send once it completes.
 #[derive(Default)]
 struct Write {
     changes: Vec<Change>,
@@ -201,13 +201,13 @@ impl CoordinatorShard {
         (!machine.is_closed).then(|| Arc::clone(&machine.stream))
     }
 
-    /// Reads the groups.
+    /// Calls `look` with the current state of the groups.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
         look(&self.lock().core)
     }
 
-    /// Runs `Coordinator` logic and writes the resulting changes. Then `done` gets the result, and whether the changes
-    /// were committed.
+    /// Runs a step on the `Coordinator` and writes the resulting changes. Then calls `done` with the step's result and
+    /// whether the changes were committed.
     pub(crate) fn decide<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
@@ -257,8 +257,8 @@ impl CoordinatorShard {
     }
 
     pub(super) fn sweep(self: &Arc<Self>, exists: &dyn Fn(&str, u64) -> bool) {
-        // Members expire by the steady clock and positions by the wall clock. Use the earlier time, so that nothing is
-        // deleted too soon.
+        // Members expire by the steady clock and positions by the wall clock. Use whichever clock is behind, so that
+        // nothing is deleted too soon.
         self.write(
             |(), _| {},
             |core| (core.sweep(now().min(steady()), exists), ()),

@@ -41,7 +41,8 @@ impl CoordinatorShard {
         self.with(|machine, io| {
             let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
                 Ok(planned) => planned,
-                // As in Kafka, a missing transaction is reported before a wrong member.
+                // If the transaction is missing and the member is wrong too, report the missing transaction, as Kafka
+                // does.
                 Err(_) if !machine.core.has_transaction(&writer) => {
                     return io.answer(driver.refuse_writer(machine, done));
                 }
@@ -64,8 +65,8 @@ impl CoordinatorShard {
         });
     }
 
-    /// The answer to a writer without an open transaction. It confirms leadership first: a deposed leader may only
-    /// have missed the `Begin`, and must not tell the producer that it is fenced.
+    /// Refuses a writer that has no open transaction, after confirming leadership. A deposed leader may simply have
+    /// missed the `Begin`, so it must not tell the producer that it is fenced.
     fn refuse_writer(
         self: Arc<Self>,
         machine: &Coordinating,
@@ -99,7 +100,7 @@ impl CoordinatorShard {
 }
 
 impl Coordinating {
-    /// Checks a commit, and returns its batch, its changes and the tag that they are stored under.
+    /// Validates an offset commit. Returns its batch, its changes and the connection tag to store them under.
     fn plan(
         &self,
         id: &GroupId,
@@ -108,7 +109,8 @@ impl Coordinating {
     ) -> Result<(Draft, Vec<Change>, u64), MembershipRefused> {
         let (producer, core) = (writer.producer.id, &self.core);
         let (changes, stored) = core.commit_in_transaction(id, commit, (producer, tag))?;
-        // The core knows only committed writes. Let the client try again once the other connection's has settled.
+        // Another connection of this producer may have a write in flight, which the core cannot see until it commits.
+        // If so, make the client retry.
         let mut in_flight = self.tags_in_flight.iter();
         if in_flight.any(|it| it.0 == producer && it.1 != tag) {
             return Err(MembershipRefused::NotCoordinator);
@@ -175,7 +177,9 @@ pub(super) fn replay(replay: &mut Replay, batch: &Bytes) -> Result<(), RecoveryE
             None => replay.take(change),
             Some(producer) => {
                 let tag = record.headers.iter().find(|(name, _)| name == TAG);
-                let mut tag = tag.and_then(|it| it.1).ok_or("an offset has no tag")?;
+                let mut tag = tag
+                    .and_then(|it| it.1)
+                    .ok_or("a transactional offset record has no `tag` header")?;
                 replay.hold((producer, tag.try_get_u64()?), change);
             }
         }

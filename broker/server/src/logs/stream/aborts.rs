@@ -1,7 +1,7 @@
 //! Finds out which batches are aborted, and keeps a shard's older aborts in files beside its log.
 //!
-//! The shard's table of transactions names each file that it needs. A missing or damaged one is rebuilt from the log, so
-//! a failed write costs only time. If that fails too, the read fails.
+//! The shard's table of transactions names each file that it needs. A missing or damaged file is rebuilt from the log,
+//! so failing to write a file only costs time. If the rebuild fails too, the read fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use crate::logs::log::{Log, RecoveryError, replay_all};
 
 const EXTENSION: &str = ".aborted";
 
-/// How often a read is attempted while compaction or retention overtakes it.
+/// The most attempts at a read. A read is repeated if compaction or retention changes the log while it runs.
 const ATTEMPTS: usize = 3;
 
-/// Why it is not known whether a batch is aborted. The batch must not be shown.
+/// Why the broker cannot tell whether a batch is aborted. Readers must not be shown the batch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OutcomeUnknown {
     #[error("the records below offset {oldest} were deleted")]
@@ -33,7 +33,7 @@ pub(crate) enum OutcomeUnknown {
     Unreadable(#[from] RecoveryError),
 }
 
-/// The files of one shard. Its methods block.
+/// The files that list one shard's aborted transactions. All methods block.
 #[derive(Debug)]
 pub(super) struct AbortFiles {
     disk: Arc<dyn Disk>,
@@ -97,7 +97,7 @@ impl AbortFiles {
             replay.observe(&BatchHeader::parse(batch)?, batch);
             Ok(())
         })?;
-        // The replay may have seen a `Begin`, and then skipped its marker.
+        // Retention ran during the replay, so the replay may have seen a `Begin` and missed its marker.
         if log.start() > from {
             return Err(OutcomeUnknown::Overtaken);
         }
@@ -112,10 +112,10 @@ impl AbortFiles {
     }
 }
 
-/// Judges the batches of one read, in offset order.
+/// Determines which batches of one read are aborted. Batches must be passed in offset order.
 pub(crate) struct AbortLookup<'a> {
     actor: &'a StreamActor,
-    /// The batches come from a log that had no aborted records below this offset.
+    /// Compaction had removed all aborted records below this offset by the time the batches were read.
     cleaned_to: Offset,
     loaded: BTreeMap<AbortBlock, Arc<AbortList>>,
 }
@@ -138,13 +138,13 @@ impl<'a> AbortLookup<'a> {
         }
     }
 
-    /// Whether a batch is aborted. Its transaction must be decided.
+    /// Whether a batch is aborted. The batch's transaction must already have committed or aborted.
     pub(crate) fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool, OutcomeUnknown> {
         if !batch.is_transactional() || batch.is_control() {
             return Ok(false);
         }
         let base = batch.base();
-        // Check everything again after each load, because the shard moves on meanwhile.
+        // Check everything again after loading a file, because the shard may have changed during the load.
         loop {
             let missing = self.actor.with_aborts(|aborts, oldest| {
                 if batch.next_offset() <= oldest {
@@ -170,7 +170,7 @@ impl<'a> AbortLookup<'a> {
         let missing = || RecoveryError::from("the shard has no log");
         let (files, log) = files.zip(log).ok_or_else(missing)?;
         let list = files.load(block, &log.reader())?;
-        // A shard that has closed no longer follows its log's start.
+        // Read the start offset from the log too, because a closed shard stops updating its own copy.
         let oldest = log.reader().start();
         if batch.next_offset() <= oldest {
             return Err(OutcomeUnknown::BelowStart { oldest });
@@ -203,7 +203,8 @@ impl<'a> AbortLookup<'a> {
     }
 }
 
-/// Reads a page without aborted records. The shard itself hides only those whose abort is in memory. Blocking.
+/// Reads a page and hides its aborted records. The shard alone cannot do this, because it keeps only recent aborts in
+/// memory. Blocking.
 pub(super) fn committed_page(actor: &StreamActor, log: &Log, read: impl Fn() -> Page) -> Page {
     let mut attempts = 0;
     loop {
@@ -218,7 +219,7 @@ pub(super) fn committed_page(actor: &StreamActor, log: &Log, read: impl Fn() -> 
             Err(OutcomeUnknown::BelowStart { oldest }) => return Page::BelowStart { oldest },
             Err(OutcomeUnknown::Overtaken) if attempts < ATTEMPTS => {}
             Err(error) => {
-                tracing::error!(%error, "a reader cannot be served from the log");
+                tracing::error!(%error, "failed to read the log for a reader");
                 return Page::Unreadable;
             }
         }

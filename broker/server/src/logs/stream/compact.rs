@@ -24,8 +24,8 @@ use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
 
 /// How long `_groups` keeps a transaction's control records after compaction has removed its
-/// writes. The time is short because only recovery reads them, and a whole day's transactions would
-/// slow it down.
+/// writes. The time is short because only recovery reads these records, and a whole day's worth
+/// would slow recovery down.
 const INTERNAL_MARKER_GRACE_MS: u64 = 60_000;
 
 /// Why a log was not compacted. It is tried again later.
@@ -127,8 +127,8 @@ impl Streams {
         self.compact_log((spec, actor), log, options, &mut keep)
     }
 
-    /// Compacts one log with the rule `keep` and the rules of transactions. `options.below` must not exceed the stable
-    /// mark. Stops early when the broker stops. Blocking.
+    /// Compacts one log. A record is kept or dropped according to `keep` and the rules for transactions.
+    /// `options.below` must not exceed the stable mark. Stops early when the broker stops. Blocking.
     pub(super) fn compact_log(
         &self,
         (spec, actor): (&StreamSpec, &StreamActor),
@@ -139,9 +139,11 @@ impl Streams {
         let go_on = &mut |_| self.go_on();
         let done = if actor.has_transactions() {
             let reader = log.reader();
-            // Forget one pass late, so that hardly any read that began before the removal must be repeated.
+            // Forget the aborts that the previous pass removed, not those of this pass. The delay means that reads
+            // already in progress rarely have to be repeated.
             actor.forget_compacted(reader.cleaned_to());
-            // An internal stream starts a new grace period when it opens, so that no marker goes during its replay.
+            // An internal stream's grace period restarts when the shard opens, so that no marker is removed while the
+            // stream is being replayed.
             let (grace_ms, files) = match spec.id.is_internal() {
                 true => (INTERNAL_MARKER_GRACE_MS, None),
                 false => (limits::MARKER_GRACE_MS, actor.abort_files()),
@@ -182,7 +184,7 @@ impl Streams {
     }
 }
 
-/// Tells one pass how transactions ended, and keeps the first failure to find that out.
+/// Looks up transaction outcomes for one compaction pass, and remembers the first lookup that failed.
 struct Outcomes<'a> {
     actor: &'a StreamActor,
     lookup: RefCell<AbortLookup<'a>>,
@@ -210,7 +212,7 @@ impl Decisions for Outcomes<'_> {
         }
         match self.lookup.borrow_mut().is_aborted(batch) {
             Ok(is_aborted) => Some(is_aborted),
-            // No reader sees a batch below the start, so it can go whatever its outcome was.
+            // No reader sees a batch below the log's start, so it can be removed whatever its outcome was.
             Err(OutcomeUnknown::BelowStart { .. }) => Some(true),
             Err(failure) => {
                 self.failure.get_or_init(|| failure);
@@ -224,7 +226,8 @@ impl Decisions for Outcomes<'_> {
     }
 }
 
-/// Whether a pass would free enough. An open transaction must not cause one pass after another.
+/// Whether a compaction pass would free enough space. Records held back by an open transaction do not count, because
+/// they would trigger one useless pass after another.
 fn is_worth(actor: &StreamActor, log: &Log) -> bool {
     let reader = log.reader();
     let is_urgent = log.space.is_any_full() && reader.dirty_bytes() > COMPACT_WHEN_FULL_BYTES;
@@ -269,8 +272,8 @@ impl Keep for CommitsToo<'_> {
     }
 }
 
-/// Splits the known batches into each producer's last one and its earlier ones. `known` must be grouped by producer and
-/// in offset order.
+/// Splits the batches in `known` into two sets: each producer's last batch, and all earlier batches. `known` must be
+/// grouped by producer and in offset order.
 fn remembered(known: impl IntoIterator<Item = (ProducerId, Offset)>) -> Remembered {
     let mut remembered = Remembered::default();
     let mut before: Option<(ProducerId, Offset)> = None;

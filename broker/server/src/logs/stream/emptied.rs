@@ -1,4 +1,5 @@
-//! Saves compaction's notes of emptied transactions beside a log, so that their grace period outlasts a restart.
+//! Saves compaction's notes beside a log. The notes list the transactions whose records have all been removed, so that
+//! the grace period of their markers survives a restart.
 //!
 //! ```text
 //! generation u32 | cleaned to u64 | notes | crc32c u32                                           (big-endian)
@@ -14,7 +15,7 @@ use felix_model::{Generation, Offset, TimeMs};
 
 use crate::logs::position::cut_below;
 
-/// Saves the notes of a pass that has just ended. Blocking.
+/// Saves the notes of the compaction pass that has just ended. Blocking.
 pub(super) fn save(
     (disk, log_directory): (&dyn Disk, &Path),
     (log, generation): (&LogReader, Generation),
@@ -26,11 +27,11 @@ pub(super) fn save(
     emptied.put(&mut file);
     file.put_u32(checksum(&file));
     if let Err(error) = durable::replace(disk, &path(log_directory), &file) {
-        tracing::warn!(%error, "failed to save compaction's notes; the markers of transactions may stay longer");
+        tracing::warn!(%error, "failed to save compaction's notes; transaction markers may be kept longer than necessary");
     }
 }
 
-/// Loads the notes, if they are intact and fit this copy of the log. Blocking.
+/// Loads the notes, if they are intact and match this copy of the log. Blocking.
 pub(super) fn load(
     (disk, log_directory): (&dyn Disk, &Path),
     log: &LogReader,
@@ -40,7 +41,7 @@ pub(super) fn load(
     let file = durable::read(disk, &path).transpose()?;
     let emptied = file.ok().and_then(|file| decode(&file, log, now));
     if emptied.is_none() {
-        tracing::warn!(path = %path.display(), "compaction's notes do not match the log; the markers of transactions stay another day");
+        tracing::warn!(path = %path.display(), "compaction's notes do not match the log; transaction markers will be kept for another day");
     }
     emptied
 }

@@ -26,7 +26,7 @@ const TRIM_RECORD: u8 = 100;
 /// Keeps requests and replays from writing the files at once. Deletions are rare, so one lock serves all shards.
 static WRITING: Mutex<()> = Mutex::new(());
 
-/// The control record of a deletion below `before`.
+/// Builds the control record for a trim that deletes the records below `before`.
 pub(crate) fn trim_record(before: Offset, headers: &[u8]) -> Result<Draft, RecoveryError> {
     let value = [&[0, 0][..], &before.0.to_be_bytes(), headers].concat();
     let batch = control_batch(TRIM_RECORD.into(), now().0.cast_signed(), &value)?;
@@ -59,7 +59,7 @@ pub(crate) fn replay_trims(
     Ok(())
 }
 
-/// The stored start of a log that was recovered up to `end`. Blocking.
+/// Reads the stored start offset of a log that was recovered up to `end`. Blocking.
 pub(crate) fn recover_start(
     disk: &dyn Disk,
     log_directory: &Path,
@@ -83,13 +83,13 @@ pub(crate) fn recover_start(
     Ok(start.min(end))
 }
 
-/// The headers of the trim that made `start` the start of the log, if it had any. Blocking.
+/// Returns the headers of the trim that moved the log's start to `start`, if that trim had any. Blocking.
 pub(crate) fn trim_headers(disk: &dyn Disk, log_directory: &Path, start: Offset) -> Option<Bytes> {
     let (offset, headers) = read(disk, &log_directory.with_file_name(HEADERS)).ok()??;
     (offset == start).then_some(headers)
 }
 
-/// Copies both files beside a copy of the log.
+/// Copies the start offset file and the trim headers file, to go with a copy of the log.
 pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
     for name in [START, HEADERS] {
         if let Some(bytes) = read_bytes(disk, &from.with_file_name(name))? {
@@ -99,8 +99,8 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Stores `start`, an earlier start offset of the log in `from`, beside the copy of that log in
-/// `to`. Blocking.
+/// Stores `start` as the start offset of the log copy in `to`. `start` is an earlier start offset
+/// of the original log in `from`. Blocking.
 pub(crate) fn copy_earlier_start(
     disk: &dyn Disk,
     (from, to): (&Path, &Path),
@@ -143,7 +143,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Offset, Bytes)>, DiskErr
     };
     let decoded = decode(&bytes);
     if decoded.is_none() {
-        tracing::error!(path = %path.display(), "a file and its spare copy are both damaged and are ignored; deleted records may reappear");
+        tracing::error!(path = %path.display(), "a shard's trim file and its spare copy are both damaged and are ignored; deleted records may reappear");
     }
     Ok(decoded)
 }

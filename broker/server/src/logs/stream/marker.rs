@@ -1,4 +1,4 @@
-//! Writes marker files that say whether a log has producers or commits. Opening replays only the logs that need it.
+//! Writes marker files that say whether a log has producers or commits, so that recovery can skip needless replays.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

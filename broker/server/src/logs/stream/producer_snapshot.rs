@@ -1,8 +1,9 @@
 //! Saves the table of idempotent producers beside a log, so that opening it replays only what came later.
 //!
-//! Followers save snapshots too, which keeps a take-over short. The marker files are up to date for
-//! the records that a snapshot covers. Truncating the log need not remove the snapshot, because
-//! loading checks its position against the log, as for a reader.
+//! Followers save snapshots too, which keeps a take-over short. Any marker files that the covered
+//! records need are written before the snapshot. Truncating the log need not remove the snapshot,
+//! because loading checks the snapshot's position against the log, just as a reader's position is
+//! checked.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,7 @@ use crate::logs::standby::Followed;
 const UNSAVED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 impl StreamHandle {
-    /// The producers of a shard that is being opened with `options`. Blocking.
+    /// Recovers the producer table of a shard that is being opened with `options`. Blocking.
     pub(super) fn recover_producers(
         &self,
         store: &Store,
@@ -49,7 +50,7 @@ impl StreamHandle {
 }
 
 impl Streams {
-    /// Saves the producers of every log that has grown much since its last snapshot. Blocking.
+    /// Saves a producer snapshot for every log that has grown enough since its last one. Blocking.
     pub(crate) fn save_all_producers(&self) {
         for (handle, shard, actor) in self.open_shards() {
             if !self.is_stopping()
@@ -63,7 +64,7 @@ impl Streams {
         }
     }
 
-    /// Saves the producers of an open shard, if opening it would replay anything. Blocking.
+    /// Saves a producer snapshot of an open shard, unless the current snapshot is up to date. Blocking.
     pub(super) fn save_producers(
         &self,
         handle: &StreamHandle,
@@ -120,7 +121,7 @@ pub(super) fn save_follower(
     Ok(())
 }
 
-/// Writes a snapshot, and removes the files of aborts that only earlier ones needed.
+/// Writes a snapshot, and removes the abort files that only earlier snapshots needed.
 fn save(store: &Store, directory: &Path, snapshot: &ProducerSnapshot) -> Result<(), DiskError> {
     durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;
     snapshot.aborts().map_or(Ok(()), |aborts| {
@@ -128,8 +129,8 @@ fn save(store: &Store, directory: &Path, snapshot: &ProducerSnapshot) -> Result<
     })
 }
 
-/// Loads the snapshot, sets `saved` to its end, replays the rest of the log and writes any markers that it needs.
-/// Removes a snapshot that is damaged or covers records that the log has lost.
+/// Loads the snapshot, sets `saved` to its end, replays the rest of the log and writes any marker files that the log
+/// needs. Removes a snapshot that is damaged or covers records that the log has lost.
 fn recover(
     store: &Store,
     directory: &Path,
@@ -179,9 +180,10 @@ fn recover(
 /// Whether replaying this log from `snapshot` could miss a transaction's commit or abort.
 fn may_miss_outcomes(snapshot: &ProducerSnapshot, log: &LogReader) -> bool {
     let whole_from = log.start().max(log.cleaned_to());
-    // Retention or compaction may have removed the marker that would end one of its transactions.
+    // Retention or compaction may have removed the marker that ends a transaction that is still open in the snapshot.
     let lacks_marker = snapshot.has_undecided() && snapshot.end < whole_from;
-    // Another replica's copy may have replaced the log, with aborted records that compaction had removed here.
+    // The log may have been replaced by another replica's less compacted copy. That copy can hold aborted records that
+    // the snapshot no longer lists.
     let lacks_aborts = (snapshot.aborts()).is_some_and(|it| it.compacted_to() > whole_from);
     lacks_marker || lacks_aborts
 }

@@ -11,8 +11,8 @@ use felix_model::{BatchHeader, Offset, Records};
 
 use crate::logs::log::{RecoveryError, replay_all};
 
-/// Adds every idempotent batch and transaction in `range` to the table, and gives `archive` the aborts that leave memory.
-/// Returns whether there is a commit in the range.
+/// Adds every idempotent batch and transaction in `range` to the table. Aborts that are evicted from memory are passed
+/// to `archive`. Returns whether there is a commit in the range.
 pub(super) fn rebuild(
     log: &LogReader,
     range: Range<Offset>,
@@ -57,7 +57,7 @@ fn holds_commit(batch: &bytes::Bytes) -> Result<bool, felix_model::BatchRefused>
             .any(|record| !matches!(Commit::read(&record), Ok(None))))
 }
 
-/// Adds a batch to the table if it is from an idempotent Kafka producer, and returns whether it is.
+/// Adds a batch to the table if it is from an idempotent Kafka producer. Returns `true` in that case.
 fn observe_kafka(
     log: &bytes::Bytes,
     batch: &felix_engine::Batch,

@@ -23,7 +23,7 @@ use crate::logs::work_queue::shard::QueueActor;
 /// may treat them as up to this much newer than they are.
 const DATING_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// With an age limit, append times are recorded this many times within that age.
+/// If a stream has an age limit, append times are recorded at intervals of that limit divided by this number.
 const DATINGS_PER_AGE: u64 = 8;
 
 /// A pending write of retention state to the group log.
@@ -58,8 +58,8 @@ impl Streams {
         })
     }
 
-    /// Begins to record a shard's new `start`, and its append times if they are due. Returns `None` if the start has
-    /// not moved. Blocking.
+    /// Starts writing a shard's new `start` to the group log, along with its append times if they are due. Returns
+    /// `None` if the start has not moved. Blocking.
     pub(super) fn record_start(
         self: &Arc<Self>,
         (handle, shard, actor): &Served<StreamSpec>,
@@ -78,7 +78,8 @@ impl Streams {
             return Ok(None);
         };
         if let Some(log) = actor.log().filter(|_| !is_replicated) {
-            // Flush first. Otherwise, after a power cut, the record could describe offsets that new records reuse.
+            // Flush the data log first. Otherwise a power cut could lose its tail, and the retention record would
+            // describe offsets that new records reuse.
             log.flush()?;
         }
         let moves_start = start > actor.retained(|retained| retained.start);
@@ -90,9 +91,9 @@ impl Streams {
         Ok(moves_start.then_some(recording))
     }
 
-    /// Records all append times if brokers are joining the replica set of a shard that is being
-    /// opened. Otherwise those brokers would mistake the time at which they copied a record for its
-    /// append time. Blocking.
+    /// Records all append times when a shard is opened while brokers are joining its replica set.
+    /// Otherwise those brokers would mistake the time at which they copied a record for its append
+    /// time. Blocking.
     pub(super) fn record_for_newcomers(
         &self,
         spec: &StreamSpec,
@@ -116,8 +117,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Records, before a shard's first commit, that retention applies to its commits. Otherwise they would be treated
-    /// as commits from an older release.
+    /// Records that retention may remove a shard's commits. This runs before the shard's first commit. Without the
+    /// record, the commits would be treated as coming from an older release, which suspends retention.
     ///
     /// # Errors
     /// The leader lost its majority. Other failures of the group log are only logged, and do not
@@ -162,8 +163,8 @@ impl Streams {
         start: Offset,
         due_below: Option<TimeMs>,
     ) -> Result<Option<Retained>, RecoveryError> {
-        // A standalone broker keeps everything but idempotency keys in its own files, so it needs a record only for
-        // commits.
+        // A standalone broker stores start offsets and append times in its own files. It needs a retention record only
+        // for the idempotency keys of commits.
         let is_clustered = self.cluster().is_some();
         let is_needed = (is_clustered || actor.has_commits()) && self.records_retention();
         let Some(log) = actor.log().filter(|_| is_needed).map(|log| log.reader()) else {

@@ -28,8 +28,8 @@ pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because th
 type Begun = Result<Option<Recording>, RecoveryError>;
 
 impl Streams {
-    /// Applies retention to every open durable shard, except those that are only compacted. A log without limits only
-    /// notes its append times, in case it gets limits later. Blocking.
+    /// Applies retention to every open durable shard, except those that are only compacted. For a log without limits it
+    /// only notes the append times, in case limits are set later. Blocking.
     pub(crate) fn retain(self: &Arc<Self>) {
         let warn = |(handle, shard, _): &Served<StreamSpec>, error: RecoveryError| {
             tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
@@ -100,7 +100,8 @@ impl Streams {
         &self,
         (handle, shard, actor): &Served<StreamSpec>,
     ) -> Result<Offset, RecoveryError> {
-        // Read the shard's offsets first, so that a commit that arrives meanwhile lies above them.
+        // Read the shard's offsets before checking for commits, so that a commit that arrives in between lies above
+        // those offsets.
         let (marks, spec, now) = (actor.marks(), handle.spec(), now());
         let mut policy = spec.retention().unwrap_or_default();
         if spec.has_bounds() && self.is_exempt(&spec, actor) {
@@ -110,7 +111,8 @@ impl Streams {
             policy = RetentionPolicy::default();
         }
         let by_log = log_of(actor)?.first_retained(policy, now, marks.stable)?;
-        // An earlier leader may have recorded the append times of records that this broker copied much later.
+        // This broker may have copied records long after they were appended, so also use the append times that earlier
+        // leaders recorded.
         let by_record = policy.max_age_ms.map_or(Offset::ZERO, |age| {
             let oldest = TimeMs(now.0.saturating_sub(age));
             actor.retained(|retained| retained.appended_before(oldest))
@@ -135,7 +137,7 @@ impl Streams {
         if let Err(error) = free(actor) {
             tracing::warn!(%error, "failed to free the disk space of removed records; the next retention pass tries again");
         }
-        // Try a failed save again, because a full disk may have room now.
+        // If saving the start offset failed, try again. The disk may have been full, and may have room now.
         Ok(saved.or_else(|_| save())?)
     }
 }
@@ -187,8 +189,8 @@ fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> 
     }
 }
 
-/// Frees the disk space below a shard's start. If the entity state may need commits from there, `sift` compacts that
-/// range instead.
+/// Frees the disk space below a shard's start. Does nothing if the entity state may need commits in that range. In that
+/// case `sift` compacts the range.
 fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
     let (marks, log) = (actor.marks(), log_of(actor)?);
     // A replay needs the `Begin` of every open transaction, even after a trim.
@@ -197,8 +199,8 @@ fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
         return Ok(());
     }
     if actor.has_commits() {
-        // Flush first. Otherwise a power cut could lose the commit that deleted the last value,
-        // after the value's own record was removed.
+        // Flush first. Otherwise a power cut could lose the commit that deleted the last state
+        // value, when the commit that wrote the value is already gone.
         log.flush()?;
     }
     Ok(log.forget_before(start)?)

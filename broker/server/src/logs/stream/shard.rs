@@ -30,7 +30,7 @@ use crate::logs::work_queue::shard::QueueActor;
 /// A stream shard in service.
 pub(crate) type StreamActor = Driver<Stream>;
 
-/// Gets the outcome of an append and the log's start offset, on any thread. It must not block.
+/// A callback for the outcome of an append and the log's start offset. It may run on any thread and must not block.
 pub(crate) type Completion = Box<dyn FnOnce(Result<Appended, AppendRefused>, Offset) + Send>;
 
 /// The recipient of an append's outcome.
@@ -103,9 +103,9 @@ pub(crate) struct Stream {
     pub(in crate::logs) owes_groups: bool,
     /// Whether the broker has logged that this shard's commits suspend retention.
     pub(super) has_warned_of_commits: bool,
-    /// The transactions whose control records a later compaction drops. `None` before the first pass.
+    /// The transactions whose control records a later compaction pass will drop. `None` before the first pass.
     pub(super) emptied: Option<Emptied>,
-    /// `None` for a shard in memory.
+    /// The files that hold older aborted transactions. `None` for an in-memory shard.
     pub(super) abort_files: Option<Arc<AbortFiles>>,
 }
 
@@ -360,14 +360,14 @@ impl StreamActor {
         (Marks::of(&stream.core), stream.core.recent(from, max_bytes))
     }
 
-    /// Wakes `waker` with every commit until the result is dropped.
+    /// Notifies `waker` on every commit, until the returned guard is dropped.
     pub(crate) fn watch(self: &Arc<Self>, waker: &Arc<Notify>) -> CommitWatch {
         let key = self.lock().watchers.insert(Arc::clone(waker));
         let actor = Arc::downgrade(self);
         CommitWatch { actor, key }
     }
 
-    /// The remembered committed batches of idempotent producers, grouped by producer and in offset order.
+    /// The committed batches that are remembered for detecting retries, grouped by producer and in offset order.
     pub(crate) fn produced(&self) -> Vec<(ProducerId, Offset)> {
         let stream = self.lock();
         let committed = stream.core.committed();

@@ -19,7 +19,8 @@ use crate::logs::registry::Served;
 use crate::logs::stream::shard::Reply;
 
 impl Streams {
-    /// Compacts below the start of every open shard where that frees enough space. Blocking, and rate-limited.
+    /// Compacts the records below each open shard's start offset, if that frees enough space. Blocking, and
+    /// rate-limited.
     pub(crate) fn sift(&self) {
         for served in self.open_shards_of(|spec| spec.retention().is_some()) {
             let (handle, shard, actor) = &served;
@@ -48,8 +49,8 @@ impl Streams {
         let cleaned_to = reader.cleaned_to();
         let done = self.compact_below(served, &log, start)?;
         // Followers repeat a compaction only if it reached a higher offset than the previous one.
-        // An earlier compaction by key may already have passed this offset, so compact once more,
-        // just past that one.
+        // If an earlier compaction by key got further than this pass, compact once more, to just
+        // past the offset that it reached.
         if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
             if actor.marks().end <= cleaned_to {
                 actor.append(
@@ -90,7 +91,7 @@ impl Streams {
     }
 }
 
-/// Keeps the records from a shard's start on, and the earlier commits that its state needs.
+/// Keeps all records at or above a shard's start, and the earlier commits that its entity state needs.
 pub(super) struct NeededByState<'a> {
     actor: &'a StreamActor,
     pub(super) start: Offset,

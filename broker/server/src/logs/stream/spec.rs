@@ -139,7 +139,7 @@ pub(crate) struct SideFiles {
     pub(super) saving: Mutex<()>,
     /// The offset that the producer snapshot covers. Locked while the snapshot is read or written.
     pub(super) producers_saved: Mutex<Offset>,
-    /// The shard's start offset when the records below it were last compacted away.
+    /// The start offset up to which the log was last compacted by `sift`.
     pub(super) sifted_to: Mutex<Offset>,
     pub(super) marked: Marked,
     pub(super) standby: Standby<StateFold>,

@@ -66,7 +66,7 @@ pub(super) fn load(
 }
 
 pub(super) fn apply(fold: &mut StateFold, batch: &bytes::Bytes) -> Result<(), RecoveryError> {
-    // Ordinary records are no part of the state.
+    // Ordinary records do not affect the state.
     if !BatchHeader::parse(batch)?.is_internal() {
         return Ok(());
     }

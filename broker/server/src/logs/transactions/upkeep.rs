@@ -1,5 +1,5 @@
-//! Pauses a coordinator for a backup, drops the ids of deleted tenants, and aborts the transactions that a restore or
-//! an accepted loss would tear.
+//! Pauses a coordinator for a backup and drops the transactional ids of deleted tenants. Also aborts the transactions
+//! that a restore or an accepted data loss would leave half applied.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,8 @@ impl TransactionShard {
         self.request(engine::Input::Resume { backup });
     }
 
-    /// Drops the ids of deleted tenants. No later call sees them, even if a new tenant has the same name.
+    /// Drops the transactional ids of deleted tenants. No later call sees those ids, even if a new tenant has the same
+    /// name.
     pub(crate) fn drop_deleted_tenants(self: &Arc<Self>, catalogue: &Catalogue) {
         let revision = catalogue.revision().0;
         if self.lock().core.revision() >= Some(revision) {
@@ -36,8 +37,9 @@ impl TransactionShard {
         self.with(|it, _| (it.core).follow_catalogue(steady(), revision, created, &mut it.effects));
     }
 
-    /// Aborts the open transactions that may have lost writes or participants, because they are older than an accepted
-    /// loss of one of their shards or of this one. It does nothing until the catalogue changes again.
+    /// Aborts the open transactions that may have lost writes or participants. A transaction is affected if it began
+    /// before an accepted data loss on one of its shards, or on this coordinator's shard. Once no affected transaction
+    /// is left, the check is skipped until the catalogue changes.
     pub(crate) fn abort_after_losses(self: &Arc<Self>, own: ShardIndex, catalogue: &Catalogue) {
         let mut machine = self.lock();
         if machine.losses_checked == Some(catalogue.revision()) {
@@ -59,7 +61,8 @@ impl TransactionShard {
                 }
             }
         }
-        // An abort may find its id busy, so look again until none is left.
+        // An abort can fail because its transactional id is busy, so keep checking until no affected transaction is
+        // left.
         machine.losses_checked = affected.is_empty().then(|| catalogue.revision());
         drop(machine);
         for id in affected {
@@ -89,8 +92,8 @@ pub(crate) fn resource(tenant: &str, participant: &Participant) -> Option<Resour
     })
 }
 
-/// Fences every producer and aborts each open transaction in a copy of a shard of `_transactions`. Any coordinator that
-/// starts from the copy then sends the markers. Blocking.
+/// In a copy of a shard of `_transactions`, fences every producer and aborts every open transaction. A coordinator that
+/// starts from the copy then sends the abort markers. Blocking.
 pub(crate) fn fence_in_copy(
     (disk, directory): (&Arc<dyn Disk>, &Path),
     generation: Generation,

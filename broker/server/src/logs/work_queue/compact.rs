@@ -1,4 +1,4 @@
-//! Keeps group logs small by writing a checkpoint and compacting what it replaces.
+//! Keeps group logs small by writing a checkpoint and then removing the records that it replaces.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

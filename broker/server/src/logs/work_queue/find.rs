@@ -7,7 +7,7 @@ use felix_model::{Offset, Record, Records};
 /// The size of each page that is read from a log.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// Found records are copied out of their page if they make up less than `1 / COPY_BELOW` of it.
+/// Found records are copied out of their page if they take up less than `1 / COPY_BELOW` of the page.
 const COPY_BELOW: usize = 4;
 
 /// A page that was read from a log.
@@ -16,7 +16,7 @@ struct Page {
     records: Vec<Record>,
     /// The offset after the page.
     end: Offset,
-    /// Bytes of memory that the records share.
+    /// The size of the buffer that the page's records share.
     bytes: usize,
     /// The index in the results of the first record that was found in this page.
     first: usize,

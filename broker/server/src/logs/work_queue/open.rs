@@ -96,11 +96,11 @@ impl Streams {
             if actor.leadership().is_replicated() && self.records_retention() {
                 return Err(error.into());
             }
-            tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
+            tracing::error!(stream = %spec.id, shard = shard.0, %error, "failed to open a shard's consumer groups");
             actor.lock().owes_groups = error.may_pass();
             if self.role(spec, shard).ok() != Some(Role::Alone) {
-                // A replicated log marks its recovered end with a start record, so any broker that opens the groups
-                // later will find it.
+                // There is no need to save `end`. A replicated log marks its recovered end with a start record, which
+                // any broker that opens the groups later will find.
                 return Ok(());
             }
             let path = cut_path(&group_log);
@@ -111,7 +111,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Tries again to open the groups that could not be opened.
+    /// Retries opening the groups of every shard whose groups failed to open.
     pub(crate) fn open_owed_groups(self: &Arc<Self>) {
         for handle in self.handles() {
             for shard in 0..handle.spec().shards {
@@ -126,7 +126,7 @@ impl Streams {
                 let (shards, handle) = (Arc::clone(self), Arc::clone(&handle));
                 self.runtime.spawn(async move {
                     if let Err(error) = shards.open_groups(&handle, shard).await {
-                        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "the groups of a shard are still not served");
+                        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "failed again to open a shard's consumer groups");
                         if let Some(actor) = handle.open_actor(shard) {
                             actor.lock().owes_groups = error.may_pass();
                         }
@@ -195,8 +195,8 @@ impl Streams {
         })?;
         let group_log = opened.log;
         let mut options = GroupOptions::new(opened.commit);
-        // An unreplicated shard's two logs count generations separately. Use the higher one, because `replay_groups`
-        // compares them.
+        // On an unreplicated shard, the data log and the group log count generations separately. Use the higher
+        // generation, because `replay_groups` compares the two.
         options.generation = opened.generation.max(actor.generation());
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
@@ -228,8 +228,8 @@ impl Streams {
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
-        // Recovery has just rewound the positions that pointed into a lost tail. That rewind must be committed before
-        // retention removes the start record that reveals the loss.
+        // Recovery may have rewound group positions that pointed into a lost tail of the data log. Wait for that rewind
+        // to commit, because retention may later remove the start record that reveals the loss.
         group_log.wait_for_majority();
         if needs_flush {
             forget_cut(store, &group_log, &cut_path);
@@ -259,9 +259,9 @@ impl Streams {
     }
 }
 
-/// Replays a group log. `replicated` is the stream's log, if it has replicas. A take-over since the
-/// groups' last write may have lost records from it. The groups then forget those offsets, even if
-/// new records have taken them.
+/// Replays a group log. `replicated` is the stream's log, if it has replicas. The stream's log may
+/// have lost records in a take-over since the groups last wrote. The groups then forget those
+/// offsets, even if new records have reused them.
 fn replay_groups(
     group_log: &LogReader,
     range: Range<Offset>,
@@ -277,8 +277,8 @@ fn replay_groups(
     if let Some((data, (generation, next))) = replicated.zip(last) {
         let end = data.generation_end(generation, data.start()..data.end())?;
         if ends_single_copy(group_log, next)? {
-            // An unreplicated shard's group log counts its own generations, which do not match those of the stream's
-            // log.
+            // The group log was last written while the shard was unreplicated, so its generations do not match those of
+            // the stream's log.
             replay.cut(end);
         } else if let Some(kept) = kept_by_takeover(data, generation, end)? {
             replay.cut(kept);
@@ -305,20 +305,21 @@ fn cut_path(group_log: &Path) -> PathBuf {
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    // The file and its spare may hold two different valid offsets, which would share most of their
-    // bytes. So only a different length or a single differing bit counts as damage.
+    // The file and its spare may hold two different offsets that are both valid and share most of
+    // their bytes. So treat them as damaged only if their lengths differ or exactly one bit
+    // differs.
     let is_damaged = |file: &[u8], spare: &[u8]| {
         let bits = file.iter().zip(spare).map(|(a, b)| (a ^ b).count_ones());
         file.len() != spare.len() || bits.sum::<u32>() == 1
     };
     let bytes = spare::read(store.disk.as_ref(), path, is_damaged)?;
-    // The file is replaced atomically, so content of the wrong length counts as no file.
+    // The file is replaced atomically, so content of the wrong length is treated as if the file were missing.
     let number = bytes.and_then(|bytes| bytes.as_slice().try_into().ok());
     Ok(number.map(u64::from_be_bytes).map(Offset))
 }
 
-/// Flushes the group log, which now has the stream's recovered end, and then removes the file that
-/// saved that end. If this fails, some records are redelivered after the next start.
+/// Removes the file that saved the stream's recovered end. It first flushes the group log, which
+/// now records that end. If this fails, some records are redelivered after the next start.
 fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
     if let Err(error) = group_log.flush() {
         tracing::warn!(%error, "a group log cannot be flushed");
@@ -334,7 +335,7 @@ fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
 /// failing.
 fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     let deadline = Instant::now() + APPENDS_WAIT;
-    // Appends that the shard holds back have no offset yet. It releases them within seconds.
+    // The shard may be delaying some appends, which have no offset yet. It releases them within seconds.
     while actor.lock().shard().next_timeout().is_some() && Instant::now() < deadline {
         std::thread::sleep(APPENDS_POLL);
     }

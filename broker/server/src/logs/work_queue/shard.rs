@@ -28,7 +28,7 @@ const FULL_RECHECK_MS: u64 = 1_000;
 /// The groups of one shard in service.
 pub(crate) type QueueActor = Driver<WorkQueue>;
 
-/// Gets the answer, on any thread. It must not block.
+/// A callback for the answer. It may run on any thread and must not block.
 pub(crate) type Reply = Box<dyn FnOnce(Answer) + Send>;
 
 pub(crate) struct WorkQueue {
@@ -109,7 +109,7 @@ impl StateMachine for WorkQueue {
     }
 }
 
-/// The current time and the stream's offsets, and its committed mark.
+/// Returns the current time and the stream's offsets as a `Moment`, along with the stream's committed mark.
 pub(super) fn moment(stream: &StreamActor) -> (Moment, Offset) {
     let marks = stream.marks();
     let moment = Moment {
@@ -133,7 +133,7 @@ impl WorkQueue {
             core,
             group_log,
             stream: Arc::downgrade(stream),
-            // This first input carries out the effects of recovery.
+            // This initial timeout makes the machine carry out the effects that recovery produced.
             inputs: vec![Input::Timeout],
             effects: Vec::new(),
             waiting: HashMap::new(),
@@ -229,13 +229,13 @@ impl QueueActor {
         self.request((Input::Forget { ticket }, None));
     }
 
-    /// Refuses all requests from now on. Closing the returned log writes what is queued for it.
+    /// Refuses all requests from now on, and returns the group log. Closing that log completes its queued writes.
     pub(in crate::logs) fn stop(self: &Arc<Self>) -> Log {
         self.request_now(Input::Close);
         self.own_log()
     }
 
-    /// Handles an input after all earlier ones, before this returns.
+    /// Handles all earlier inputs and then `input`, before returning.
     fn request_now(self: &Arc<Self>, input: Input) {
         self.catch_up();
         self.with(|queue, _| queue.inputs.push(input));
@@ -246,7 +246,7 @@ impl QueueActor {
         self.lock().group_log.clone()
     }
 
-    /// Sums for metrics.
+    /// Totals over this shard's groups, for metrics.
     pub(crate) fn totals(&self) -> Totals {
         self.lock().core.totals()
     }
@@ -256,7 +256,7 @@ impl QueueActor {
         look(self.lock().core.retained())
     }
 
-    /// Every group.
+    /// Describes every group.
     pub(crate) fn descriptions(&self) -> Vec<Description> {
         self.lock().core.descriptions().collect()
     }

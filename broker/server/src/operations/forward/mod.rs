@@ -33,7 +33,7 @@ pub(crate) type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>>
 /// An authenticated tunnel. It closes when its last sender is dropped and every request is answered.
 pub(crate) type Tunnel = mpsc::Sender<Forwarded>;
 
-/// Gets the leader's answer.
+/// A callback for the leader's answer.
 pub(crate) type OnAnswer = Box<dyn FnOnce(Result<Incoming, Failure>) + Send>;
 
 /// Appends a frame with the given request id.
@@ -49,7 +49,7 @@ pub(crate) struct Forwarded {
 pub(crate) struct Leader {
     tunnel: Tunnel,
     pub(super) owner: Owner,
-    /// Dropped when everything that was sent is answered.
+    /// A guard that is dropped once every request sent on this route has been answered.
     unanswered: Arc<dyn Send + Sync>,
 }
 
@@ -136,7 +136,7 @@ fn extension_answer(frame: Incoming) -> Result<Answer, Refused> {
     }
 }
 
-/// The request did not reach a leader, so nothing was applied.
+/// The error for a request that never reached a leader, and so was not applied.
 pub(crate) fn unreachable() -> Failure {
     Failure::new(
         Code::ShardUnavailable,

@@ -48,7 +48,8 @@ impl<R: Respond> Gathered<R> {
         self.0.is_empty()
     }
 
-    /// Admits a publish, and gathers or submits it. `width` is the shard count and routing that the client used.
+    /// Admits a publish, then either holds it to be joined with others or submits it. `width` is the shard count and
+    /// routing that the client used.
     pub(crate) async fn publish(
         &mut self,
         client: &Arc<Client>,
@@ -115,8 +116,8 @@ impl<R: Respond> Gathered<R> {
     }
 }
 
-/// Whether a publish may be joined. A sequence or condition applies to a whole batch, and an in-memory stream drops or
-/// blocks whole batches, so those publishes stay separate.
+/// Whether a publish may be joined with others. A publish with a sequence number or a condition may not, because those
+/// apply to a whole batch. Nor may a publish to an in-memory stream, which drops or blocks whole batches.
 fn is_plain(publish: &Publish, spec: &StreamSpec) -> bool {
     publish.producer.is_none()
         && publish.expected.is_none()

@@ -54,7 +54,7 @@ pub(crate) enum Exceeded {
 }
 
 impl Exceeded {
-    /// Whether the quota allows more within `patience_ms`. A quota of zero never does.
+    /// Whether the wait for this quota ends within `patience_ms`. Always `false` for a quota of zero.
     fn is_over_within(&self, patience_ms: u64) -> bool {
         match self {
             Self::Configured { wait_ms } => *wait_ms <= patience_ms,

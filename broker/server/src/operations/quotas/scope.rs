@@ -58,7 +58,7 @@ impl Scope {
         self.limits.is_unlimited() && self.subscriptions == 0 && self.connections == 0
     }
 
-    /// Fails if a rate is used up. The error names the rate and the time to wait.
+    /// Fails if a rate limit is exhausted. The error names the limit and the time to wait.
     pub(super) fn wait(&mut self, of: &QuotaScope, now: Duration) -> Result<(), Exceeded> {
         let nothing = [
             (

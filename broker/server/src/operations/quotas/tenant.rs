@@ -44,7 +44,7 @@ pub(crate) struct User<'a> {
     pub(crate) principal: &'a Arc<str>,
 }
 
-/// The amounts that some writes take from quotas.
+/// The amounts that one or more writes count against quotas.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
     pub(crate) bytes: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Cost {
     pub(crate) cache_bytes: u64,
 }
 
-/// Costs by namespace. Those of no namespace are under the empty name.
+/// Costs by namespace. Costs that belong to no namespace are stored under the empty name.
 pub(crate) type Costs<'a> = BTreeMap<&'a str, Cost>;
 
 impl std::ops::AddAssign for Cost {
@@ -135,8 +135,8 @@ impl TenantUse {
         })
     }
 
-    /// Charges a write for a client that pauses afterwards, and so may be up to [`AHEAD_MS_MAX`] ahead of its rate.
-    /// Returns the pause in milliseconds.
+    /// Charges a write for a client that throttles itself afterwards. Such a client may run up to [`AHEAD_MS_MAX`]
+    /// ahead of its rate. Returns how many milliseconds it must pause.
     pub(crate) fn write_ahead(
         &self,
         by: User<'_>,
@@ -159,8 +159,8 @@ impl TenantUse {
         Ok(owed_ms)
     }
 
-    /// Like [`Self::write_ahead`], for writes to several namespaces that are charged all or none. A rate refuses them
-    /// only if `may_refuse` agrees.
+    /// Like [`Self::write_ahead`], for writes to several namespaces. Either all are charged or none is. An exceeded
+    /// rate limit refuses the writes only if `may_refuse` returns true for it.
     pub(crate) fn write_together<'a>(
         &self,
         principal: &Arc<str>,

@@ -59,7 +59,7 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-/// The cost of an admitted write, unless it is only a check.
+/// The quota cost of an admitted write. `None` if the write only checks a condition.
 pub(super) fn cost(sent: &CacheWrite) -> Option<Cost> {
     cache::cost(&plain_op(&decode(sent).ok()?))
 }
@@ -92,7 +92,7 @@ fn decode(sent: &CacheWrite) -> Result<TransactionWrite, Failure> {
     })
 }
 
-/// The plain operation whose permission and quota a write needs.
+/// The equivalent operation outside a transaction, which determines the write's permission and quota cost.
 fn plain_op(write: &TransactionWrite) -> CacheOp {
     let key = write.key.clone();
     match write.change.clone() {
@@ -120,7 +120,8 @@ fn delete(key: Bytes) -> CacheOp {
     }
 }
 
-/// A check reveals a version, as both a get and a conditional write do, so either permission allows it.
+/// Checks the permission for a transaction's cache operation. A version check needs either the read or the write
+/// permission, because a get and a conditional write both reveal versions.
 fn allow(principal: &Principal, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
     if let CacheOp::Get { key } = op
         && check_cache(principal, id, &delete(key.clone())).is_ok()
@@ -130,7 +131,7 @@ fn allow(principal: &Principal, id: &CacheId, op: &CacheOp) -> Result<(), Failur
     check_cache(principal, id, op)
 }
 
-/// Carries out a `Begin` or a marker. `None` if the catalogue lacks that incarnation.
+/// Applies a `Begin` or a marker to a cache shard. `None` if the catalogue lacks that incarnation of the cache.
 pub(super) async fn control(
     shared: &Arc<Shared>,
     names: &Names,

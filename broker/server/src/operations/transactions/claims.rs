@@ -42,12 +42,14 @@ pub(crate) async fn admit(
         check_group(&client.principal, &id, &plain_ack)?;
         let handle = client.shared.stream(&id, &client.principal).await?;
         let incarnation = meant_incarnation(of.incarnation, handle.spec().incarnation);
-        // A new incarnation may have fewer shards, or be in memory. The claims are lost all the same.
+        // Validate the shard only if the stream was not recreated. A new incarnation may have fewer shards or be in
+        // memory, and the claims are lost in any case.
         if incarnation == handle.spec().incarnation {
             handle.index(of.shard)?;
             check_durable(&handle.spec())?;
         }
-        // Attempt 0 names whichever delivery is current, so it would not fence a stalled worker.
+        // Attempt 0 matches whichever delivery is current, so a stalled worker could acknowledge a record that was
+        // since redelivered.
         if of.claims.iter().any(|claim| claim.attempts == 0) {
             let message =
                 "a transaction must give the attempt number of each record that it acknowledges";
@@ -63,7 +65,7 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-/// Carries out a `Begin` or a marker. `None` if the catalogue lacks that incarnation.
+/// Applies a `Begin` or a marker to a shard's groups. `None` if the catalogue lacks that incarnation of the stream.
 pub(super) async fn control(
     shared: &Arc<Shared>,
     names: &Names,
@@ -97,7 +99,8 @@ pub(super) async fn send(
     acks: Acks,
 ) -> Result<ParticipantAnswer, NotDone> {
     let groups = shared.shards.open_groups(handle, shard).await?;
-    // A change of leader waits for the admission, and then for the write. Groups that closed before it refuse.
+    // Holding the admission makes a planned change of leader wait for this write. If the groups closed before the
+    // admission was granted, they refuse the request.
     let admission = shared.shards.admit(handle, shard).await?;
     let (sender, answer) = oneshot::channel();
     groups.control(control, acks, Box::new(|it| drop(sender.send(it))));

@@ -1,7 +1,7 @@
 //! Checks that quotas and disks have room for the records that a transaction's call writes.
 //!
-//! A call pays in advance for the decision and the markers that it makes necessary. Ending a transaction therefore needs
-//! no room. A commit whose own writes find none aborts at once.
+//! A call pays in advance for the decision and the markers that it makes necessary. Ending a transaction therefore
+//! needs no further quota or disk space. If a commit carries writes for which there is no room, it aborts at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::logs::transactions::{TransactionShard, Writes};
 use crate::operations::client::Client;
 use crate::operations::quotas::{Cost, Costs, Exceeded};
 
-/// The terms on which a call goes to its coordinator.
+/// The result of charging a call. It is passed to the coordinator along with the call.
 #[derive(Debug, Default)]
 pub(crate) struct Charged {
     /// How long the client should wait before its next transaction.
@@ -34,15 +34,15 @@ pub(crate) struct Charged {
     pub(crate) rejection: Option<Rejection>,
 }
 
-/// Charges a call to its client. It never refuses one that may end a transaction.
+/// Charges a call to the client's quotas. A call that may end a transaction is never refused.
 pub(crate) fn charge(
     client: &Client,
     (coordinator, actor): (&TransactionShard, &StreamActor),
     (id, call): (&TransactionalId, &Call),
     writes: &BTreeMap<Participant, Writes>,
 ) -> Result<Charged, Failure> {
-    // A producer takes its id again to abort a transaction, or to recover from an abort. That clears the transaction,
-    // so it cannot be repeated for free.
+    // `Init` is free if the id has a transaction, because producers use it to abort or to recover from an abort. It
+    // clears the transaction, so the next `Init` is charged.
     let has_transaction =
         |core: &Coordinator| core.record(id).is_some_and(|it| it.transaction.is_some());
     let none = BTreeSet::new();
@@ -56,7 +56,8 @@ pub(crate) fn charge(
         }
         Call::Init { .. } | Call::End { .. } | Call::Abort => return Ok(Charged::default()),
     };
-    // A participant gets a marker from its disk's reserve even if it refused `Begin`, so it must not be added at all.
+    // Do not add a participant whose disk is full. Even if it refused the `Begin`, it would have to write a marker into
+    // its disk's reserve.
     if actor.log().is_some_and(|log| !log.space.has_room(0))
         || participants.iter().any(|it| is_full(client, id, it))
     {
@@ -76,8 +77,9 @@ pub(crate) fn charge(
     })
 }
 
-/// Charges the offsets of a transaction, as one record each. It never refuses them: the listener's retry would look like
-/// another connection's, and abort the transaction. The next `Add` is paused or refused instead.
+/// Charges a transaction's offsets, as one record each. They are never refused, because the Kafka listener's retry
+/// would appear to come from another connection and abort the transaction. The next `Add` is throttled or refused
+/// instead.
 pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
     let costs = || {
         let cost = Cost {
@@ -87,11 +89,12 @@ pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
         };
         Costs::from([("", cost)])
     };
-    // Only a rate could refuse this cost.
+    // This cannot fail: the cost has no cache bytes, and rate limits are not allowed to refuse it.
     let _ = (client.used).write_together(&client.principal.subject, costs, |_| false);
 }
 
-/// The namespaces of an open transaction's participants. `None` if it is not open, so that a commit writes nothing.
+/// The namespaces of an open transaction's participants. `None` if the transaction is not open, in which case a commit
+/// writes nothing.
 fn namespaces(
     core: &Coordinator,
     id: &TransactionalId,
@@ -126,8 +129,9 @@ fn charge_commit(
         }
         costs
     };
-    // The other rates admitted this transaction when it added its shards. If they counted again, a transaction whose
-    // own records use them up could never commit.
+    // Only the rate limits of namespaces that are new to the transaction may refuse the commit. The other limits were
+    // checked when the transaction added its shards. If they were checked again, a transaction that had exhausted them
+    // with its own records could never commit.
     let is_new = |rate: &Exceeded| matches!(rate, Exceeded::Quota { scope: QuotaScope::Namespace(name), .. } if !added.contains(name.as_str()));
     match (client.used).write_together(&client.principal.subject, costs, is_new) {
         Ok(throttle_ms) => Charged {

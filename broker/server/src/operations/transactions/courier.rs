@@ -18,7 +18,7 @@ use crate::logs::transactions::{Courier, Writes};
 use crate::operations::forward::{Leader, unreachable, unreadable};
 use crate::operations::shared::Shared;
 
-/// A message's failures are logged once it has failed this often, which takes a few seconds.
+/// A warning is logged when a message has failed this many times, which takes a few seconds.
 const FAILURES_LOGGED: u32 = 25;
 
 pub(super) fn new(shared: Weak<Shared>) -> Courier {
@@ -73,7 +73,7 @@ fn delivery(answer: &ParticipantAnswer) -> Delivery {
     }
 }
 
-/// Makes a call between brokers: here if this broker leads the call's shard, and otherwise on its leader.
+/// Runs a broker-to-broker call on the leader of the call's shard, which may be this broker.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "brokers make only these calls"

@@ -1,8 +1,9 @@
 //! Finds the transactions that are open on a participant, but that no coordinator will end.
 //!
-//! That happens only after data was lost, or when a `Begin` arrives after retention has removed its marker. On a stream
-//! the operator decides, because the transaction may have been committed elsewhere and its records can still be read
-//! uncommitted. Other participants hold nothing that could be saved, so they abort it.
+//! That happens only after data was lost, or when a `Begin` arrives after retention has removed its marker. On a
+//! stream, an operator decides what to do: the transaction may have committed on other shards, and its records can
+//! still be read with `read_uncommitted`. Other participants hold nothing that could be recovered, so they abort the
+//! transaction.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ pub(crate) fn is_overdue(begun: &Begun) -> bool {
     matches!(begun.control.step, Step::Begin { timeout_ms, .. } if age > timeout_ms.into())
 }
 
-/// Whether a transaction's coordinator has no more markers to send. If it is still open afterwards, it hangs.
+/// Whether the coordinator has finished with a transaction and will send no more markers. A transaction that is still
+/// open after that is hanging.
 pub(crate) async fn is_forgotten(shared: &Arc<Shared>, begun: &Begun) -> Result<bool, Failure> {
     let names = Names::new("", "", "");
     let call = Call {
@@ -48,7 +50,8 @@ pub(crate) async fn hangs(
     Ok(is_forgotten(shared, begun).await? && actor.open_transactions().contains(begun))
 }
 
-/// The marker that aborts a hanging transaction. It stands for no decision, so it raises no fence.
+/// Builds the marker that aborts a hanging transaction. No coordinator decided this abort, so the marker does not fence
+/// any of the coordinator's messages.
 pub(crate) fn abort_marker(begun: &Begun) -> Control {
     Control {
         position: Stamp::default(),
@@ -62,7 +65,8 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
     let mut hanging = 0;
     for (handle, shard, actor) in shared.shards.open_shards() {
         for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
-            // An unreachable coordinator may still end it. The age of the oldest open transaction shows the delay.
+            // If the coordinator is unreachable, it may still end the transaction later. Meanwhile the delay shows in
+            // the metric for the age of the oldest open transaction.
             if !hangs(shared, &actor, begun).await.unwrap_or(false) {
                 continue;
             }

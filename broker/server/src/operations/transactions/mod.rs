@@ -22,7 +22,7 @@ use super::shared::Shared;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::TransactionShard;
 
-/// The error code of each reason for which a participant aborts a transaction.
+/// Maps each reason why a participant may abort a transaction to its error code.
 pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 4] = [
     (RejectionKind::Conflict, TransactionError::Conflict),
     (
@@ -43,8 +43,9 @@ pub(crate) fn failure(code: Code, error: TransactionError, message: impl Into<St
     Failure::new(code, message).with_reason(error.word())
 }
 
-/// The incarnation that a commit's write is meant for. If the client read from another than the current one, this
-/// returns one that never exists, so the coordinator aborts. A refusal here would be wrong for a repeated commit.
+/// The incarnation that a commit's write is meant for. If the client read from an incarnation that is not current,
+/// returns 0. No stream or cache has that incarnation, so the coordinator aborts. Refusing the call here would give the
+/// wrong answer to a retry of a commit that already succeeded.
 fn meant_incarnation(read_from: Option<u64>, current: Incarnation) -> Incarnation {
     match read_from {
         Some(other) if other != current.0 => Incarnation(0),
@@ -52,7 +53,7 @@ fn meant_incarnation(read_from: Option<u64>, current: Incarnation) -> Incarnatio
     }
 }
 
-/// Refuses until the cluster has enabled transactions.
+/// Fails unless the cluster has enabled transactions.
 pub(crate) fn check_enabled(shared: &Shared) -> Result<(), Failure> {
     if !shared
         .names
@@ -131,8 +132,8 @@ pub(crate) async fn coordinator(
     Ok(coordinator)
 }
 
-/// Starts a coordinator on each open shard that has none. It has markers to send and timeouts to watch even if no
-/// client calls.
+/// Starts a coordinator on each open shard that has none. A coordinator must send markers and enforce timeouts even if
+/// no client calls it.
 pub(crate) async fn start_coordinators(shared: &Arc<Shared>) {
     if shared.shards.get(&StreamId::transactions()).is_none() {
         return;
@@ -140,7 +141,7 @@ pub(crate) async fn start_coordinators(shared: &Arc<Shared>) {
     let handle = shared.transactions.handle(&shared.shards);
     for shard in handle.indexes() {
         if let Some(actor) = handle.open_actor(shard) {
-            // A failure was logged, and the next pass tries again.
+            // Ignore a failure. It has been logged, and the next pass tries again.
             let _ = coordinator(shared, (shard, &actor)).await;
         }
     }

@@ -68,7 +68,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, call: &Call) -> Result<Participa
     match &call.ask {
         Ask::ParticipantControl(ask) => control(shared, &call.names, ask).await,
         Ask::TransactionKnown(ask) => known(shared, ask).await,
-        _ => Err(invalid("brokers do not make this call").into()),
+        _ => Err(invalid("this call is not allowed between brokers").into()),
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn done() -> ParticipantAnswer {
     }
 }
 
-/// The answer of a participant that will not apply its writes.
+/// The answer that a participant gives when it rejects a transaction's writes.
 pub(super) fn rejected(rejection: Rejection) -> ParticipantAnswer {
     ParticipantAnswer {
         error: error_of(rejection.kind).number(),
@@ -112,7 +112,7 @@ async fn control(
 ) -> Result<ParticipantAnswer, NotDone> {
     let control = Control::parse(&ask.batch).ok_or_else(|| invalid("invalid control record"))?;
     let kind = ParticipantKind::from_number(ask.kind);
-    // Read before the lookups below, so that they use a catalogue that is at least as new.
+    // Compute this before the lookups below, so that they see a catalogue that is at least as new.
     let is_known = shared.names.catalogue().next_incarnation() > Incarnation(ask.incarnation);
     let shard = ShardIndex(ask.shard);
     let answer = match kind.ok_or_else(|| invalid("unknown kind of participant"))? {
@@ -130,7 +130,7 @@ async fn control(
     match answer {
         Some(answer) => Ok(answer),
         None if is_known => Ok(not_found()),
-        // This broker's catalogue is older than the stream or cache, so it cannot tell whether that was deleted.
+        // This broker's catalogue predates the stream or cache, so the broker cannot tell whether it was deleted.
         None => Err(OpenFailed::from(NotServed::Unassigned).into()),
     }
 }
@@ -165,7 +165,8 @@ pub(crate) async fn append(
     }
 }
 
-/// Answers with an error unless the transaction is open or still sends its markers.
+/// Tells the caller whether this coordinator knows a transaction. Answers with an error unless the transaction is open
+/// or its markers are still being sent.
 async fn known(shared: &Arc<Shared>, ask: &TransactionKnown) -> Result<ParticipantAnswer, NotDone> {
     let handle = shared.transactions.handle(&shared.shards);
     let shard = handle.index(ask.shard)?;

@@ -286,7 +286,8 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
     })
 }
 
-/// Reads many keys, a few at a time, so that it does not read far more large values than fit a page.
+/// Reads many keys, a few at a time. With large values, reading all keys at once could load far more than fits in a
+/// page.
 async fn get_many(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,

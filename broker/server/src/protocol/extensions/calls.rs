@@ -116,7 +116,8 @@ impl Caller {
             let refused = match outcome {
                 Ok(reply) => match reply.encode_into(correlation, replies) {
                     Ok(()) => return,
-                    // Pages stay well below the frame limit, so this is a single value that is too large for a frame.
+                    // Pages stay well below the frame limit, so encoding fails only when a single value is too large
+                    // for a frame.
                     Err(error) => Failure::new(Code::LimitExceeded, error.to_string()).into(),
                 },
                 Err(refused) => refused,
@@ -247,12 +248,12 @@ impl Family {
 pub(crate) struct Gathered(pub(crate) Vec<(Family, Turn)>);
 
 impl Gathered {
-    /// Adds a call after the earlier calls of its family on the same stream or cache.
+    /// Queues a call behind the earlier calls that have the same `Family` and the same stream or cache.
     pub(crate) fn push(&mut self, call: Call, caller: Caller) {
         let Call { names, ask } = call;
         let family = Family::of(&ask);
-        // Search from the end. A client uses few streams and caches at a time, most often the one from its previous
-        // call.
+        // Search from the end, because a call most often uses the same stream or cache as the previous call. The list
+        // is short in any case.
         let same = self
             .0
             .iter_mut()

@@ -19,7 +19,7 @@ use crate::protocol::group_errors::{refused, unsettled};
 
 /// The kind of reply that a call gets, with the request fields that the reply repeats.
 pub(crate) enum Form {
-    /// With the stream's incarnation, if the client has the extension for it.
+    /// A poll's reply. It carries the stream's incarnation if the client supports that extension.
     Polled(Option<u64>),
     Claimed(Option<u64>),
     Settings {
@@ -51,7 +51,7 @@ pub(crate) enum Form {
     },
 }
 
-/// The call that settled the claims.
+/// The kind of call that settled the claims.
 #[derive(Clone, Copy)]
 pub(crate) enum Settles {
     Ack,
@@ -61,7 +61,7 @@ pub(crate) enum Settles {
     SetAside,
 }
 
-/// The call that moved the dead letters.
+/// The kind of call that moved the dead letters.
 #[derive(Clone, Copy)]
 pub(crate) enum Moves {
     Redrive,
@@ -164,7 +164,7 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
     })
 }
 
-/// The reply to a call whose claims are from another incarnation of the stream.
+/// The reply to a call whose claims are all stale, because they belong to another incarnation of the stream.
 pub(crate) fn all_stale(form: Form) -> Result<Reply, Failure> {
     let Form::Settled(by, items) = form else {
         return Err(unsettled(SettleRefused::Stale));
@@ -293,8 +293,8 @@ fn standing(group: &Description) -> GroupStanding {
     }
 }
 
-/// Encodes the end of a page of schedules: the shard, then the due time and order of the last schedule. A cursor with
-/// only a shard points to that shard's start.
+/// Encodes the cursor for the next page of schedules: the shard, then the last schedule's due time and order number. A
+/// cursor with only a shard points to the start of that shard.
 fn cursor(shard: u32, after: Option<(TimeMs, u64)>) -> Bytes {
     let mut cursor = BytesMut::with_capacity(20);
     cursor.put_u32(shard);

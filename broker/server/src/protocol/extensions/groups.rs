@@ -28,7 +28,7 @@ use crate::operations::permissions::check_group;
 use crate::operations::records::{Content, measure};
 use crate::protocol::stream::StreamState;
 
-/// The largest record that fits a frame beside its fields.
+/// The largest record that fits in a frame together with the reply's other fields.
 const RECORD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64 * 1024;
 
 /// The number of random bytes in a schedule id that the broker generates.
@@ -109,8 +109,8 @@ async fn cancel_anywhere(
     let id = schedule_id(id)?;
     let ask = || GroupRequest::Cancel { id: id.clone() };
     check_group(&client.principal, &handle.spec().id, &ask())?;
-    // First wait for earlier requests, because one may be about to create a group log. A cancellation never creates
-    // one.
+    // Wait for earlier requests first, because one of them may be about to create a group log. The cancellation itself
+    // never creates a group log.
     client.router.settle().await;
     let (streams, of) = (Arc::clone(&client.shared.shards), Arc::clone(handle));
     let shards = tokio::task::spawn_blocking(move || streams.with_group_log(&of)).await;
@@ -143,7 +143,7 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
     caller.answer(Ok(Reply::ScheduleCancel(ScheduleCancelled { existed })));
 }
 
-/// Decodes a call that asks for records, and passes other calls on.
+/// Decodes a call that asks for records. Other calls go to the next decoder.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the next function decodes the other calls"
@@ -200,7 +200,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
     }
 }
 
-/// Decodes a call that settles claims, and passes other calls on.
+/// Decodes a call that settles claims. Other calls go to the next decoder.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the next function decodes the other calls"
@@ -271,7 +271,7 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
     }
 }
 
-/// Decodes a call that inspects or changes a group, and passes other calls on.
+/// Decodes a call that inspects or changes a group. Other calls go to the next decoder.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the next function decodes the other calls"

@@ -15,7 +15,7 @@ use crate::operations::members::Members;
 use crate::operations::shared::Shared;
 use crate::protocol::stream::StreamState;
 
-/// Carries out the calls on a task of their own, so that a coordinator's failover delays no polls or acks.
+/// Runs the calls on a separate task, so that a coordinator's failover does not delay polls or acks.
 pub(crate) fn turn(state: &StreamState, turn: Turn) {
     let Turn { names, requests } = turn;
     let id = state

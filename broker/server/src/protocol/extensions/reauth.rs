@@ -53,7 +53,8 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
         .renew(&login, holder, now())
         .map_err(|over| over.failure())?;
     conn.replace(digest, &login);
-    // A catalogue change during verification was checked only against the old token, so check the new one now.
+    // If the catalogue changed while the new token was being verified, only the old token was checked for revocation.
+    // Check the new token now.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
         conn.service.revoke(&login, revoked);
         return Err(crate::protocol::login::LoginEnded::Revoked(revoked).failure());

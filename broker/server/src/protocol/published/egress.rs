@@ -97,7 +97,7 @@ impl<M: Readable> Reader<M> {
         (reader.position, reader.live) = match reader.mailbox.take().await {
             ReaderEvent::Subscribed { start, live } => (start, live),
             ReaderEvent::Refused(why) => return Err(why),
-            // A shard sends neither of these events before it has answered the subscribe request.
+            // A shard answers the subscribe request before it sends either of these events.
             ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => {
                 let reason = CloseReason::Reopening;
                 return Err(SubscribeRefused::Closed { reason });
@@ -128,7 +128,7 @@ pub(super) async fn open_event_stream(conn: &Conn) -> Result<Box<dyn SendStream>
 pub(super) enum Stop {
     /// Stop without sending a final frame.
     Silent,
-    /// The records from this offset on are gone.
+    /// The reader fell behind and lost records, starting at this offset.
     Lagged(Offset),
     Deleted,
     Ending(Ending),
@@ -154,7 +154,7 @@ pub(super) struct Egress<M: Readable> {
 }
 
 impl<M: Readable> Egress<M> {
-    /// Writes the first frame. A client accepts no further stream until this frame arrives.
+    /// Writes the first frame. The client does not accept any other stream until this frame arrives.
     pub(super) async fn write_hello(&mut self) -> Result<(), ClientGone> {
         let subscription_id = self.subscription_id;
         let hello = Message::from(EventStreamHello { subscription_id });
@@ -219,7 +219,7 @@ impl<M: Readable> Egress<M> {
     }
 
     async fn ended(&mut self, why: ReaderEnd) -> Stop {
-        // If a deletion also revoked the token, the client is told of the revocation.
+        // A deletion can both end the reader and revoke the client's token. In that case, report the revocation.
         if let Err(barred) = self.access.check() {
             return self.barred(barred);
         }

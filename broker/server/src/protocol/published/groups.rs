@@ -22,7 +22,8 @@ use crate::protocol::stream::StreamState;
 /// The largest record that fits a JSON answer: base64 takes four bytes for three.
 const JSON_RECORD_BYTES_MAX: usize = (PAYLOAD_BYTES_MAX - 64 * 1024) / 4 * 3;
 
-/// Answers with more payload than this are encoded on a blocking thread, so that they do not delay the shard's turn.
+/// Answers with more payload than this are encoded on a blocking thread, so that they do not hold up the thread that
+/// runs the shard.
 const LARGE_ANSWER_BYTES: usize = 64 * 1024;
 
 /// The shard that a request addresses, and the request's id.

@@ -41,7 +41,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
         message,
         Message::Publish(_) | Message::PublishBatch(_) | Message::PublishIdempotent(_)
     );
-    // Publishes are refused later, because their refusal must have the same encoding as their acks.
+    // Do not refuse publishes here. They are refused later, in the same encoding as their acks.
     if !publishes && let Some(failure) = state.refusal() {
         state.answers.push(state.peer.error(failure).encode());
         return;
@@ -142,7 +142,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
 
 type Answered = Result<Option<Message>, Failure>;
 
-/// The error for a request that needs a feature which this broker neither supports nor advertises.
+/// The error for a request that needs a feature that this broker does not support.
 fn not_served(message: &Message) -> Failure {
     let kind = message.type_name();
     let reason = kind.split('_').next().unwrap_or(kind);
@@ -331,8 +331,8 @@ async fn shard_owners(state: &StreamState, ask: ShardOwners) -> Result<Message, 
             },
         ))
     };
-    // The published Felix client never forgets the address of a cache's leader, and would keep dialling it after that
-    // broker dies.
+    // Give the address of a cache's leader only to clients with the `requests` extension. The published Felix client
+    // never forgets that address, and would keep dialling it after that broker dies.
     let gives_address =
         ask.kind == ObjectKind::Stream || state.peer.extensions.contains(Extension::Requests);
     let owners = (0..shards)

@@ -185,7 +185,8 @@ impl Page {
         Ok(())
     }
 
-    /// The first record always fits, even if it is larger than the whole budget.
+    /// Whether the page has room for another record. The first record always fits, even if it is larger than the whole
+    /// budget.
     fn has_room(&self, bytes: usize) -> bool {
         self.records.is_empty()
             || (self.records.len() < self.records_max && bytes <= self.bytes_left)

@@ -40,10 +40,11 @@ const RETAINED_MAX: usize = 2_000_000;
 /// The number of entries to copy each time the shard's mutex is taken.
 const ROWS_PER_STEP: usize = 2048;
 
-/// Current values written out at once.
+/// The most current values to send in one write.
 const RETAINED_PER_WRITE: usize = 256;
 
-/// Bytes read ahead for current values that are not in memory and lie close together.
+/// How many bytes to read ahead when loading current values from the log. This helps when the values lie close
+/// together.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 
 /// Answers `cache_watch`, and starts the event stream.
@@ -129,8 +130,8 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Wat
     let (mut reset, mut is_stale) = (None, false);
     if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
         reset = position::check((actor.log(), actor.marks()), log, (known, from)).await?;
-        // Treat a compacted position from an older generation as stale, because compaction may have
-        // removed the evidence of a truncation.
+        // Treat a position as stale if it is from an older generation and compaction has passed it.
+        // Compaction may have removed the evidence of a truncation.
         let is_compacted = actor
             .log()
             .is_some_and(|log| from < log.reader().cleaned_to());
@@ -332,8 +333,9 @@ impl Watch {
     }
 }
 
-/// Whether compaction may have removed deletions that the watch has not seen. Call this after reading a page, because
-/// compaction raises the log's tombstone floor before its files can be read.
+/// Whether compaction may have removed deletions that the watch has not seen. Call this after reading a page.
+/// Compaction raises the log's tombstone floor before the compacted files become readable, so the check notices any
+/// compaction that affected the page.
 fn is_overtaken(position: Offset, log: Option<&LogReader>) -> bool {
     log.is_some_and(|log| position < log.tombstone_floor())
 }

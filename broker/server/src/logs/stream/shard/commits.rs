@@ -16,7 +16,7 @@ use felix_model::forms::Commit;
 use super::{Reply, StreamActor};
 use crate::logs::log::Log;
 
-/// Gets the outcome of a commit, on any thread. It must not block.
+/// A callback for the outcome of a commit. It may run on any thread and must not block.
 pub(crate) type Done = Box<dyn FnOnce(Result<Committed, CommitRefused>) + Send>;
 
 /// Converts the outcome of an append into the outcome of a commit.
@@ -59,7 +59,7 @@ impl Saved {
     }
 }
 
-/// One row of a listed state.
+/// One row in a listing of an entity's state.
 pub(crate) type Row = (Bytes, StateFound);
 
 impl StreamActor {
@@ -70,8 +70,8 @@ impl StreamActor {
             stream.check_space(op.size(), io);
             let now = stream.now();
             let view = stream.view.get_or_insert_with(|| {
-                // This is the shard's first commit, or recovery would have built a view. There is no snapshot yet, so
-                // the next recovery replays the whole log.
+                // Recovery builds a view if the log has any commit, so this is the shard's first. There is no snapshot
+                // yet, so the next recovery replays the whole log.
                 stream.saved = Saved {
                     covered: Offset::ZERO,
                     bytes_since: io.log.as_ref().map_or(0, |log| log.reader().bytes()),
@@ -96,7 +96,7 @@ impl StreamActor {
         }
     }
 
-    /// A page of an entity's state, whether there is more, and the newest commit that it reflects.
+    /// Returns a page of an entity's state, whether more pages follow, and the newest commit that the page reflects.
     pub(crate) fn state_list(
         &self,
         entity: &[u8],
@@ -132,7 +132,7 @@ impl StreamActor {
         stream.view.as_ref().is_some_and(|view| !view.is_empty())
     }
 
-    /// Whether the state needs a commit below the start; see [`Sieve::keeps`].
+    /// Whether the entity state still needs a commit that lies below the log's start; see [`Sieve::keeps`].
     pub(crate) fn sift(&self, sieve: &mut Sieve, offset: Offset, commit: &Commit) -> bool {
         let stream = self.lock();
         let view = stream.view.as_ref();

@@ -40,13 +40,13 @@ impl StreamActor {
         }
     }
 
-    /// Whether a marker is its coordinator's newest.
+    /// Whether `marker` is the newest marker that this shard has from the marker's coordinator.
     pub(crate) fn is_fence(&self, marker: &Control) -> bool {
         let core = &self.lock().core;
         marker.position >= core.transactions().committed().fence(marker.coordinator)
     }
 
-    /// Whether the log has a trace of a transaction.
+    /// Whether any transaction has used this log.
     pub(crate) fn has_transactions(&self) -> bool {
         !self.lock().core.transactions().is_unused()
     }
@@ -62,7 +62,7 @@ impl StreamActor {
         core.transactions().committed().iter().copied().collect()
     }
 
-    /// The Kafka producers, and those with an open transaction.
+    /// Lists the Kafka producers, plus any other producers that have an open transaction.
     pub(crate) fn producers(&self) -> BTreeMap<ProducerId, ProducerView> {
         let core = &self.lock().core;
         let mut views = BTreeMap::<_, ProducerView>::new();

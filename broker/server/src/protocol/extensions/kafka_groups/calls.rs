@@ -28,7 +28,8 @@ use crate::protocol::extensions::calls::{Caller, Turn};
 /// log whenever the member changes.
 const READS_MAX: usize = 1_000;
 
-/// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
+/// The most assignment protocols that one join may offer. Clients offer only a handful, and the coordinator compares
+/// them in quadratic time.
 const PROTOCOLS_MAX: usize = 100;
 
 /// Submits the calls that were read together. Calls for one group keep their order.
@@ -58,7 +59,7 @@ pub(crate) async fn calls(client: &Arc<Client>, turn: Turn) {
     }
 }
 
-/// The group of a call that has exactly one, and the permission that it needs.
+/// Returns the group that a call names and the permission that the call needs, if it names exactly one group.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "other calls name no single group"
@@ -116,8 +117,8 @@ impl Request for Call {
         &shared.shards
     }
 
-    /// An estimate. The call keeps its whole frame in memory, but the frame's size is not known
-    /// here.
+    /// Estimates the memory that the call holds. The call keeps its whole frame in memory, but the
+    /// frame's size is not known here.
     fn bytes(&self) -> usize {
         64 * 1024
     }
@@ -345,8 +346,8 @@ fn heartbeat(
     let topics = Topics::of(client);
     group_shard.decide(
         |now, core, effects| {
-            // The upgrade skips the permission check, so that other members keep partitions that this caller may not
-            // read.
+            // Upgrading the group resolves topics without a permission check. Otherwise other members would lose the
+            // partitions that this caller may not read.
             core.upgrade(now, &group_id, &beat, &|topic| topics.named(topic), effects);
             core.beat(now, &group_id, beat, &|name| topics.readable(name), effects)
         },

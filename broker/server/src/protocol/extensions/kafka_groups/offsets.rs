@@ -28,7 +28,7 @@ use crate::operations::transactions::costs::charge_offsets;
 use crate::operations::transactions::writer;
 use crate::protocol::extensions::calls::Caller;
 
-/// Returns a stream's number and width, if the caller may use the group on that stream.
+/// Returns a stream's number and shard count, if the caller may use the group on that stream.
 async fn numbered(
     client: &Client,
     group_id: &GroupId,
@@ -427,7 +427,8 @@ pub(super) async fn delete(client: &Client, groups: &List<Text>, caller: Caller)
 }
 
 /// Deletes a group, and returns a Kafka error code or 0. Refuses if the group has members, or has
-/// positions in `foreign`, the streams on which the caller may not manage it.
+/// positions in any stream in `foreign`. Those are the streams on which the caller may not manage
+/// the group.
 async fn delete_group(
     coordinator: &Arc<CoordinatorShard>,
     group_id: &GroupId,

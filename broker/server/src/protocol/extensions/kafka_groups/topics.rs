@@ -12,7 +12,7 @@ use crate::operations::client::Client;
 /// The namespace whose streams Kafka clients know by their plain names.
 const DEFAULT_NAMESPACE: &str = "default";
 
-/// The streams of a caller's tenant.
+/// Looks up streams within the caller's tenant.
 pub(super) struct Topics {
     catalogue: Arc<Catalogue>,
     principal: Arc<Principal>,

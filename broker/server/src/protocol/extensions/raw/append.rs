@@ -207,7 +207,8 @@ fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
     let mut log = None;
     let header = match verify_from_client(batch) {
         Ok(header) => header,
-        // Some clients leave the maximum timestamp at that of the first record. Lookups by time rely on it, so fix it.
+        // Some clients set the batch's maximum timestamp to the first record's timestamp. Correct it, because lookups
+        // by time rely on it.
         Err(BatchRefused::LaterThanMax { found, .. }) => {
             let mut mended = BytesMut::from(batch.as_ref());
             felix_model::set_max_timestamp(&mut mended, found);

@@ -227,8 +227,8 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             shards.push(EMPTY);
             continue;
         }
-        // Do not wait for another broker's shard, because its failover would delay the reply about the shards that are
-        // served here.
+        // Do not wait for a shard that another broker leads. If that shard is failing over, waiting would delay the
+        // reply for the shards that this broker serves.
         let found = match shared.shards.role(&handle.spec(), shard.index) {
             Err(why @ (NotServed::Elsewhere(..) | NotServed::LeaderDown(_))) => {
                 Err(RawError::of(&OpenFailed::from(why).failure().into()))

@@ -336,8 +336,8 @@ fn is_from_earlier_generation(ask: &FetchShard, actor: &StreamActor) -> bool {
     ask.last_generation.is_some_and(|last| last < current)
 }
 
-/// Finds where the client's log diverges from the shard's, if it does. They diverge if the shard has no record of the
-/// client's last generation, or ended that generation below the client's offset.
+/// Finds where the client's log diverges from the shard's, if it does. The logs diverge if the shard has no record from
+/// the client's last generation, or if that generation ends below the client's offset.
 async fn divergence(
     actor: &Arc<StreamActor>,
     ask: &FetchShard,
@@ -352,7 +352,7 @@ async fn divergence(
     let end = blocking(move || end_of(&reader, of, marks.start, marks.committed)).await?;
     let is_before = |number: i64, other: u64| u64::try_from(number).is_ok_and(|it| it < other);
     let diverges = is_before(end.generation, of) || is_before(end.end, ask.offset);
-    // Divergence at or below the start cannot be known, because those records are gone.
+    // Divergence at or below the log's start cannot be detected, because those records are gone.
     Ok(Some(end).filter(|_| diverges && Offset(ask.offset) > marks.start))
 }
 

@@ -153,7 +153,8 @@ async fn offset(
     };
     let reader = actor.log().map(|log| log.reader());
     let until = view.until(&marks);
-    // Kafka looks for the largest time among undecided records too, and finds nothing if it is one of theirs.
+    // Kafka includes the records of open transactions when it looks for the largest timestamp. If such a record has the
+    // largest timestamp, Kafka returns no offset.
     let (scope, end) = match view {
         View::Filtered => (TimeScope::Records, until),
         View::ReadCommitted | View::ReadUncommitted => {
@@ -265,7 +266,7 @@ fn first_from(
     Ok(None)
 }
 
-/// The header of the batch that holds an offset, or of the next one if it was compacted away.
+/// The header of the batch that holds an offset. If compaction removed that batch, the header of the next batch.
 fn header_at(
     reader: &LogReader,
     offset: Offset,
@@ -320,7 +321,7 @@ async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd,
     blocking(move || end_of(&reader, of, marks.start, marks.committed)).await
 }
 
-/// Finds the end of the newest generation that is not above `of`.
+/// Finds the end offset of generation `of`, or else of the newest generation before it.
 pub(super) fn end_of(
     reader: &LogReader,
     of: u64,

@@ -59,12 +59,16 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
             }
             Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
             Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
-            _ => caller.fail(Failure::new(Code::Internal, "the call is not a raw call")),
+            _ => caller.fail(Failure::new(
+                Code::Internal,
+                "the call does not belong to the `raw` extension",
+            )),
         }
     }
 }
 
-/// A new producer id of 63 random bits, or the next epoch of the given one. Ids are not secret; see docs/security.md.
+/// Returns a new producer id of 63 random bits, or the next epoch of an existing id. Ids are not secret; see
+/// docs/security.md.
 fn producer_id(ask: &RawProducerId) -> Result<RawProducerGiven, Failure> {
     const EPOCH_MAX: u16 = i16::MAX.cast_unsigned() - 1;
     match ask.id {

@@ -27,8 +27,8 @@ pub(super) async fn delete_records(
         let deleted = start.map(|start| RawRecordsDeleted { start: start.0 });
         answer(caller, deleted.map(Reply::RawDeleteRecords));
     });
-    // Wait for a deletion that reaches the end of the log, or it could also delete records that
-    // later calls append. Other deletions run in the background.
+    // If the deletion reaches the end of the log, wait for it to finish. Otherwise it could also
+    // delete records that later calls append. Other deletions run in the background.
     if is_to_the_end {
         deleting.await;
     } else {

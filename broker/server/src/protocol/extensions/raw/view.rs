@@ -60,10 +60,10 @@ impl View {
         end.max(marks.start)
     }
 
-    /// Hides the aborted transactions in a reply's batches, or lists each with the offset of its
-    /// first batch in the reply. Transactions without a batch in the reply must not be listed,
-    /// because a client drops a listed producer's records until it sees that producer's next abort
-    /// marker.
+    /// Depending on the view, either hides a reply's aborted batches or lists the aborted
+    /// transactions. Each is listed with the offset of its first batch in the reply. A transaction
+    /// with no batch in the reply must not be listed, because a client drops a listed producer's
+    /// records until it sees that producer's next abort marker.
     pub(super) fn aborted(
         self,
         mut lookup: AbortLookup<'_>,

@@ -7,7 +7,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::logs::stream::shard::{CommitWatch, StreamActor};
 
-/// Wakes a fetch when one of its shards commits. A commit between two waits ends the next wait at once.
+/// Wakes a fetch when one of its shards commits. If a commit arrives while the fetch is not waiting, its next wait
+/// returns at once.
 #[derive(Debug)]
 pub(super) struct Watch {
     waker: Arc<Notify>,

@@ -146,7 +146,8 @@ fn admit_add(
     Ok((id, offsets.into_iter().collect()))
 }
 
-/// The first shard of a stream that the client may publish to, and the stream's width. An error comes with its message.
+/// Looks up a stream that the client may publish to. Returns its first shard as a participant, and its shard count. On
+/// failure, returns an error code and a message.
 async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), (RawError, String)> {
     let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
     let named = StreamName::Text(client.principal.tenant.as_str(), namespace, name);
@@ -229,7 +230,8 @@ impl Request for Submitted {
         &shared.shards
     }
 
-    /// An estimate: the writes keep their frame in memory, and the frame's size is not known here.
+    /// Estimates the memory that the call holds. Its writes keep their whole frame in memory, but the frame's size is
+    /// not known here.
     fn bytes(&self) -> usize {
         match self.admitted.writes.is_empty() {
             true => 64 * 1024,
@@ -328,7 +330,7 @@ fn producer(id: u64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id, epoch }
 }
 
-/// A missing stamp becomes one that no id has.
+/// Converts the stamp that the client sent. A missing stamp becomes a value that matches no transactional id.
 fn stamp(sent: Option<impl Into<Stamp>>) -> Stamp {
     sent.map(Into::into).unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use felix_wire::extension::transactions::{
 use crate::operations::client::Client;
 use crate::operations::transactions::{allow, check_enabled, coordinator, may_use};
 
-/// A page ends once its ids and their participants reach this number. It keeps a page far below a frame's size.
+/// The most ids and participants, counted together, in one page. This keeps a page far below the frame limit.
 const PAGE_ITEMS_MAX: usize = 2_000;
 
 pub(super) async fn list(client: &Client, ask: &TransactionList) -> Result<Reply, Failure> {

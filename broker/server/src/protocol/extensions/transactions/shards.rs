@@ -33,7 +33,8 @@ pub(super) async fn producers(
             .unwrap_or(0);
         let mut hanging = false;
         if let Some(begun) = view.open.filter(is_overdue) {
-            // An unreachable coordinator may still end it.
+            // If the coordinator is unreachable, do not report the transaction as hanging. The coordinator may still
+            // end it.
             hanging = hangs(&client.shared, &actor, &begun).await.unwrap_or(false);
         }
         let last = view.last.filter(|last| last.epoch == epoch);
@@ -70,7 +71,7 @@ pub(super) async fn abort(
         return Err(failure(Code::NotFound, TransactionError::NotFound, message));
     };
     if !hangs(&client.shared, &actor, &begun).await? {
-        let message = "the transaction does not hang, and aborting it on one shard would tear it; abort it by its id";
+        let message = "the transaction does not hang, and aborting it on only one shard would break its atomicity; abort it by its id";
         return Err(failure(
             Code::InvalidRequest,
             TransactionError::InvalidState,
@@ -84,7 +85,7 @@ pub(super) async fn abort(
     Ok(Reply::ShardAbort(answer))
 }
 
-/// Opens a shard for a client that may do `action` to its stream, or manage it.
+/// Opens a shard, if the client may either do `action` on the shard's stream or manage that stream.
 async fn open(
     client: &Client,
     names: &Names,
