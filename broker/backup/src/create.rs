@@ -1,7 +1,8 @@
 //! Copies each shard from its leader, and then the ledger.
 //!
-//! The order keeps the copy consistent; see [`Turn`]. `ends.rs` copies a cluster that uses transactions.
-//! The ledger comes last, so it knows every stream that was copied. Then everything is read back and checked.
+//! Copying the shards in the order of [`Turn`] keeps the backup consistent. A cluster that uses transactions needs more
+//! steps, which are in `ends.rs`. The ledger is copied last, so it lists every stream that was copied. Then everything
+//! is read back and checked.
 
 mod ends;
 
@@ -28,13 +29,13 @@ use crate::store::Store;
 use crate::{Failure, restore};
 
 const SHARDS_AT_ONCE: usize = 4;
-/// How often the shards are copied before the backup fails.
+/// The most attempts at copying the shards before the backup fails.
 const ATTEMPTS: u32 = 3;
-/// How long a shard may keep failing, as it does while its leader changes.
+/// How long to keep retrying a shard whose copy fails, for example while its leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
 const UPLOAD_PART_BYTES_MIN: u64 = 16 << 20;
-/// Half of what S3 allows, since the size of an archive is only roughly known.
+/// Half of the parts that S3 allows in one upload, because an archive's size is only an estimate.
 const UPLOAD_PARTS_MAX: u64 = 5000;
 
 #[derive(Debug)]
@@ -103,7 +104,7 @@ impl Cluster {
         })
     }
 
-    /// Copies every durable shard, and starts over if the copies do not fit together.
+    /// Copies every durable shard, and starts over if the copies are inconsistent with each other.
     async fn copy_all(&self, store: &Store) -> Result<Vec<Part>, Failure> {
         let mut attempts = 0;
         loop {
@@ -129,7 +130,7 @@ impl Cluster {
     async fn copy_in_order(&self, store: &Store) -> Result<Vec<Part>, Failure> {
         let mut parts = Vec::new();
         for turn in Turn::ALL {
-            // Read again, because the positions may name streams that were created meanwhile.
+            // Reload the catalogue, because the consumer positions just copied may refer to new streams.
             let catalogue = self.catalogue().await?;
             let shards = durable_shards(&catalogue).filter(|it| Turn::of(&it.0) == turn);
             let shards = shards.map(|shard| (shard, None)).collect();
@@ -138,7 +139,7 @@ impl Cluster {
         Ok(parts)
     }
 
-    /// Copies shards, each up to its noted end if it has one.
+    /// Copies shards. A shard that is paired with a `ShardEnd` is copied only up to that end.
     async fn copy_shards(
         &self,
         catalogue: &Catalogue,
@@ -158,7 +159,7 @@ impl Cluster {
         Ok(copied.into_iter().flatten().collect())
     }
 
-    /// `None` if the stream or cache was deleted meanwhile.
+    /// Copies one shard from its leader. Returns `None` if its stream or cache was deleted meanwhile.
     async fn copy_shard(
         &self,
         first: &Catalogue,
@@ -167,7 +168,7 @@ impl Cluster {
         object: &str,
     ) -> Result<Option<Part>, Failure> {
         let holds = format!("{resource}/{index}");
-        // An older host refuses a field that it does not know.
+        // Omit `until` when it is not needed, because hosts of older releases reject unknown fields.
         let body = match until {
             Some(until) => json!({ "resource": resource, "shard": index, "until": until }),
             None => json!({ "resource": resource, "shard": index }),
@@ -268,7 +269,7 @@ impl Cluster {
             Ok::<_, Failure>(())
         };
         if let Err(failure) = relayed.await {
-            // The first error is the one to report.
+            // Ignore a failure to abort, so that the original error is reported.
             let _ = upload.abort().await;
             return Err(failure);
         }
@@ -298,7 +299,8 @@ impl Cluster {
         }
     }
 
-    /// A backup can outlast a token. `felixctl` knows how to renew every kind.
+    /// Gets a token from `felixctl`, and caches it briefly. A backup can outlast a token, and `felixctl` can renew
+    /// every kind of token.
     async fn token(&self) -> Result<String, Failure> {
         let mut cached = self.token.lock().await;
         if let Some((fetched, token)) = &*cached

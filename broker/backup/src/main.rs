@@ -64,7 +64,7 @@ enum Failure {
     Refused(String),
     #[error("{0} (unavailable)")]
     Unavailable(String),
-    /// The shards that were copied so far do not fit the rest.
+    /// The shards copied so far would be inconsistent with the remaining shards.
     #[error("the backup is incomplete, and starting over did not help: {0} (unavailable)")]
     StartOver(String),
     #[error("{0} (not_empty)")]
@@ -112,7 +112,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             controlplane_url,
             controlplane_ca_file,
         } => {
-            let why = "this needs --controlplane-ca-file of a cluster made by `felixctl cluster init`; of `felixctl dev`, only a single node can be copied, with `felixctl backup`";
+            let why = "give --controlplane-ca-file for a cluster made by `felixctl cluster init`; a `felixctl dev` cluster cannot be backed up, but `felixctl backup` can copy a single node";
             let ca_file = controlplane_ca_file.as_ref();
             let ca_file = ca_file.ok_or_else(|| Failure::Invalid(why.into()))?;
             let cluster = create::Cluster::new(controlplane_url, ca_file)?;

@@ -20,11 +20,11 @@ pub(crate) struct Manifest {
     sha256: String,
 }
 
-/// One tar archive. Its paths are those of a data directory.
+/// One tar archive of a backup. Its paths are relative to a data directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) object: String,
-    /// Describes the contents in messages.
+    /// A description of the contents, for error messages.
     pub(crate) holds: String,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,

@@ -21,7 +21,7 @@ const RESTORED: &str = "restored";
 /// A directory with any of these belongs to a host or to an earlier restore.
 const IN_USE: [&str; 4] = ["host.json", "broker", "controlplane", RESTORED];
 
-/// Reads every part as a restore does. `room` needs space for twice the largest part.
+/// Checks every part as a restore would. The scratch directory `room` needs free space for twice the largest part.
 pub(crate) async fn verify(store: &Store, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
     for part in &manifest.parts {
         read_part(store, part, room, None).await?;
@@ -45,7 +45,7 @@ pub(crate) async fn run(store: &Store, host: &Path) -> Result<Manifest, Failure>
         .recursive(true)
         .mode(0o700)
         .create(host)?;
-    // A restore that was killed left this behind.
+    // Remove any scratch directory that an interrupted restore left behind.
     let scratch = host.join("restoring");
     if scratch.exists() {
         fs::remove_dir_all(&scratch)?;

@@ -18,7 +18,8 @@ use object_store::{ClientConfigKey, ClientOptions, GetResult, ObjectStore, Objec
 
 use crate::Failure;
 
-/// One of these must be set. Without any, the library would wait minutes for an instance's metadata service.
+/// One of these variables must be set. Otherwise `object_store` would wait minutes for credentials from the cloud's
+/// instance metadata service.
 const CREDENTIALS: [&str; 5] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -90,7 +91,7 @@ impl Store {
     }
 }
 
-/// `object_store`'s own HTTP client would bring a second cryptography library.
+/// Makes `object_store` use our HTTP client. Its default client would add a second cryptography library to the build.
 #[derive(Debug)]
 struct Connector;
 
@@ -126,7 +127,7 @@ impl HttpService for Service {
     }
 }
 
-/// The kind decides whether `object_store` repeats the request.
+/// Maps an error to an `HttpErrorKind`, which `object_store` uses to decide whether to retry.
 fn classify(error: reqwest::Error) -> HttpError {
     if error.is_builder() {
         let advice = format!("{error}; an http endpoint needs AWS_ALLOW_HTTP=true");

@@ -38,7 +38,7 @@ impl Broker {
         match felix_kafka::start(kafka, embedding).await {
             Ok(kafka) => Ok(Self { kafka, broker }),
             Err(error) => {
-                // The caller may try again, which needs the broker's ports and directory.
+                // Stop the broker, so that its ports and directory are free if the caller tries again.
                 broker.shutdown().await;
                 Err(error.into())
             }

@@ -8,7 +8,7 @@ mod broker;
 
 pub use broker::{Broker, BrokerFailed};
 
-/// The variables that a broker and a control plane in one process read.
+/// The names of the environment variables that the broker and the control plane read.
 #[must_use]
 pub fn server_variables() -> Vec<String> {
     [

@@ -1,4 +1,5 @@
-//! Backs up a cluster that uses transactions: notes an end for every log, and then copies up to there.
+//! Backs up a cluster that uses transactions: records an end offset for every log, and then copies each log up to that
+//! offset.
 //!
 //! [`felix_meta::backup`] explains the steps.
 
@@ -15,7 +16,7 @@ use crate::Failure;
 use crate::manifest::Part;
 use crate::store::Store;
 
-/// How long a host may take for a step, and for one that opens every shard or waits for a compaction.
+/// How long a host may take for a step. Steps that open every shard or wait for a compaction get `SURVEY_TIME` instead.
 const STEP_TIME: Duration = Duration::from_secs(5);
 const SURVEY_TIME: Duration = Duration::from_secs(600);
 
@@ -47,7 +48,7 @@ impl Cluster {
                 noted = Box::pin(copying) => noted,
                 never = self.renew(&hosts, backup) => match never {},
             };
-            // A hold that is not released ends by itself.
+            // Ignore failures, because a hold on compaction and retention expires if it is not released.
             self.ask(&hosts, backup, Step::Release).await;
             match noted {
                 Ok(copied) => return copied,
@@ -62,7 +63,8 @@ impl Cluster {
         }
     }
 
-    /// Renews the holds for ever. The copy of a shard notices if one has ended.
+    /// Keeps renewing the hosts' holds on compaction and retention. Failures are ignored, because copying a shard
+    /// detects an expired hold.
     async fn renew(&self, hosts: &[&BrokerRecord], backup: BackupId) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(Duration::from_millis(RENEW_MS)).await;
@@ -70,7 +72,8 @@ impl Cluster {
         }
     }
 
-    /// Returns an end for each durable shard of a later catalogue, which has every shard with a committed transaction.
+    /// Records where each durable shard ends. Also returns a catalogue. It is read after the ends, so it lists
+    /// every shard that has a committed transaction.
     async fn note_ends(
         &self,
         catalogue: &Catalogue,
@@ -87,7 +90,7 @@ impl Cluster {
                 Err(failure) => silent = Some(failure),
             }
         }
-        // Do not make transactions wait for a backup that must fail.
+        // The next steps pause transactions, so fail now if any shard cannot be copied.
         let ready = confirmed(ready.clone(), &ready);
         with_ends(catalogue, ready).map_err(|missing| silent.unwrap_or(missing))?;
         let everywhere = async |step| {
@@ -133,7 +136,7 @@ impl Cluster {
                 return failure;
             };
             let name = &host.spec.node_id;
-            Failure::Unavailable(format!("{name} cannot note the ends of its logs: {why}"))
+            Failure::Unavailable(format!("{name} cannot record where its logs end: {why}"))
         })
     }
 }
@@ -143,7 +146,7 @@ fn live(catalogue: &Catalogue) -> Vec<&BrokerRecord> {
     brokers.filter(|broker| broker.is_live()).collect()
 }
 
-/// Pairs each durable shard with its end, and fails if one has none.
+/// Pairs each durable shard with its recorded end. Fails if any shard has no recorded end.
 fn with_ends(
     catalogue: &Catalogue,
     mut ends: Ends,
@@ -154,7 +157,7 @@ fn with_ends(
         match end {
             Some(end) => Ok(((resource, index), Some(end))),
             None => Err(Failure::Unavailable(format!(
-                "{resource}/{index} has no steady leader, or transactions could not wait for it"
+                "cannot find where {resource}/{index} ends: it has no stable leader, or transactions resumed too soon"
             ))),
         }
     };

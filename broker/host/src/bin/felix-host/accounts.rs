@@ -37,7 +37,7 @@ impl Accounts<'_> {
         named.map(|(_, account)| &**account).collect()
     }
 
-    /// Returns whether this call created it.
+    /// Creates an account. Returns `false` if it already exists.
     pub(crate) async fn create(&self, name: &str, display_name: &str) -> Result<bool, Failure> {
         self.changed(Command::CreateServiceAccount {
             tenant_id: self.tenant.clone(),
@@ -47,7 +47,7 @@ impl Accounts<'_> {
         .await
     }
 
-    /// Returns whether this call deleted it.
+    /// Deletes an account. Returns `false` if it was already deleted.
     pub(crate) async fn delete(&self, name: &str) -> Result<bool, Failure> {
         self.changed(Command::DeleteServiceAccount {
             tenant_id: self.tenant.clone(),
@@ -77,7 +77,8 @@ impl Accounts<'_> {
         Ok(self.authority.submit(command).await.map(drop)?)
     }
 
-    /// Lets a member's account administer the cluster with `key`. The key comes last, so an account with one is complete.
+    /// Lets a member's account administer the cluster with `key`. The key is added after the roles, so an account that
+    /// has a key is fully set up.
     pub(crate) async fn make_administrator(
         &self,
         member: u64,
@@ -108,7 +109,8 @@ impl Accounts<'_> {
     }
 }
 
-/// Generates a key whose text names `tenant`. A key of the installation also works in other tenants.
+/// Generates a service key that names `tenant`. If the key is added to an account of the installation's tenant, it also
+/// works in other tenants.
 pub(crate) fn new_key(tenant: &TenantId) -> Result<ServiceCredential, Failure> {
     Ok(ServiceCredential {
         tenant: tenant.clone(),

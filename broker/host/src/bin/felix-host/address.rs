@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// The prefix that, with a member's number, names that member in its certificate.
+/// A member's certificate holds a DNS name made of this prefix and the member's number.
 pub(crate) const MEMBER_PREFIX: &str = "felix-raft-";
 
 /// The default ports. A host with a different client port shifts all of them by the same amount.
@@ -24,7 +24,7 @@ pub(crate) mod port {
     pub(crate) const RAFT: u16 = 8444;
 }
 
-/// The highest port for clients that leaves room for the others.
+/// The highest client port for which the host's other ports, shifted by the same amount, still fit in a `u16`.
 const CLIENT_PORT_MAX: u16 = u16::MAX - (port::KAFKA - port::CLIENTS);
 
 /// A DNS name or IP address that a host's certificate may hold.
@@ -76,7 +76,7 @@ impl Address {
         UdpSocket::bind((self.name.0.as_str(), 0)).is_ok()
     }
 
-    /// The port that this host uses for one of the default ports.
+    /// Shifts the port `default` by as much as this host's client port differs from the default client port.
     pub(crate) const fn port(&self, default: u16) -> u16 {
         self.client_port + (default - port::CLIENTS)
     }

@@ -33,7 +33,7 @@ use crate::registrar::{Application, Grant, Purpose};
 use crate::rotation::{Change, Renewal, Report};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
-/// Each copy for a backup uses space on the broker's disk.
+/// The most backup copies that may exist at once. Each copy uses space on the broker's disk.
 const COPIES_MAX: usize = 2;
 /// How long a request other than a download may take.
 const REQUEST_TIME: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ pub(crate) struct Host {
 #[derive(Debug)]
 pub(crate) enum Standing {
     Member(Arc<Member>),
-    /// Through the member that it has chosen.
+    /// The host is not a member, and forwards requests to the member at this address.
     Broker(watch::Receiver<Option<Address>>),
 }
 
@@ -147,7 +147,8 @@ impl Caller {
                 tracing::info!(principal, from, ?operation, target, "a request was allowed");
                 Ok(())
             }
-            // Older members lack this route. Listing the members needs `node.manage`, so use that as the check.
+            // Members of older releases lack this route, so check the token on another route instead. For an audited
+            // operation, list the members, which needs `node.manage`.
             Err(failure) if failure.status == StatusCode::NOT_FOUND => {
                 let path = match is_audited {
                     true => "/v1/controlplane/members",
@@ -236,7 +237,9 @@ async fn invite(
     let catalogue = member.catalogue().await?;
     let purpose = match (asked.replace, asked.role) {
         (Some(_), Some(_)) => {
-            return Err(Failure::invalid("a replacement keeps the lost host's role"));
+            return Err(Failure::invalid(
+                "cannot set a role: a replacement keeps the lost host's role",
+            ));
         }
         (Some(name), None) => Purpose::Replace(name),
         (None, Some(InvitedRole::Member)) => Purpose::Member,
@@ -263,7 +266,7 @@ async fn join(
     admitting.await.map_err(Failure::failed)?.map(Json)
 }
 
-/// Renews the certificate of a host of an older release.
+/// Serves the route through which hosts of older releases renew their certificates.
 async fn renew(
     State(host): State<Arc<Host>>,
     caller: Caller,

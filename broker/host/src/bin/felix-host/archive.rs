@@ -1,4 +1,5 @@
-//! Sends a shard or the ledger to a backup, as a tar archive of a fresh copy, and passes on the backup's steps.
+//! Serves `felix-backup`: sends a fresh copy of a shard or of the ledger as a tar archive, and forwards each step of a
+//! backup to the broker.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -24,7 +25,7 @@ use crate::home::{self, Home};
 
 /// The file beside the ledger that names the first tenant for applications.
 pub(crate) const TENANT: &str = "tenant.json";
-/// Gives the rough size of the archive, from which an upload chooses the size of its parts.
+/// The response header with the archive's approximate size. The backup uses it to size the parts of its upload.
 const SIZE_HEADER: &str = "x-felix-log-bytes";
 const CHUNK_BYTES: usize = 256 * 1024;
 /// A download that stalls for this long is cancelled, because other downloads may be waiting for its slot.
@@ -35,7 +36,7 @@ const STALL_TIME: Duration = Duration::from_secs(600);
 pub(crate) struct Shard {
     resource: ResourceId,
     shard: ShardIndex,
-    /// The end that the backup has noted. Without one, the shard is copied up to its current end.
+    /// The end of the log that the backup recorded earlier. If `None`, the shard is copied up to its current end.
     until: Option<ShardEnd>,
 }
 

@@ -16,13 +16,14 @@ use crate::failure::Failure;
 use crate::home::{self, Home};
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A host renews its certificate at every start and once a day.
+/// How long a host's certificate is valid. A host renews it at every start and once a day.
 const HOST_DAYS: u32 = 90;
 const AUTHORITY_DAYS: u32 = 20 * 365;
 /// Certificates are dated this far back, because the issuer's clock may be ahead.
 const BACKDATED_DAYS: u32 = 30;
 
-/// Hosts share this name until an operator removes it, because older clients check every broker against it.
+/// Every host's certificate holds this name until an operator removes it, because older clients expect it in every
+/// broker's certificate.
 const DEFAULT_SHARED_NAME: &str = "localhost";
 
 /// A host's P-256 public key. The private key never leaves the host.
@@ -88,8 +89,8 @@ impl Terms {
         }
     }
 
-    /// Saves the terms and the certificate that was issued under them. If the host crashes between the two writes,
-    /// the old terms remain and it renews again.
+    /// Saves the terms and the certificate that was issued under them. The terms are written last, so a host that
+    /// crashes midway still has the old terms and renews its certificate again.
     pub(crate) fn save(&self, home: &Home, certificate: &str) -> Result<(), Failure> {
         home.write(home::CA, &self.trusted_pem)?;
         home.write(home::CERTIFICATE, certificate)?;
@@ -108,8 +109,8 @@ impl Terms {
         names.insert(address.name.to_string());
         let mut usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         if let Some(number) = member {
-            // Every host reaches the control plane at the loopback address, so only members' certificates may name
-            // it.
+            // Every host reaches the control plane at the loopback address. Only members' certificates may hold that
+            // address. Otherwise any host could impersonate the control plane.
             names.insert(address.loopback().name.to_string());
             names.insert(format!("{MEMBER_PREFIX}{number}"));
             usages.push(ExtendedKeyUsagePurpose::ClientAuth);

@@ -20,7 +20,7 @@ pub(crate) fn trusting(ca: &str) -> Result<Client, Failure> {
         .build()?)
 }
 
-/// A client that trusts the authorities in a file, which a rotation changes.
+/// A client that trusts the authorities in `file`. It reloads the file, because a rotation changes it.
 pub(crate) fn trusting_file(file: &Path) -> Result<Client, Failure> {
     let roots = ReloadingRoots::new(file).map_err(Failure::failed)?;
     let config = client_config(rustls::RootCertStore::empty(), None).map_err(Failure::failed)?;

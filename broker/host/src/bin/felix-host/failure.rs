@@ -1,4 +1,4 @@
-//! The error of this program. It travels between hosts as JSON, and becomes one of `felixctl`'s exit statuses.
+//! This program's error type. Hosts exchange it as JSON, and it maps to the same exit statuses as `felixctl` uses.
 
 use std::process::ExitCode;
 

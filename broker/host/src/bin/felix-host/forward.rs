@@ -20,12 +20,12 @@ use crate::home::{self, Home};
 
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 const LEARN_INTERVAL: Duration = Duration::from_secs(5);
-/// The probe interval and timeout leave time to send a heartbeat through another member before the broker is marked
-/// down, which takes 1.5 s.
+/// A broker is marked down after 1.5 s without a heartbeat. The probe interval and timeout are short enough to switch
+/// to another member and send a heartbeat within that time.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Picks a ready member. It switches only when that member fails to answer and another one answers.
+/// Keeps a ready member in `chosen`. Switches only when the current member fails to answer and another answers.
 pub(crate) async fn choose(
     chosen: watch::Sender<Option<Address>>,
     home: Home,
@@ -42,7 +42,8 @@ pub(crate) async fn choose(
         }
         let answer = timeout(PROBE_TIMEOUT, probes.join_next()).await;
         if !matches!(answer, Ok(Some(Ok(Ok(_))))) {
-            // Only members expose that port to other machines, so only they can answer.
+            // Probe every known host. Only members expose the control plane's port to other machines, so only they can
+            // answer.
             match home.read_json::<Vec<Address>>(home::PEERS) {
                 Ok(peers) => peers
                     .into_iter()

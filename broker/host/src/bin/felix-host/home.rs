@@ -23,12 +23,12 @@ pub(crate) const KEY: &str = "host.key";
 pub(crate) const NODE_TOKEN: &str = "node.token";
 pub(crate) const NODE_REFRESH_TOKEN: &str = "node.refresh";
 pub(crate) const BROKER: &str = "broker";
-/// This directory and `ADMIN_KEY` exist only on members, like the authority's keys.
+/// The control plane's directory. Only members have this directory, `ADMIN_KEY` and the authority's keys.
 pub(crate) const CONTROL_PLANE: &str = "controlplane";
 pub(crate) const ADMIN_KEY: &str = "admin.key";
 /// The addresses at which a host that is not a member looks for members.
 pub(crate) const PEERS: &str = "peers.json";
-/// Left by `felixctl cluster restore` for `init`.
+/// The directory in which `felixctl cluster restore` leaves a backup for `init` to use.
 pub(crate) const RESTORED: &str = "restored";
 /// Holds each shard while it is sent to a backup.
 pub(crate) const STAGING: &str = "staging";
@@ -47,7 +47,7 @@ pub(crate) struct Settings {
     /// The first tenant for applications. An upgraded cluster also keeps its hosts' accounts there until
     /// `cluster finalize`.
     pub(crate) tenant: TenantId,
-    /// Its number in the control plane.
+    /// The host's member number in the control plane, or `None` if it is not a member.
     pub(crate) member: Option<u64>,
     /// The member that admitted this host. It is cleared once this host becomes a voter.
     pub(crate) sponsor: Option<Address>,
@@ -100,7 +100,7 @@ impl Home {
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         let found: serde_json::Value = self.read_json(SETTINGS)?;
         if found.get("format").and_then(serde_json::Value::as_u64) > Some(FORMAT.into()) {
-            let why = "a newer release wrote it; start that release";
+            let why = "a newer release wrote this file; start that release";
             return Err(in_file(&self.path(SETTINGS), why));
         }
         self.read_json(SETTINGS)

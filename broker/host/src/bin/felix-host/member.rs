@@ -17,7 +17,7 @@ use crate::client;
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
 
-/// The control plane cannot shut down until this is dropped.
+/// A member's handle to its control plane. The control plane cannot shut down until the handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) home: Home,
@@ -72,8 +72,8 @@ impl Member {
         }
     }
 
-    /// The cluster's certificate terms. Just after a start, the saved file can be newer than this member's
-    /// catalogue.
+    /// Returns the certificate terms from the catalogue or from the saved file, whichever are newer. The file can be
+    /// newer just after a start, while this member's catalogue catches up.
     pub(crate) fn terms(&self) -> Result<Terms, Failure> {
         let (saved, catalogue) = (Terms::saved(&self.home)?, self.authority().catalogue());
         let newer = catalogue.certificates();

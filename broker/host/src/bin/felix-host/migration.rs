@@ -30,7 +30,8 @@ impl Member {
             && !(self.is_separate(catalogue) && self.has_key(catalogue))
     }
 
-    /// Builds the installation's tenant. The old rights keep working meanwhile.
+    /// Creates the installation's tenant and copies the hosts' accounts and rules into it. Their rights in the
+    /// applications' tenant keep working meanwhile.
     pub(crate) async fn copy_hosts(&self) -> Result<(), Failure> {
         self.installation.create().await.map_err(Failure::failed)?;
         let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
@@ -62,7 +63,8 @@ impl Member {
         Ok(())
     }
 
-    /// Whether a running member has not migrated its key yet. Finishing now would lock out its administrator.
+    /// Whether any running member has yet to migrate its key. Finishing the migration now would lock out that member's
+    /// administrator.
     pub(crate) fn awaits_keys(&self, catalogue: &Catalogue) -> bool {
         let members = self.accounts().list(catalogue, MEMBER_PREFIX);
         members.iter().any(|account| {
@@ -98,7 +100,7 @@ impl Member {
                 outcome => drop(outcome?),
             }
         }
-        tracing::info!("the hosts have left the tenant {}", old.tenant);
+        tracing::info!("moved the hosts' accounts out of the tenant {}", old.tenant);
         Ok(())
     }
 
@@ -113,8 +115,8 @@ impl Member {
         rules.filter(is_about_cluster).cloned().collect()
     }
 
-    /// Adds the key in `admin.key` to the installation's tenant. If the account already has its role, an
-    /// administrator removed that key, so this generates a new one.
+    /// Adds the key in `admin.key` to this member's account in the installation's tenant. If the migration is over and
+    /// the account has its role but no key, an administrator removed the key. In that case a new key is generated.
     async fn add_own_key(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let (accounts, account) = (self.accounts(), member_account(self.number));
         let (principal, entry) = (service_principal(&account), catalogue.installation());

@@ -27,7 +27,7 @@ const MEMBERS: usize = 3;
 const INVITATION_DAYS_MAX: u32 = 7;
 const CALL_BACK_TIME: Duration = Duration::from_secs(5);
 
-/// The kind of host that an invitation admits. It is stored as the display name of its account.
+/// The kind of host that an invitation admits. It is stored as the display name of the invitation's account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A member, or only a broker if there are enough members by then.
@@ -63,7 +63,7 @@ pub(crate) struct Application {
     pub(crate) name: NodeId,
     pub(crate) address: Address,
     pub(crate) public_key: PublicKey,
-    /// Asks the member to test the address by connecting to the host, which is listening.
+    /// Asks the member to test `address` by connecting to it. The joining host listens there during the request.
     #[serde(default)]
     pub(crate) call_back: bool,
 }
@@ -71,11 +71,11 @@ pub(crate) struct Application {
 /// The certificate and credentials that an admitted host receives.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Grant {
-    /// A replacement takes the name of the lost host, and with it its place in every replica set.
+    /// The host's name. A replacement takes the lost host's name, and so takes its place in every replica set.
     pub(crate) name: NodeId,
     pub(crate) certificate: String,
     pub(crate) role: Role,
-    /// Older releases send neither of these.
+    /// Members of older releases send neither `terms` nor `tenant`.
     pub(crate) terms: Option<Terms>,
     pub(crate) tenant: Option<TenantId>,
 }
@@ -115,7 +115,7 @@ impl Member {
         Ok(key.to_text())
     }
 
-    /// Whether an invitation would give its holder the authority's key.
+    /// Whether an invitation with this purpose admits a member, which receives the authority's private key.
     pub(crate) fn makes_member(&self, catalogue: &Catalogue, purpose: &Purpose) -> bool {
         match purpose {
             Purpose::Member => true,
@@ -206,7 +206,8 @@ impl Member {
         if !accounts.delete(&invitation.name).await? {
             return Err(bad_token());
         }
-        // Member numbers are never reused, so the lost member's account stays until the new one exists.
+        // Keep the lost member's account until the new one exists. The next number is the highest existing one plus
+        // one, and numbers must never be reused.
         let lost_member = self.member_named(&catalogue, &name);
         if let Purpose::Replace(lost) = &purpose {
             self.expel(lost, lost_member).await?;
@@ -336,7 +337,8 @@ impl Member {
         self.revoke_broker(name).await
     }
 
-    /// A broker that was down during the migration still has its session in the applications' tenant.
+    /// Revokes a broker's sessions in both the installation's tenant and the applications' tenant. A broker that was
+    /// down during the migration still has its session in the applications' tenant.
     async fn revoke_broker(&self, name: &NodeId) -> Result<(), Failure> {
         let mut tenants = vec![self.accounts().tenant, self.old_accounts().tenant];
         tenants.dedup();
@@ -361,13 +363,13 @@ impl Member {
         Ok(())
     }
 
-    /// The next member's number, unless there are enough members.
+    /// Reserves and returns the next member number. Returns `None` if there are already enough members.
     async fn reserve_member(
         &self,
         name: &NodeId,
         lost: Option<u64>,
     ) -> Result<Option<u64>, Failure> {
-        // Each lost race means that another host became a member.
+        // An attempt fails only when another host takes the number and becomes a member, so this loop is bounded.
         for _ in 0..=MEMBERS {
             let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
             let members = accounts.list(&catalogue, MEMBER_PREFIX).into_iter();

@@ -17,13 +17,13 @@ use crate::failure::Failure;
 use crate::member::Member;
 use crate::token::fingerprint;
 
-/// A host's regular report. It also asks for a new certificate when the terms have changed.
+/// A host's periodic report on its certificate. The reply holds a new certificate if the terms have changed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) public_key: PublicKey,
     /// The version of the terms that the host has saved.
     pub(crate) saved: u64,
-    /// The version of the terms that all its servers have loaded.
+    /// The version of the terms that all of the host's servers have loaded.
     pub(crate) served: u64,
     /// Asks for a new certificate even if the terms are unchanged.
     pub(crate) renew: bool,
@@ -50,7 +50,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// The text for the audit record. The next audit record has the details.
+    /// Describes the request for its audit record. The details are in the record of the resulting change.
     pub(crate) const fn text(&self) -> &'static str {
         match self {
             Self::Names { .. } => "change the shared names",
@@ -78,7 +78,7 @@ impl Member {
             version: report.served,
         };
         let command = Command::Certificates(CertificateCommand::Report(name.clone(), record));
-        // Most reports change nothing, and this check needs no call to the other members.
+        // Most reports change nothing. Check that locally first, to avoid a call to the other members.
         if let Ok(Decision::Change(_)) = catalogue.decide(&command) {
             self.authority().submit(command).await?;
         }
@@ -94,7 +94,7 @@ impl Member {
         Ok(Some(Renewal { terms, certificate }))
     }
 
-    /// Renews the certificate of a host of an older release.
+    /// Issues a new certificate to a host that runs an older release.
     pub(crate) fn renew(&self, name: &NodeId, key: &PublicKey) -> Result<String, Failure> {
         let address = self.address_of_broker(&self.authority().catalogue(), name)?;
         self.terms()?.issue(&self.home, key, &address, None)
@@ -215,8 +215,9 @@ impl Member {
             .await
     }
 
-    /// The address to put in the certificate of a host that is not a member. An operator can mint a token for any
-    /// broker, so this refuses members' names and other hosts' addresses.
+    /// The address to put in the certificate of a host that is not a member. Fails if `name` is a member or the address
+    /// belongs to another host. An operator can mint a token for any broker, and could otherwise get a certificate that
+    /// impersonates such a host.
     fn address_of_broker(&self, catalogue: &Catalogue, name: &NodeId) -> Result<Address, Failure> {
         if self.member_named(catalogue, name).is_some() {
             let message = format!("{name} is a member, and issues its own certificate");
@@ -243,8 +244,8 @@ impl Member {
     }
 }
 
-/// The address that a host was admitted with. For a host admitted before this was recorded, it is the address that
-/// its broker registered.
+/// The address with which a host was admitted. Older releases did not record it, so this falls back to the address that
+/// the host's broker registered.
 fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
     let hosts = catalogue.certificates().map(|all| &all.hosts);
     let admitted = hosts.and_then(|hosts| Some(&hosts.get(name)?.address));

@@ -191,7 +191,8 @@ impl Servers {
         Ok(member)
     }
 
-    /// Returns the member that the forwarder uses, once the control plane answers through it.
+    /// Starts the forwarder, and waits until the control plane answers through it. Returns a watch on the chosen
+    /// member.
     async fn start_forwarder(
         &mut self,
         home: &Home,
@@ -199,7 +200,7 @@ impl Servers {
         http: &reqwest::Client,
     ) -> Result<watch::Receiver<Option<Address>>, Failure> {
         let local = match self.pod {
-            // The chart's Service sends clients of the control plane to every pod.
+            // Listen on every interface, because the chart's Service sends control plane requests to every pod.
             Some(_) => settings.address.listen(port::CONTROL_PLANE),
             None => SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE))),
         };
@@ -214,7 +215,7 @@ impl Servers {
         Ok(chosen)
     }
 
-    /// The broker stops first, because it needs the control plane to hand its shards over.
+    /// Stops the servers. The broker stops before the control plane, which it needs to hand its shards over.
     async fn stop(mut self) -> Result<(), Failure> {
         drop(self.ready);
         if let Some(gateway) = self.gateway {
@@ -300,7 +301,7 @@ fn connect_configs(
     broker.kafka_advertise = Some(address.with_port(port::KAFKA));
     broker.controlplane_url = address.control_plane("");
     broker.controlplane_ca = file(home::CA);
-    // The broker renews the token, which the listener shares.
+    // The broker renews this token, and the Kafka listener uses it too.
     broker.node_token_file = file(home::NODE_TOKEN);
     broker.node_refresh_token_file = file(home::NODE_REFRESH_TOKEN);
     (broker.tls_cert, broker.tls_key) = (file(home::CERTIFICATE), file(home::KEY));
@@ -319,7 +320,7 @@ fn ports_above(address: SocketAddr, step: u16) -> SocketAddr {
     SocketAddr::new(address.ip(), address.port().saturating_add(step))
 }
 
-/// Asks the sponsor to add this member, and waits until it votes.
+/// Asks `sponsor`, the member that admitted this host, to add it to the control plane. Waits until it is a voter.
 async fn get_vote(
     home: &Home,
     settings: &Settings,
@@ -375,7 +376,7 @@ async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     }
 }
 
-/// A setup tests these locks by taking them briefly, so retry before giving up.
+/// Takes a lock, with a few retries, because `init` and `join` take it briefly to see whether the host is running.
 async fn lock(home: &Home, name: &str) -> Result<File, Failure> {
     for _ in 0..10 {
         if let Some(lock) = home.try_lock(name)? {

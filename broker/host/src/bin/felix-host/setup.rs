@@ -116,8 +116,8 @@ pub(crate) async fn join(
     token: &JoinToken,
     host: NewHost,
 ) -> Result<(), Failure> {
-    // An address that is not local is a mistake unless the host is behind NAT, so the member tests it. Skip the test
-    // if the host is not running yet, because this command may be on a different network.
+    // An address that is not local is a mistake unless the host is behind NAT, so ask the member to test it. Skip the
+    // test if the host is not running yet, because this command may run on a different network than the host will.
     let is_running = home.try_lock(home::RUNNING_LOCK)?.is_none();
     let doubtful = host
         .address
@@ -184,7 +184,8 @@ pub(crate) async fn apply(
     Ok(settings)
 }
 
-/// Locks the directory for one setup, and refuses one that is in use or holds any of `forbidden`.
+/// Takes the setup lock. Fails if another setup is running, if the host is already set up, or if the directory holds
+/// any of `forbidden`.
 pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     let busy = || {
         Failure::conflict(

@@ -1,6 +1,7 @@
 //! The one-time token with which a host joins: `felix1.FINGERPRINT.KEY`.
 //!
-//! The fingerprint names the cluster's certificate authority, so the key is never sent to another cluster.
+//! The fingerprint identifies the cluster's certificate authority. The joining host checks it first, so the key is
+//! never sent to another cluster.
 
 use std::str::FromStr;
 

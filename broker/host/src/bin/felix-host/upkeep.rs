@@ -20,7 +20,7 @@ use crate::member::Member;
 use crate::rotation::{Renewal, Report};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Short, so that a host soon tries another member when one hangs.
+/// The timeout of a report. It is short, so that a host soon tries another member when its current member hangs.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 /// The time that every server of the host needs to reload changed certificate files.
 const LOAD_TIME: Duration = RELOAD_INTERVAL.saturating_add(Duration::from_secs(2));
@@ -45,8 +45,9 @@ async fn repeat(what: &str, mut step: impl AsyncFnMut() -> Result<(), Failure>) 
     }
 }
 
-/// Runs a member's `start` with a certificate that it issues itself, because other members refuse calls without a
-/// valid one. `start` waits while the clock is wrong, so this issues a new certificate when the clock jumps.
+/// Issues this member's own certificate and runs `start`, because other members refuse calls without a valid
+/// certificate. With a wrong clock the certificate is invalid and `start` keeps waiting. So the certificate is issued
+/// again whenever the clock moves by more than a day.
 pub(crate) async fn with_own_certificate<T>(
     home: &Home,
     settings: &Settings,
@@ -90,7 +91,8 @@ pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
             }
             Standing::Broker(chosen) => {
                 let member = chosen.borrow().clone();
-                let member = member.ok_or_else(|| Failure::unavailable("no member is ready"))?;
+                let member = member
+                    .ok_or_else(|| Failure::unavailable("no control plane member is ready"))?;
                 report_to(&member, &host, &token, &report).await?
             }
         };
@@ -145,7 +147,7 @@ pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
     repeat("update the host's accounts", step).await;
 }
 
-/// Gives the broker a new credential if its session has ended or is not in the hosts' tenant.
+/// Gives the broker a new credential if its session has ended, or is not in the tenant that holds the hosts' accounts.
 async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Claims {

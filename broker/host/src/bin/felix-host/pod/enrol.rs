@@ -1,8 +1,8 @@
 //! Sets up an empty pod as a host: it joins the cluster, or creates one.
 //!
-//! Only pod 0 creates a cluster, and only if the Secret has no `formed` mark and all future members are empty. The
-//! mark prevents a second cluster when the volumes are lost. The volumes prevent one when the Secret is lost.
-//! Members set the mark before they invite a pod, so a half-created cluster has no other hosts and can be created
+//! Only pod 0 creates a cluster, and only if the Secret has no `formed` mark and all future members have empty volumes.
+//! If the volumes are lost, the mark prevents a second cluster. If the Secret is lost, the data on the volumes prevents
+//! it. Members set the mark before they invite a pod, so a half-created cluster has no other hosts and can be created
 //! again.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::setup::{self, NewHost};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Marks a directory in which this module has started to create a cluster.
 const FOUNDING: &str = "founding";
-/// Marks a member whose context was already saved, so that later starts keep an operator's changes.
+/// Marks that a member's `felixctl` context was saved, so that later starts do not overwrite an operator's changes.
 const CONTEXT_SAVED: &str = "context-saved";
 
 impl Pod {
@@ -38,7 +38,7 @@ impl Pod {
     }
 
     async fn try_enrol(&self, home: &Home) -> Result<(), Failure> {
-        // A host keeps the address that it joins with, so check the address first.
+        // A host cannot change its address after joining, so first check that the address resolves.
         let address = &self.options.address;
         if let Err(error) = lookup_host(address.with_port(port::HOST)).await {
             return Err(Failure::unavailable(format!(
@@ -128,6 +128,8 @@ async fn save_context(home: &Home) {
     let status = tokio::task::spawn_blocking(move || command.status()).await;
     let is_saved = matches!(status, Ok(Ok(status)) if status.success());
     if !is_saved || home.write(CONTEXT_SAVED, "").is_err() {
-        tracing::warn!("no context was saved; run `felixctl cluster connect` in this pod");
+        tracing::warn!(
+            "cannot save a felixctl context; run `felixctl cluster connect` in this pod"
+        );
     }
 }

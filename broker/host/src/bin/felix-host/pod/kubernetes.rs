@@ -22,7 +22,7 @@ pub(super) struct Kubernetes {
     http: reqwest::Client,
     url: String,
     token_file: PathBuf,
-    /// The path of a Secret of this release, without the last part of its name.
+    /// The common prefix of the API paths of this Helm release's Secrets.
     secrets: String,
 }
 
@@ -66,7 +66,8 @@ impl Kubernetes {
         })
     }
 
-    /// Sets keys, or removes those without a value. Returns `false` if the Secret has changed since it was read.
+    /// Sets each key in `changes`, or removes it if its value is `None`. Returns `false` if the Secret has changed
+    /// since it was read.
     pub(super) async fn change(
         &self,
         secret: &Secret,
@@ -102,7 +103,7 @@ impl Kubernetes {
         patch: Option<Value>,
     ) -> Result<Value, Failure> {
         let request = self.http.request(method, format!("{}/{path}", self.url));
-        // The kubelet replaces the token before it expires.
+        // Read the token for every request, because the kubelet replaces it before it expires.
         let mut request = request.bearer_auth(read(&self.token_file)?);
         if let Some(patch) = patch {
             let kind = "application/merge-patch+json";
@@ -114,7 +115,7 @@ impl Kubernetes {
             status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Failure::failed(format!(
                 "Kubernetes answers {status} for {path}; `helm upgrade` restores the chart's Secrets and roles"
             )),
-            _ => Failure::unavailable(format!("Kubernetes does not serve {path}: {failure}")),
+            _ => Failure::unavailable(format!("the Kubernetes API request for {path} failed: {failure}")),
         })
     }
 }

@@ -85,8 +85,8 @@ impl Pod {
         }))
     }
 
-    /// Starts to answer probes, and returns once the host is set up. A host that has its volume starts even if the API
-    /// server is down.
+    /// Starts answering probes, and returns once the host is set up. A host that is already set up on its volume starts
+    /// even if the Kubernetes API server is down.
     pub(crate) async fn prepare(
         &self,
         home: &Home,
@@ -128,7 +128,7 @@ impl Pod {
     }
 }
 
-/// Logs what a loop waits for, whenever that changes.
+/// Logs why a retry loop is waiting, each time the reason changes.
 #[derive(Default)]
 struct Waiting(String);
 

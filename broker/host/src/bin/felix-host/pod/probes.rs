@@ -1,7 +1,8 @@
 //! Answers the kubelet's probes.
 //!
-//! While one broker is behind, `can-stop` fails for all the others. Using it for readiness would remove them all
-//! from the Service. Instead, the pod that is behind reports unready, and the disruption budget protects the others.
+//! While one broker is behind, `can-stop` fails for all the other brokers. Using it for readiness would remove them all
+//! from the Service. Instead, the pod that is behind reports unready, and the disruption budget then keeps Kubernetes
+//! from evicting the other pods.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +30,7 @@ use crate::listener;
 const PORT: u16 = 8446;
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Serves `/live` and `/ready` until the future is dropped. A pod that waits for others is live.
+/// Serves `/live` and `/ready` until the future is dropped. `/live` succeeds even while the pod waits for other pods.
 pub(super) async fn serve(
     address: &Address,
     is_ready: Arc<AtomicBool>,
@@ -38,7 +39,10 @@ pub(super) async fn serve(
     let ready = move || {
         std::future::ready(match is_ready.load(Ordering::Relaxed) {
             true => (StatusCode::OK, "ready\n"),
-            false => (StatusCode::SERVICE_UNAVAILABLE, "the log says why\n"),
+            false => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not ready; see the pod's log\n",
+            ),
         })
     };
     let router = Router::new()
@@ -51,8 +55,8 @@ pub(super) async fn serve(
     })
 }
 
-/// Keeps `is_ready` current. It does not change while the control plane is unreachable, because the broker keeps
-/// serving.
+/// Keeps `is_ready` up to date. The flag keeps its value while the control plane is unreachable, because the broker
+/// keeps serving.
 pub(super) async fn update_readiness(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool>) {
     let (mut waiting, mut has_caught_up) = (Waiting::default(), false);
     loop {
@@ -92,14 +96,17 @@ async fn obstacle(
         let obstacles = obstacles.into_iter().flatten();
         let mut codes = obstacles.filter_map(|it| it.get("code")?.as_str());
         if codes.any(|code| matches!(code, "not_reported" | "taking_over")) {
-            return Ok(Some("the leaders have not reported on its copies"));
+            return Ok(Some(
+                "the shard leaders have not yet reported on this broker's copies",
+            ));
         }
     }
     let lagging: LaggingCopies = get_json(host, token, "/v1/placement/lagging").await?;
     let behind = lagging.items.iter().flat_map(|shard| &shard.brokers);
     let mut behind = behind.map(|BrokerId(id)| u64::from(*id));
     let own = node.pointer("/node/broker_id").and_then(Value::as_u64);
-    // Under overload all brokers fall behind. Only the first reports unready, which already uses up the budget.
+    // Under overload all brokers fall behind. Once a broker has caught up, it reports unready only if it has the lowest
+    // id of the lagging brokers. One unready pod is enough to use up the disruption budget.
     let is_behind = match has_caught_up {
         true => behind.min().is_some_and(|id| Some(id) == own),
         false => behind.any(|id| Some(id) == own),

@@ -34,7 +34,7 @@ impl Pod {
                 outcome,
             );
             let outcome = self.publish_authority(&member).await;
-            authority.note("cannot publish the authority yet", outcome);
+            authority.note("cannot publish the CA certificate yet", outcome);
             if self.options.backup_key {
                 let outcome = self.publish_backup_key(&member).await;
                 backup.note("cannot publish a key for backups yet", outcome);
@@ -82,7 +82,7 @@ impl Pod {
 
     async fn publish_authority(&self, member: &Member) -> Result<(), Failure> {
         let secret = self.kubernetes.secret("ca").await?;
-        // A member that is behind or cut off must not publish older certificates.
+        // Wait for an up-to-date catalogue, so that a lagging or partitioned member cannot publish old certificates.
         member.catalogue().await?;
         let trusted = member.terms()?.trusted_pem;
         if secret.data.get("ca.crt") != Some(&trusted) {
@@ -92,7 +92,8 @@ impl Pod {
         Ok(())
     }
 
-    /// Replaces the key in the Secret unless it works, and removes the account's other keys.
+    /// Puts a new backup key in the Secret if the Secret has no valid key, and then removes the backup account's other
+    /// keys.
     async fn publish_backup_key(&self, member: &Member) -> Result<(), Failure> {
         let secret = self.kubernetes.secret("backup").await?;
         let (catalogue, accounts) = (member.catalogue().await?, member.accounts());
@@ -135,8 +136,8 @@ impl Pod {
     }
 }
 
-/// Returns the join command for a pod, or nothing if its host runs. If that host has only just stopped, the pod asks
-/// again.
+/// Returns the join command for a pod, or `None` if the pod's host is still considered live. If that host has in fact
+/// just stopped, the pod asks again later.
 async fn invite(member: &Member, pod: &str, address: &str) -> Result<Option<String>, Failure> {
     #[derive(Deserialize)]
     struct Invited {
@@ -156,7 +157,7 @@ async fn invite(member: &Member, pod: &str, address: &str) -> Result<Option<Stri
         false if is_first => json!({ "ttl_seconds": INVITATION_SECONDS }),
         false => json!({ "ttl_seconds": INVITATION_SECONDS, "role": "broker" }),
     };
-    // The host's own route checks and audits the invitation.
+    // Invite through this host's HTTP route, so that the invitation is authorised and audited.
     let own = member.settings.address.loopback();
     let request = member.http.post(own.url(port::HOST, "/v1/invitations"));
     let invited: Invited = call(request.bearer_auth(member.token()?).json(&body)).await?;
@@ -164,7 +165,7 @@ async fn invite(member: &Member, pod: &str, address: &str) -> Result<Option<Stri
     Ok(Some(invited.command))
 }
 
-/// The host with this address. An operator may have named it differently from its pod.
+/// Finds the name of the host at `address`. An operator may have given the host a different name from its pod's.
 fn host_at(catalogue: &Catalogue, address: &Address) -> Option<NodeId> {
     let endpoint = address.with_port(port::CLIENTS);
     let mut specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
