@@ -27,7 +27,7 @@ pub enum BadDuration {
     },
 }
 
-/// Ten thousand years: far enough from the end of any clock that a deadline cannot overflow.
+/// The longest duration, ten thousand years. Adding it to any clock cannot overflow.
 const MS_MAX: f64 = 10_000.0 * 365.0 * 86_400_000.0;
 
 /// Reads a duration such as `1h30m`, `1.5 h` or `7days`, to the millisecond. A bare number is
@@ -53,7 +53,8 @@ pub fn duration(text: &str) -> Result<Duration, BadDuration> {
                     text: text.to_owned(),
                 });
             }
-            // Many tools read a capital M as months.
+            // Reject a capital M as the first unit, because many tools read it as months, not
+            // minutes.
             "M" if is_first => None,
             unit => unit_ms(unit),
         };
@@ -73,8 +74,8 @@ pub fn duration(text: &str) -> Result<Duration, BadDuration> {
     }
 }
 
-/// jiff knows the spellings of the units. It gets one at a time, because it accepts neither
-/// `1.5d` nor `30m1h`.
+/// The length of a unit in milliseconds. `jiff` knows how units are spelled, but cannot parse the
+/// whole duration, because it accepts neither `1.5d` nor `30m1h`.
 fn unit_ms(unit: &str) -> Option<f64> {
     let span: Span = format!("1{}", unit.to_lowercase()).parse().ok()?;
     let span = if span.get_years() == 1 {
@@ -86,7 +87,7 @@ fn unit_ms(unit: &str) -> Option<f64> {
     Some(length.as_millis_f64()).filter(|ms| *ms >= 1.0)
 }
 
-/// Shows a length of time in its two largest units, so that `1h30m` reads back as it was typed.
+/// Formats a duration in its two largest units, such as `1h30m`.
 #[must_use]
 pub fn show_duration(time: Duration) -> String {
     const UNITS: [(&str, u128); 5] = [

@@ -14,7 +14,7 @@ const LATENCY_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0,
 ];
 
-/// One server's metrics. Each has its own recorder, so that several servers can run in one process.
+/// One server's metrics. Each `Export` has its own recorder, so that several servers can run in one process.
 pub struct Export {
     recorder: PrometheusRecorder,
     handle: PrometheusHandle,
@@ -27,8 +27,8 @@ impl std::fmt::Debug for Export {
 }
 
 impl Export {
-    /// Describes every metric in a catalogue. An entry is a kind (`counter`, `gauge`, `histogram`), a name
-    /// and a help text.
+    /// Creates a recorder, and registers the help text of every metric in `catalogue`. An entry holds a kind
+    /// (`counter`, `gauge`, `histogram`), a name and a help text.
     #[must_use]
     pub fn new(catalogue: &[(&str, &'static str, &'static str)]) -> Self {
         // The only error is an empty bucket list.
@@ -46,7 +46,7 @@ impl Export {
         export
     }
 
-    /// Describes one more metric.
+    /// Registers the help text of one more metric.
     pub fn describe(&self, kind: &str, name: &'static str, help: &'static str) {
         let recorder = &self.recorder;
         let (name, help) = (name.into(), SharedString::const_str(help));
@@ -57,13 +57,13 @@ impl Export {
         }
     }
 
-    /// The counter with this name and these labels. Their values must come from a small fixed set.
+    /// The counter with this name and these labels. Label values must come from a small fixed set.
     pub fn counter_with(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
         self.recorder
             .register_counter(&key(name, labels), &METADATA)
     }
 
-    /// The gauge with this name and these labels. Their values must come from a small fixed set.
+    /// The gauge with this name and these labels. Label values must come from a small fixed set.
     pub fn gauge_with(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
         self.recorder.register_gauge(&key(name, labels), &METADATA)
     }

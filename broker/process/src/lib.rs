@@ -1,6 +1,6 @@
 //! The jobs that every Felix program shares: configuration, text and TLS files, HTTP listeners, metrics, logs and signals.
 //!
-//! This crate holds the mechanisms. Configuration keys and metric names belong to the program that has them.
+//! This crate provides only the mechanisms. Each program defines its own configuration keys and metric names.
 //!
 //! Begin with [`load`], which turns defaults, a file and the environment into a typed configuration.
 

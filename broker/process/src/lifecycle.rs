@@ -45,7 +45,7 @@ pub fn stop_signal() -> impl Future<Output = ()> {
         async move {
             match handler {
                 Ok(mut handler) => handler.recv().await,
-                // Without a handler, the default action ends the process.
+                // The handler could not be installed, so the signal's default action will end the process.
                 Err(_) => std::future::pending().await,
             }
         }
@@ -90,10 +90,10 @@ pub fn log_to_stderr_as(format: LogFormat) {
     }
 }
 
-/// The filter that `RUST_LOG` names, or else everything up to `level`.
+/// The log filter from `RUST_LOG`, or `level` if that variable is unset.
 ///
-/// openraft logs routine steps as warnings and each unanswered heartbeat as an error, so it is silent unless `RUST_LOG`
-/// names it. The control plane logs changes of its leader and members itself.
+/// `openraft` logs routine steps as warnings and each unanswered heartbeat as an error, so its logs are off unless
+/// `RUST_LOG` names it. The control plane does its own logging of leader and membership changes.
 #[must_use]
 pub fn log_filter(level: &str) -> EnvFilter {
     let asked =

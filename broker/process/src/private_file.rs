@@ -24,7 +24,7 @@ pub fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
         return Err(error);
     }
     match File::open(directory)?.sync_all() {
-        // Some shared mounts have no sync for directories.
+        // Some network file systems cannot sync a directory.
         Err(error)
             if matches!(
                 error.kind(),

@@ -25,8 +25,9 @@ pub enum LoadRefused {
     },
 }
 
-/// Reads defaults, then the file, then the environment; later wins. `environment` pairs each variable with
-/// the key that it sets, written `table.key` inside a table. An empty variable counts as unset.
+/// Loads the defaults, then the file, then the environment. Later sources override earlier ones. `environment` pairs
+/// each variable with the key that it sets. A key inside a table is written `table.key`. An empty variable counts as
+/// unset.
 ///
 /// # Errors
 /// [`LoadRefused`] names the key and where it was set.
@@ -45,7 +46,7 @@ pub fn load<T: Default + Serialize + DeserializeOwned>(
     Ok(figment.extract().map_err(Box::new)?)
 }
 
-/// The first two layers of [`load`], for a program that adds others of its own.
+/// Loads only the defaults and the file, as [`load`] does, for a program that adds its own sources.
 ///
 /// # Errors
 /// [`LoadRefused`] names the line of the file.
@@ -61,7 +62,8 @@ pub fn defaults_and_file<T: Default + Serialize + DeserializeOwned>(
         source,
     })?;
     let layers = defaults.merge(Toml::string(&text));
-    // figment does not know lines, and quotes values that may be secrets.
+    // On failure, parse the file again for a better error. Errors from `figment` have no line numbers, and quote values
+    // that may be secrets.
     if layers.extract::<T>().is_err() {
         parse_toml::<T>(&text).map_err(|error| {
             Box::new(figment::Error::from(format!("{}: {error}", path.display())))
@@ -118,7 +120,7 @@ pub fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error
         Written::Number(0) => Ok(false),
         Written::Number(1) => Ok(true),
         Written::Number(other) => Err(serde::de::Error::custom(format!(
-            "{other} is not a switch value; use true, false, 1 or 0"
+            "{other} is not a boolean; use true, false, 1 or 0"
         ))),
     }
 }

@@ -15,7 +15,7 @@ pub enum BadSize {
         /// The letters after the number.
         unit: String,
     },
-    /// A fraction of a byte, or a point that may be a thousands separator.
+    /// The number has a fraction of a byte, or a decimal point that may be meant as a thousands separator.
     #[error("{text:?} is not a whole number of bytes; leave out the point or add a unit")]
     Fraction {
         /// The invalid text.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Counts what is open, in total and per key.
+/// Counts open connections or sessions, in total and per key.
 #[derive(Debug)]
 pub struct Slots<K> {
     open: Mutex<Open<K>>,
@@ -78,7 +78,8 @@ impl<K: Eq + Hash> Drop for Slot<K> {
     }
 }
 
-/// The key under which limits count a client. An IPv6 client counts as its /64, because it can use any address in it.
+/// The address by which a client is counted for limits. For IPv6 this is the client's /64 network, because the client
+/// can use any address in it.
 #[must_use]
 pub fn client_network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {

@@ -14,7 +14,7 @@ const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
 /// The limit for configuration files and others that people write by hand.
 pub const CONFIG_BYTES_MAX: u64 = 4 << 20;
 
-/// Four times the largest token.
+/// The size limit of a file that holds a secret: four times the size of the largest token.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// Reads a file that holds one token, password or URL, without the white space around it.
@@ -52,7 +52,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 
 /// Drops a byte-order mark and converts UTF-16. Input without a mark passes through unchanged.
 pub fn to_utf8<'a>(mut from: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
-    // One byte at a time: a pipe may pause after a line that is shorter than a mark.
+    // Read one byte at a time. A pipe may pause after a line that is shorter than a byte-order
+    // mark, and a longer read would block.
     let mut head = Vec::new();
     loop {
         let ended = from.by_ref().take(1).read_to_end(&mut head)? == 0;
@@ -87,7 +88,7 @@ impl<R: BufRead> Read for Utf16<R> {
                 Some((self.unit)(pair))
             });
             let Some(Ok(letter)) = char::decode_utf16(units).next() else {
-                return Err(invalid("this input is UTF-16 with a broken character"));
+                return Err(invalid("this input has an invalid UTF-16 character"));
             };
             self.decoded.extend(letter.encode_utf8(&mut [0; 4]).bytes());
         }

@@ -30,8 +30,8 @@ pub fn unix_ms() -> u64 {
     u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Reads a time as Unix milliseconds. A date alone is its midnight in UTC. A time of day without
-/// a zone is local, and so are `yesterday`, `today` and `tomorrow`.
+/// Parses a time into Unix milliseconds. A date alone means midnight UTC on that date. A time of
+/// day without a zone is local, and so are `yesterday`, `today` and `tomorrow`.
 ///
 /// # Errors
 /// When the text has another form, or names a day or an hour that does not exist.
@@ -43,7 +43,8 @@ pub fn time(text: &str) -> Result<i64, BadTime> {
         })
 }
 
-/// Reads a time that names its zone. A server uses this, because it does not know its user's zone.
+/// Parses a time that includes its time zone. Servers use this, because they do not know the user's
+/// zone.
 #[must_use]
 pub fn zoned_time(text: &str) -> Option<SystemTime> {
     with_zone(text.trim()).map(SystemTime::from)
@@ -58,7 +59,8 @@ fn with_zone(text: &str) -> Option<Timestamp> {
 
 fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     let zoned = with_zone(text);
-    // jiff would drop an unknown zone, as in `09:00[Europe/Pariss]`, from a local time.
+    // Reject an unknown zone, as in `09:00[Europe/Pariss]`. Below, `jiff` would ignore the zone and
+    // read a local time.
     if zoned.is_some() || text.contains('[') {
         return zoned;
     }
@@ -79,7 +81,8 @@ fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     now.time_zone().to_timestamp(local).ok()
 }
 
-/// Shows Unix milliseconds as RFC 3339 in UTC; beyond the year 9999, as the number itself.
+/// Formats Unix milliseconds as RFC 3339 in UTC. A time after the year 9999 is shown as the plain
+/// number.
 #[must_use]
 pub fn show_time(unix_ms: i64) -> String {
     Timestamp::from_millisecond(unix_ms)

@@ -27,7 +27,7 @@ pub fn seconds<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Resul
 }
 
 fn to_millis(text: &str) -> Result<u64, String> {
-    // A bare fraction would be read as seconds, whatever the key's unit is.
+    // Reject a fraction without a unit. `duration` would read it as seconds, even for a key in milliseconds.
     if text.trim().parse::<f64>().is_ok() {
         return Err(format!("{text:?} needs a unit, as in 1.5s"));
     }

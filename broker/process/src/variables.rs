@@ -1,8 +1,9 @@
-//! Finds environment variables that look like settings and that the program does not read.
+//! Finds environment variables that look like Felix settings but that this program does not read.
 
 use std::fmt;
 
-/// The variables of `felixctl` and the clients. They often share an environment with a server.
+/// The variables that `felixctl` and the clients read. They cause no warning, because clients often share an
+/// environment with a server.
 const OF_CLIENTS: &[&str] = &[
     "FELIX_AUTH_TENANT",
     "FELIX_AUTH_TOKEN",

@@ -62,7 +62,7 @@ impl Client {
         })
     }
 
-    /// Opens a stream. If the broker allows no more, writing to it waits until another has ended.
+    /// Opens a stream. At the broker's stream limit, writes to the new stream wait until another stream ends.
     pub fn open(&self) -> Result<(SendStream, RecvStream), StreamLost> {
         self.send(request(Method::POST, STREAM_URI))
     }
@@ -82,7 +82,8 @@ impl Client {
         match self.requests.clone().send_request(request, false) {
             Ok((response, send)) => Ok((SendStream::new(send), RecvStream::of_response(response))),
             Err(error) => {
-                // Stream ids run out after a billion requests, and only a new connection has more.
+                // Stream ids run out after a billion requests. Close the connection, so that the caller makes a new
+                // one.
                 self.connection.close();
                 Err(StreamLost::new(error))
             }
@@ -93,7 +94,7 @@ impl Client {
     pub async fn accept(&self) -> Option<RecvStream> {
         let mut pushes = self.pushes.lock().await;
         while let Some(Ok(promise)) = pushes.push_promise().await {
-            // The broker may reset a stream before it has begun.
+            // Skip a stream that the broker reset before sending its headers.
             if let Ok(response) = promise.into_parts().1.await {
                 return Some(RecvStream::of_body(response.into_body(), None));
             }

@@ -28,9 +28,9 @@ pub struct Liveness {
 /// A connection's traffic counters. They never decrease.
 #[derive(Clone, Copy, Debug)]
 pub struct Traffic {
-    /// Writes to the socket.
+    /// The number of writes to the socket.
     pub sent: u64,
-    /// Signs that the peer is alive.
+    /// The number of signs that the peer is alive: reads, and blocked writes that resumed.
     pub received: u64,
 }
 
@@ -45,7 +45,8 @@ pub struct Connection {
 struct State {
     activity: Arc<Activity>,
     closing: CancellationToken,
-    /// Cancelled once nothing more can be sent, so that a stream dropped in response does not look finished.
+    /// Cancelled only after the driver has stopped. Tasks react by dropping their streams. If the driver were still
+    /// running, it would tell the peer that those streams had finished normally.
     closed: CancellationToken,
     ping_now: Notify,
     rtt: Mutex<Duration>,
@@ -74,7 +75,7 @@ impl Connection {
         let (closing, closed) = (state.closing.clone(), state.closed.clone());
         spawn(Box::pin(async move {
             let _closed = closed.drop_guard();
-            // The driver comes first, so that it sends what was written before a close.
+            // Poll the driver first, so that it sends the data that was written before `close`.
             tokio::select! {
                 biased;
                 () = driver => {}
@@ -96,12 +97,12 @@ impl Connection {
         self.state.closing.cancel();
     }
 
-    /// Resolves when either end has closed it.
+    /// Resolves when either end has closed the connection.
     pub async fn closed(&self) {
         self.state.closed.cancelled().await;
     }
 
-    /// Whether either end has closed it.
+    /// Whether either end has closed the connection.
     pub fn is_closed(&self) -> bool {
         self.state.closing.is_cancelled() || self.state.closed.is_cancelled()
     }
@@ -140,7 +141,8 @@ impl Connection {
 }
 
 impl State {
-    /// Never returns. If a ping fails, so does the driver.
+    /// Pings the peer regularly and on request. Never returns, because a failed ping means that the driver has failed
+    /// too, which closes the connection.
     async fn keep_alive(&self, mut pings: Option<PingPong>, interval: Duration) {
         while let Some(sender) = &mut pings {
             tokio::select! {
@@ -161,7 +163,8 @@ impl State {
         let deadline = || self.activity.totals.lock().last_sign + limit;
         while deadline() > Instant::now() {
             sleep_until(deadline()).await;
-            // After a pause of this process, the driver must first read what arrived meanwhile.
+            // If this process was suspended, let the driver read what arrived meanwhile before checking the deadline
+            // again.
             tokio::task::yield_now().await;
         }
     }

@@ -1,8 +1,8 @@
 //! Carries the streams of the native protocol over one TLS connection on TCP, for networks without UDP.
 //!
-//! The framing is HTTP/2. A stream that the client opens is a request, and one that the broker opens is a push. Each
-//! has its own flow control, so an unread stream does not block the others. The callers do TLS. A `CONNECT` request
-//! carries a whole connection to another broker.
+//! The framing is HTTP/2. A stream that the client opens is a request, and a stream that the broker opens is a server
+//! push. Each stream has its own flow control, so an unread stream does not block the others. Callers set up TLS
+//! themselves. A `CONNECT` request tunnels a whole connection to another broker.
 //!
 //! Begin with [`Client`] and [`Server`].
 
@@ -21,14 +21,15 @@ pub use self::relay::Relay;
 pub use self::server::{Accepted, Server, ServerLimits};
 pub use self::stream::{RecvStream, SendStream, StreamLost};
 
-/// The URI of a connection's first request. The broker never answers it, and pushes its own streams on it.
+/// The URI of a connection's first request. HTTP/2 ties every push to an open request, so the broker leaves this
+/// request unanswered and pushes its streams on it.
 const PUSHES_URI: &str = "https://felix/pushes";
 /// The URI of every other request and of every push.
 const STREAM_URI: &str = "https://felix/stream";
 
-/// The bytes of one stream that may wait for the socket.
+/// The most bytes that one stream may buffer before they are written to the socket.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
-/// The headers carry nothing but the method and the URI.
+/// The limit on header size. It is small, because headers carry only the method and the URI.
 const HEADER_BYTES_MAX: u32 = 1024;
 
 fn request(method: http::Method, uri: &'static str) -> http::Request<()> {

@@ -18,11 +18,11 @@ use crate::{HEADER_BYTES_MAX, PUSHES_URI, SEND_BUFFER_BYTES, STREAM_URI, request
 /// Limits on one client's open streams and unread bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerLimits {
-    /// Open streams.
+    /// The most streams that may be open at once.
     pub streams: u32,
-    /// Unread bytes of one stream.
+    /// The most unread bytes on one stream.
     pub stream_window: u32,
-    /// Unread bytes of all streams. The bookkeeping for small frames may double this memory.
+    /// The most unread bytes on all streams together. With small frames, bookkeeping may double the memory used.
     pub connection_window: u32,
 }
 
@@ -71,7 +71,8 @@ impl Server {
         };
         let (sender, accepted) = mpsc::unbounded_channel();
         let pings = driver.ping_pong();
-        // A reset stream stops counting against the HTTP/2 limit at once, but the broker may still be serving it.
+        // Count streams here too. A reset stream stops counting against the HTTP/2 limit at once, but the broker may
+        // still be serving it.
         let served = Arc::new(Semaphore::new(2 * limits.streams as usize));
         let driver = async move {
             while let Some(Ok((request, mut respond))) = driver.accept().await {
@@ -113,7 +114,7 @@ impl Server {
             return None;
         }
         let Ok(mut push) = pushes.push_request(request(Method::GET, STREAM_URI)) else {
-            // Stream ids run out after a billion pushes, and only a new connection has more.
+            // Stream ids run out after a billion pushes. Close the connection, so that the client makes a new one.
             self.connection.close();
             return None;
         };

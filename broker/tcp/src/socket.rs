@@ -11,16 +11,16 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// The most that `rustls` encrypts for one system call.
+/// The most bytes that `rustls` encrypts for one system call.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
-/// A larger write buffer is freed once it is empty, so that an idle connection stays small.
+/// A write buffer larger than this is freed once it is empty, so that an idle connection uses little memory.
 const KEPT_BYTES_MAX: usize = 8 * 1024;
 
 /// The traffic of a socket so far.
 #[derive(Debug)]
 pub(crate) struct Activity {
     pub(crate) totals: Mutex<Totals>,
-    /// `h2` keeps only the text of an error, and a client needs the TLS alert in it.
+    /// The first read error. `h2` keeps only an error's text, but a client needs the TLS alert from the original error.
     pub(crate) read_error: OnceLock<io::Error>,
 }
 

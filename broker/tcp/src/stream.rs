@@ -46,8 +46,8 @@ impl SendStream {
         }
     }
 
-    /// Writes as much of `chunks` as flow control allows. A partly written chunk keeps its unwritten rest. Returns the
-    /// number of whole chunks and the number of bytes written.
+    /// Writes as much of `chunks` as flow control allows, and leaves the unwritten bytes in `chunks`. Returns the
+    /// number of chunks written in full and the number of bytes written.
     pub fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -55,8 +55,8 @@ impl SendStream {
     ) -> Poll<Result<(usize, usize), StreamLost>> {
         let mut inner = self.inner.lock();
         let wanted: usize = chunks.iter().map(Bytes::len).sum();
-        // Granting capacity wakes the task that waits in `stopped`, which is this task, and Tokio would wake another
-        // thread for that. So replace the waker until the write is done.
+        // When `h2` grants capacity, it wakes the task that waits in `stopped`. That is the current task, and Tokio
+        // would needlessly wake another thread for it. So register a no-op waker until the write is done.
         let is_watched = Arc::weak_count(&self.inner) > 0;
         if is_watched {
             let _ = inner.poll_reset(&mut Context::from_waker(Waker::noop()));
@@ -190,14 +190,14 @@ fn poll_body(
                 (count, bytes) = (count + 1, bytes + data.len());
                 *chunk = data;
             }
-            // Return the data first. The next call gets the same result again.
+            // Return the data read so far. The next call sees the same error, end of stream or `Pending`.
             _ if count > 0 => break,
             Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(StreamLost::new(error))),
             Poll::Ready(None) => return Poll::Ready(Ok(None)),
             Poll::Pending => return Poll::Pending,
         }
     }
-    // It fails only if more is released than was received.
+    // This fails only if more bytes are released than were received.
     let _ = body.flow_control().release_capacity(bytes);
     Poll::Ready(Ok(Some(count)))
 }

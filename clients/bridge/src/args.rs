@@ -12,7 +12,8 @@ use crate::value::Value;
 /// The largest integer that a JavaScript `number` holds exactly.
 const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// About 300 years, which is small enough not to overflow any clock.
+/// The longest duration in seconds. It is about 300 years, which is too short to overflow any
+/// clock.
 const SECONDS_MAX: f64 = 1e10;
 
 /// Named arguments. Each can be taken once, and null counts as absent.
@@ -159,7 +160,7 @@ macro_rules! integers {
 
 integers!(u32, u64, i64, usize);
 
-/// Seconds.
+/// A duration is passed as a number of seconds.
 impl FromValue for Duration {
     fn from_value(value: Value, name: &str) -> Outcome<Self> {
         let seconds = if let Value::Float(seconds) = value {
@@ -174,7 +175,7 @@ impl FromValue for Duration {
     }
 }
 
-/// Seconds since 1970.
+/// A time is passed as seconds since 1970.
 impl FromValue for SystemTime {
     fn from_value(value: Value, name: &str) -> Outcome<Self> {
         Ok(Self::UNIX_EPOCH + Duration::from_value(value, name)?)

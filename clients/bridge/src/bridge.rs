@@ -21,10 +21,12 @@ use crate::value::{Value, row};
 use crate::worker::Worker;
 use crate::{groups, keyed};
 
-/// A thread that runs clients, and the objects on it. Dropping it ends them all.
+/// A runtime thread for the clients, and the objects that the host language has opened. Dropping the bridge stops the
+/// thread and drops the objects.
 #[derive(Debug)]
 pub struct Bridge {
-    /// Leaked in the child of a fork, where the thread is gone and may have held any lock.
+    /// A forked child leaks this state instead of dropping it. The runtime thread does not exist in the child, and may
+    /// have held a lock at the time of the fork.
     state: Option<ManuallyDrop<(Runtime, Handles)>>,
     process: u32,
 }
@@ -34,14 +36,14 @@ enum Object {
     Opening,
     Connection(Connection),
     Producer(Connection, IdempotentProducer),
-    /// The token is cancelled when the reader's client closes.
+    /// A subscription or watch, with a cancellation token that fires when its client closes.
     Reader(Arc<tokio::sync::Mutex<Reader>>, CancellationToken),
     Tokens(Arc<Tokens>),
     Transaction(Arc<Transaction>),
     Worker(Arc<Worker>),
 }
 
-/// The objects by handle, each with a token that is cancelled when the handle is released.
+/// The open objects by handle. Each has a cancellation token that fires when its handle is released.
 #[derive(Clone, Debug, Default)]
 struct Handles(Arc<Mutex<HashMap<u64, (Object, CancellationToken)>>>);
 
@@ -154,7 +156,7 @@ impl Handles {
         Ok(())
     }
 
-    /// Reserves a handle for the object that `opening` makes.
+    /// Reserves `handle`, runs `opening` in the background, and stores the resulting object under the handle.
     fn fill(
         &self,
         handle: u64,

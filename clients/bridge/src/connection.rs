@@ -16,7 +16,7 @@ use crate::value::Value;
 pub(crate) struct Connection {
     client: Client,
     pub(crate) outbox: Outbox,
-    /// Cancelled by `close`. It ends the client's readers.
+    /// Cancelled by `close`, which ends the client's subscriptions and watches.
     pub(crate) closed: CancellationToken,
 }
 
@@ -59,7 +59,7 @@ impl Connection {
         })
     }
 
-    /// The client, in the call's `namespace` if it names one.
+    /// Returns the client, switched to the `namespace` argument if the call has one.
     pub(crate) fn client(&self, args: &mut Args) -> Outcome<Client> {
         if self.closed.is_cancelled() {
             return Err(Failure::closed());

@@ -97,7 +97,7 @@ async fn settle(group: &Group, name: &str, mut args: Args) -> Outcome {
     Err(Failure::new("other", code, message))
 }
 
-/// Changes the settings that are given. A limit of 0 removes that limit.
+/// Changes only the group settings that the call passes. Setting a limit to 0 removes it.
 async fn configure(group: &Group, mut args: Args) -> Outcome {
     let mut settings = group.settings().await?;
     settings.shared = args.optional("shared")?.unwrap_or(settings.shared);

@@ -1,8 +1,9 @@
 //! Runs the Rust client for the Python and Node.js packages, as named calls and a queue of results.
 //!
-//! The host language picks a number for each object that it opens (a *handle*) and makes [calls](Bridge::call) on it.
-//! No call blocks: its outcome arrives in a [`Results`] queue, which the host drains on its own thread. The bridge
-//! never calls into an interpreter, so an interpreter may exit at any moment.
+//! The host language (Python or JavaScript) picks a number, called a *handle*, for each object that it opens. It then
+//! makes [calls](Bridge::call) on that handle. Calls never block: each outcome arrives in a [`Results`] queue, which
+//! the host drains on its own thread. The bridge never calls into an interpreter, so an interpreter may exit at any
+//! moment.
 //!
 //! Types, names and defaults for users live in the packages. Begin with `bridge.rs`, which routes the calls.
 

@@ -16,7 +16,7 @@ use crate::failure::{Failure, Outcome};
 use crate::results::Reply;
 use crate::value::Value;
 
-/// How long a flush waits for answers, and how long an at-least-once publish is repeated.
+/// How long a flush waits for answers, and how long an at-least-once publish keeps retrying.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const RESEND_PAUSE: Duration = Duration::from_millis(200);
@@ -103,7 +103,8 @@ impl Outbox {
 async fn run(mut queue: mpsc::UnboundedReceiver<(Command, Reply)>) {
     let answers = TaskTracker::new();
     answers.close();
-    // When no broker can be reached, the publishes that are queued fail together instead of waiting in turn.
+    // When no broker can be reached, this holds one failure for each command already queued. Those publishes then fail
+    // at once, instead of each waiting for its own connection attempt.
     let mut unreachable = Vec::<Failure>::new();
     while let Some((command, mut reply)) = queue.recv().await {
         let failure = unreachable.pop();

@@ -109,7 +109,7 @@ impl Reader {
         Value::List(signals)
     }
 
-    /// The next signal, whose size is added to `bytes`. Cancel-safe.
+    /// Waits for the next signal, and adds its size to `bytes`. Cancel-safe.
     async fn signal(&mut self, bytes: &mut usize) -> Option<Value> {
         let failed = |shard: Option<u32>, why| row!["failed", shard, Failure::from(why)];
         Some(match self {
@@ -132,8 +132,8 @@ impl Reader {
     }
 }
 
-/// Adds a signal. Events that continue the same log are merged into the previous signal, because a row is cheaper than
-/// a signal.
+/// Appends `signal` to `signals`. Events that continue the previous signal's log are merged into that signal, because a
+/// row is cheaper to convert than a whole signal.
 fn push(signals: &mut Vec<Value>, mut signal: Value) {
     use Value::{Int, List};
     if let (Some(List(last)), List(new)) = (signals.last_mut(), &mut signal)
@@ -152,7 +152,7 @@ pub(crate) fn end() -> Value {
     row!["end", ()]
 }
 
-/// Parses `0=1000@7.2,1=30@7.1`.
+/// Parses a comma-separated list of `SHARD=POSITION`, such as `0=1000@7.2,1=30@7.1`.
 fn parse_position(text: &str) -> Outcome<BTreeMap<u32, LogPosition>> {
     let entry = |entry: &str| {
         let (shard, position) = entry.split_once('=')?;

@@ -12,7 +12,8 @@ use crate::value::Value;
 pub struct Answer {
     /// The number that the caller gave the call.
     pub id: u64,
-    /// Whether `value` is the result. Otherwise it has the fields `kind`, `code`, `message`, `retry` and `detail`.
+    /// Whether the call succeeded. If not, `value` is an error with the fields `kind`, `code`, `message`, `retry` and
+    /// `detail`.
     pub ok: bool,
     /// The result or the error.
     pub value: Value,
@@ -21,7 +22,8 @@ pub struct Answer {
 /// A queue of answers.
 #[derive(Default)]
 pub struct Results {
-    // Not `parking_lot`: its global table of waiting threads would be wrong in a forked child.
+    // This is the standard `Mutex`, because `parking_lot` keeps a global table of waiting threads, which would be wrong
+    // in a forked child.
     answers: Mutex<Vec<Answer>>,
     filled: Condvar,
     wake: Option<Box<dyn Fn() + Send + Sync>>,
@@ -46,8 +48,8 @@ impl Results {
         std::mem::take(&mut *self.lock())
     }
 
-    /// Blocks until there is an answer or `timeout` passes. Returns whether there is one. Only for a queue without
-    /// `wake`.
+    /// Blocks until an answer is queued or `timeout` passes, and returns whether an answer is queued. Use it only on a
+    /// queue without a `wake` callback.
     pub fn wait(&self, timeout: Duration) -> bool {
         let waited = self
             .filled
@@ -78,7 +80,8 @@ impl fmt::Debug for Results {
     }
 }
 
-/// Answers one call exactly once: if it is dropped, the call fails. The default discards the answer.
+/// Answers one call exactly once. Dropping a `Reply` without an answer fails the call. `Reply::default()` discards the
+/// answer.
 #[derive(Debug, Default)]
 pub struct Reply(Option<(Arc<Results>, u64)>);
 

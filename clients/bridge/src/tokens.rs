@@ -26,7 +26,8 @@ impl Tokens {
         (Self(Mutex::new((queue, None))), source)
     }
 
-    /// Answers the last request with `token` or `error`, and waits for the next. Returns false when no more will come.
+    /// Answers the pending token request with the `token` or `error` argument, and waits for the next request. Returns
+    /// false when no more requests will come.
     pub(crate) async fn next(&self, mut args: Args) -> Outcome {
         let (queue, current) = &mut *self.0.lock().await;
         if let Some(request) = current.take() {

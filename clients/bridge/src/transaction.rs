@@ -1,4 +1,5 @@
-//! Serves the calls on a transaction. Writes are answered at once, because the client only collects them.
+//! Serves the calls on a transaction. Writes are answered at once, because the client only buffers them until the
+//! commit.
 
 use std::sync::Arc;
 
@@ -12,11 +13,12 @@ use crate::publish::records;
 use crate::results::Reply;
 use crate::value::Value;
 
-/// A transaction, and the attempts that follow it.
+/// A transaction, including its retries.
 #[derive(Debug)]
 pub(crate) struct Transaction {
     client: Client,
-    /// The current attempt, or the first failure. A host that does not wait for its writes learns of it at the commit.
+    /// The current attempt, or the error of the first write that failed. The error is kept so that the commit fails
+    /// too, in case the application did not await the write.
     attempt: Mutex<Outcome<felix_client::Transaction>>,
 }
 
@@ -30,7 +32,8 @@ impl Transaction {
         Ok(Arc::new(Self { client, attempt }))
     }
 
-    /// Starts a call. `commit` answers true once committed, and false when the host must run the next attempt.
+    /// Starts a call. `commit` answers true once committed, and false when the host language must run the transaction
+    /// again.
     pub(crate) fn call(
         self: Arc<Self>,
         name: &str,

@@ -29,7 +29,8 @@ pub enum Value {
 }
 
 impl Value {
-    /// How deeply arguments may nest. It stops a list that contains itself.
+    /// How deeply arguments may nest. The limit prevents endless recursion on a list that contains
+    /// itself.
     pub const DEPTH_MAX: usize = 8;
 
     pub(crate) fn int(number: u64) -> Self {
@@ -40,7 +41,7 @@ impl Value {
         Self::List(items.into_iter().map(Into::into).collect())
     }
 
-    /// Pairs of name and value, or null if there are none.
+    /// Converts headers to a list of name and value pairs, or to null if there are no headers.
     pub(crate) fn headers(headers: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Self {
         let pair = |(name, value): (Bytes, _)| row![&*String::from_utf8_lossy(&name), value];
         let pairs: Vec<_> = headers.into_iter().map(pair).collect();

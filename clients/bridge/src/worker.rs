@@ -21,7 +21,7 @@ enum Message {
     Ended(Result<(), CallFailed>),
 }
 
-/// A running worker. Its concurrency bounds the jobs that wait here.
+/// A running worker. The channel of jobs is unbounded, but the worker's concurrency limits how many jobs it holds.
 #[derive(Debug)]
 pub(crate) struct Worker {
     messages: tokio::sync::Mutex<mpsc::UnboundedReceiver<Message>>,
@@ -61,7 +61,8 @@ impl Worker {
             async move {
                 match outcome.await {
                     Ok(outcome) => outcome,
-                    // The host has dropped the job. The worker releases it when the grace period ends.
+                    // The job was dropped without an outcome. Keep waiting, so that the worker releases the job when
+                    // its shutdown grace period ends.
                     Err(_) => std::future::pending().await,
                 }
             }

@@ -1,6 +1,7 @@
 //! Exposes `felix-bridge` to Node.js. The API for users is in the `lib` directory.
 //!
-//! Each call into an addon is slow, so all calls of one tick arrive in one buffer, and all answers leave in one.
+//! Each call into an addon is slow, so all calls of one event loop tick arrive in one buffer. The answers are also
+//! returned in one buffer.
 
 mod codec;
 
@@ -21,7 +22,8 @@ pub struct Bridge {
 
 #[napi]
 impl Bridge {
-    /// `wake` is called when there are answers to take. It does not keep the process alive.
+    /// Starts the bridge. `wake` is called when there are answers to take. The callback does not keep the Node.js
+    /// process alive.
     #[napi(constructor)]
     pub fn new(wake: Function<'_, (), ()>) -> Result<Self> {
         let wake = wake

@@ -49,7 +49,8 @@ impl Bridge {
 #[pyclass(frozen, module = "felix._native")]
 struct Queue {
     results: Arc<Results>,
-    /// The ends of a socket that is readable while there are answers. The writer keeps both open.
+    /// A socket pair whose first end is readable while there are answers. The wake callback shares the pair, so it
+    /// never writes to a closed socket.
     socket: Option<Arc<(UnixStream, UnixStream)>>,
 }
 

@@ -1,4 +1,4 @@
-//! Tells request handlers about their connection: the client's certificate and the bytes that have passed.
+//! Tells request handlers about their connection: the client's certificate and the number of bytes transferred.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// An accepted connection. It counts against its listener's limits until it is dropped, so an upgrade does not free its slot.
+/// An accepted connection. It counts against its listener's limits until it is dropped, even after an HTTP upgrade.
 #[derive(Debug)]
 pub struct Connection {
     pub(super) peer: SocketAddr,
@@ -36,7 +36,7 @@ impl Connection {
         }
     }
 
-    /// A connection from inside the process, which no listener counts.
+    /// A connection from inside the process. It does not count against any listener's limits.
     #[must_use]
     pub fn local() -> Self {
         Self {
@@ -58,7 +58,8 @@ impl Connection {
         self.read.load(Ordering::Relaxed)
     }
 
-    /// Bytes handed to the system so far. Once its buffer is full, this grows only when the client reads.
+    /// Bytes written to the socket so far. Once the kernel's send buffer is full, this grows only when the client
+    /// reads.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }

@@ -35,11 +35,11 @@ pub const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// How long a new connection may take to send the head of its first request.
 pub const FIRST_REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// How long a connection may be idle between requests. A load balancer answers 502 when the server closes first, and
-/// common ones keep connections for 60 to 600 seconds.
+/// How long a connection may be idle between requests. It exceeds the 60 to 600 seconds for which common load balancers
+/// keep a connection, because they answer 502 if the server closes it first.
 pub const IDLE_TIME: Duration = Duration::from_secs(620);
 
-/// Bytes of a request's head. Cookies and a token of 16 KiB fit.
+/// The size limit of a request's line and headers. It leaves room for cookies and a 16 KiB token.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// How long to wait after `accept` fails, usually for lack of file descriptors.
@@ -54,13 +54,13 @@ pub struct Limits {
     pub per_address: usize,
     /// Open connections from one loopback address.
     pub per_loopback_address: usize,
-    /// Headers of one request.
+    /// The most headers that one request may have.
     pub headers: usize,
 }
 
 impl Limits {
-    /// The limits for an API listener. Each connection takes a descriptor, and up to 64 KiB until its head is
-    /// read.
+    /// The limits for an API listener. Each connection uses a file descriptor, and buffers up to 64 KiB until the
+    /// request's headers are read.
     pub const API: Self = Self {
         connections: 8192,
         per_address: 512,
@@ -86,11 +86,11 @@ impl Limits {
 /// An event in a connection's life. The reasons come from a fixed set, so they can label a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It was accepted.
+    /// The connection was accepted.
     Accepted,
-    /// It was over a limit: `too_many` or `too_many_from_address`.
+    /// The connection would have exceeded a limit: `too_many` or `too_many_from_address`.
     Refused(&'static str),
-    /// It ended early: `handshake`, `slow_handshake`, `slow_request`, `idle`, `malformed` or `broken`.
+    /// The connection ended early: `handshake`, `slow_handshake`, `slow_request`, `idle`, `malformed` or `broken`.
     Closed(&'static str),
 }
 
@@ -129,7 +129,7 @@ impl Listener {
         self.accept(router, stop, Arc::new(observe))
     }
 
-    /// Boxed so that it is compiled once, here, and not in every server.
+    /// The accept loop. It returns a boxed future, so that it is compiled once in this crate and not in every server.
     #[inline(never)]
     fn accept(
         self,
@@ -169,7 +169,7 @@ impl Listener {
     }
 }
 
-/// The next connection. A run of failures is logged once.
+/// Accepts the next connection, retrying on errors. Only the first of consecutive errors is logged.
 async fn next(tcp: &TcpListener) -> (TcpStream, SocketAddr) {
     let mut logged = false;
     loop {
@@ -189,7 +189,7 @@ async fn handshake(
     mut connection: Connection,
     tls: Option<Arc<ServerConfig>>,
 ) -> Result<(Box<dyn Stream>, Connection), &'static str> {
-    // A small answer must not wait for the acknowledgement of the one before it.
+    // Disable Nagle's algorithm, so that a small response does not wait for the previous one to be acknowledged.
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else {
         return Ok((Box::new(stream), connection));
@@ -204,7 +204,7 @@ async fn handshake(
     Ok((Box::new(stream), connection))
 }
 
-/// Answers the requests of one connection until it ends or is upgraded. The error is the reason of [`Event::Closed`].
+/// Serves one connection until it ends or is upgraded. On failure, returns the reason to report in [`Event::Closed`].
 pub async fn serve_connection(
     stream: Box<dyn Stream>,
     connection: Connection,

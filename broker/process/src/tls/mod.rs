@@ -30,7 +30,7 @@ pub enum TlsRefused {
         /// The problem with the file.
         reason: String,
     },
-    /// The certificate and the key do not fit each other or this TLS stack.
+    /// The certificate does not match the key, or `rustls` does not support them.
     #[error("the certificate is not usable: {0}")]
     Unusable(String),
 }
@@ -103,11 +103,11 @@ fn read<T>(file: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, TlsR
 /// Whether a server asks its clients for a certificate, and which authorities may have signed it.
 #[derive(Clone, Debug)]
 pub enum ClientAuth {
-    /// It does not ask.
+    /// The server does not ask for a certificate.
     None,
-    /// A client may present one.
+    /// A client may present a certificate.
     Optional(Arc<RootCertStore>),
-    /// A client must present one.
+    /// A client must present a certificate.
     Required(Arc<RootCertStore>),
 }
 

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::text;
 
-/// Twenty times the bundle of all public authorities.
+/// The size limit of a file: twenty times the size of a bundle of all public certificate authorities.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const DAMAGED: &str =
@@ -38,10 +38,11 @@ fn to_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
             let message = "it is a PKCS#12 bundle; convert it with `openssl pkcs12 -nodes`";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
-        // DER begins with a sequence and its length, which no UTF-8 text does.
+        // DER begins with a SEQUENCE tag and a long-form length. These bytes are never valid UTF-8.
         (_, [0x30, 0x81..=0x83, ..]) => "CERTIFICATE",
         _ => {
-            // Comments between certificates may be in any encoding, and joined files keep their marks.
+            // Comments between certificates may be in any encoding, and concatenated files may have byte-order marks in
+            // the middle.
             let text =
                 text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
             let lines = text.lines();
@@ -53,8 +54,8 @@ fn to_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
     Ok(format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n").into())
 }
 
-/// A chain and its key as plain PEM, if a plain PEM parser would misread the files. Otherwise the caller should hand
-/// `felix-client` the file names, so that it picks up a renewed certificate.
+/// Converts a chain and its key to plain PEM, if a plain PEM parser would misread the files. On `None`, the caller
+/// should give `felix-client` the file names instead, so that the client picks up a renewed certificate.
 #[must_use]
 pub fn converted_identity(cert: &Path, key: &Path) -> Option<(Vec<u8>, Vec<u8>)> {
     let (raw_cert, raw_key) = (read_bytes(cert).ok()?, read_bytes(key).ok()?);
@@ -64,8 +65,8 @@ pub fn converted_identity(cert: &Path, key: &Path) -> Option<(Vec<u8>, Vec<u8>)>
     (!plain).then_some((cert, key))
 }
 
-/// Whether `felix-client` can be given the name of this CA file, so that it follows a rotation. The client
-/// reads only plain PEM, and reads the file repeatedly.
+/// Whether this CA file is a regular file in plain PEM. Only then can `felix-client` be given its path. The client
+/// parses only plain PEM, and rereads the file to pick up a rotated authority.
 #[must_use]
 pub fn is_plain_pem(file: &Path) -> bool {
     let parse = |pem: io::Result<Vec<u8>>| parse_certificates(&pem.ok()?).ok();

@@ -14,7 +14,8 @@ use super::pem::read_bytes;
 /// How often the files are checked for changes.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A value that is built again when the contents of its files change. Open connections keep the one they began with.
+/// A value that is rebuilt when the contents of its files change. Open connections keep the value that they started
+/// with.
 ///
 /// A separate thread reads the files, so a slow mount never delays a handshake. The thread ends when this is
 /// dropped.
@@ -75,7 +76,8 @@ impl<T: Clone + Send + Sync + 'static> Reloading<T> {
 }
 
 impl<T> Shared<T> {
-    /// Unusable files are tried again next time: a certificate and its key are seldom replaced in the same instant.
+    /// Rebuilds the value if the files have changed. A failure is retried at the next check, because a certificate and
+    /// its key are seldom replaced at the same instant.
     fn reload(&self) {
         let mut built_from = self.built_from.lock();
         let contents = hash(&self.files);
